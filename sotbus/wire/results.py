@@ -459,12 +459,13 @@ class Spoke(Result):
 class Spokes(Result):
     """A hub's other spokes. ``colleagues`` names the hubs with which it has linked all boxes.
 
-    ``roaming`` names those of the colleagues' hubs that are often offline.
+    ``roaming`` names the colleagues' hubs that are often offline, and ``daemons`` the linked boxes of sot-comm.
     """
 
     spokes: list[Spoke]
     colleagues: list[str] = []
     roaming: list[str] = []
+    daemons: list[str] = []
 
 
 class Recipients(Result):

@@ -292,20 +292,16 @@ class Everybody(NamedTuple):
         results = [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
         delivered = [result["to"]["address"] for result in results if result.get("outcome") == "delivered"]
         assert sorted(delivered) == sorted(self.address(sender, session) for session in sessions), printed
-        errors = ["unasked"] * len(self.list_unasked(sender)) + ([] if sessions else ["not_found"])
+        errors = ["unasked"] * len(self.sot_comm) + ([] if sessions else ["not_found"])
         assert [result.get("error") for result in results if result.get("outcome") != "delivered"] == errors, printed
 
-    def list_unasked(self, sender):
-        """Return the boxes that the sender names as unasked. Only the hub knows those of sot-comm."""
-        return self.sot_comm if sender.hub is sender else []
-
-    def exit_status(self, sender, sessions):
-        return 1 if self.list_unasked(sender) or not sessions else 0
+    def exit_status(self, sessions):
+        return 1 if self.sot_comm or not sessions else 0
 
 
 def send_to_many(session, everybody, options, text, listeners):
     """Send a message and repeat it with its key. Each listener gets one marked copy, and nobody else gets any."""
-    status = everybody.exit_status(session.box, listeners)
+    status = everybody.exit_status(listeners)
     for _ in range(2):
         printed = session.run("send", "--json", "--key", text, *options, text, status=status)
         everybody.check_results(session.box, printed, listeners)
@@ -342,7 +338,7 @@ def ask_all(sender, everybody, target, text):
             agent.run("reply", agent.read(text).id, f"{agent.box.node} re {text}", says="delivered")
     except AssertionError as error:
         raise AssertionError(f"{error}; ask printed: {asking(None, 0.1)}") from None
-    printed = asking(everybody.exit_status(sender, agents), sender.timeout_s)
+    printed = asking(everybody.exit_status(agents), sender.timeout_s)
     lines = [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
     replies = [line["msg"] for line in lines if "msg" in line]
     assert sorted(replies) == sorted(f"{agent.box.node} re {text}" for agent in agents), printed
@@ -355,7 +351,7 @@ def wake_all(sender, everybody, target, text):
     with ExitStack() as wakes:
         for agent in agents:
             wakes.callback(agent.sleep())
-        status = everybody.exit_status(sender, agents)
+        status = everybody.exit_status(agents)
         printed = sender.terminal.run(*command, "--json", *target.split(), text, status=status)
     everybody.check_results(sender, printed, agents)
     yield

@@ -36,13 +36,16 @@ SOT_COMM = "it runs sot-comm, which cannot list its sessions"
 
 NO_STATES = "its sotbus is too old to tell agents from other sessions; upgrade it"
 
+UNKNOWN_HOME = "?"
+"""The home of a session that may run on any box. It is left to that box until all have answered."""
+
 
 class Addressee(NamedTuple):
     """A session or a service that gets a copy.
 
     :param address: where the copy goes: its handle or else its ID, and the node that has listed it.
     :param identity: the same address, whichever node has listed it. Nodes of 0.5.0 in a shared home do not say enough
-        for that, so a retry may then send a second copy.
+        for that, so a retry may send a second copy if the session's own node has missed an attempt.
     :param session: its session ID, or ``""``.
     :param owner: tells the sessions of different users apart; ``""`` for this user.
     :param home: the node on which it runs, if another node has listed it.
@@ -165,14 +168,19 @@ class Audience:
         node = listing.answer.node
         owner = node.partition(".")[0] if listing.answer.colleague else ""
         rows = [row for row in listing.rows if row.harness or not self._only_agents]
-        if self._request.node and self._only_agents:  # a node of 0.5.0 does not mark the handles of other hosts
-            running = {row.address.partition("@")[0] for row in rows if row.kind == INSTANCE}
-            rows = [row for row in rows if row.kind != HANDLE or row.instance in running]
+        running = {row.address.partition("@")[0] for row in rows if row.kind == INSTANCE}
         for row in rows:
-            if row.kind == HANDLE and not row.host:
+            if row.kind != HANDLE:
+                continue
+            is_unplaced = self._only_agents and row.instance not in running  # a node of 0.5.0 gives no host
+            if not (row.host or is_unplaced):
                 yield Addressee(row.address, row.address, row.instance, owner)
-            elif row.kind == HANDLE and not self._request.node:
+            elif self._request.node:
+                continue
+            elif row.host:
                 yield self._read_foreign_handle(row, owner)
+            else:
+                yield Addressee(row.address, row.address, row.instance, owner, home=UNKNOWN_HOME)
         for row in rows:
             if row.kind == INSTANCE:
                 address = f"{row.handle}@{node}" if row.handle else row.address
@@ -200,7 +208,7 @@ class Audience:
 
     def _note_missing_boxes(self, problem: str) -> None:
         """Record the boxes that cannot be listed: those of sot-comm, and the spokes that a hub did not name."""
-        for name in self._links.linked_daemons():
+        for name in (*self._links.linked_daemons(), *self._spokes.daemons):
             self._answers.setdefault(name, _unasked(name, SOT_COMM).answer)
         if problem and (hub := self._answers.get(self._links.hub or "")) is not None:
             hub["detail"] = describe_missing_spokes(hub, problem)

@@ -45,7 +45,11 @@ class SpokeRelay:
     def names(self, caller: Peer) -> Spokes:
         """Return the spokes that ``caller`` may list, and the colleagues' hubs."""
         found = Spokes(spokes=list(map(self._describe, other_spokes(self._links, caller).values())))
-        if self._links.colleagues and caller.same_user and caller.targets is None:
+        if not caller.same_user or caller.targets is not None:
+            return found
+        if daemons := sorted(self._links.linked_daemons()):
+            found["daemons"] = daemons
+        if self._links.colleagues:
             found["colleagues"] = sorted(hub.name for hub in self._links.colleagues.values())
             if roaming := [name for name in found.colleagues if self._links.peers[name].roams]:
                 found["roaming"] = roaming

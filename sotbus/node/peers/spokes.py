@@ -46,6 +46,8 @@ AT_ONCE = 32
 class OtherSpokes:
     """The asking side, which also adds colleagues' boxes. It can name the spokes while the hub is down.
 
+    ``daemons`` names the hub's linked boxes of sot-comm, by its last list.
+
     :param select: returns the names of the nodes that a selector matches on this node, which includes itself.
     :param user: the user in this node's name.
     """
@@ -56,6 +58,7 @@ class OtherSpokes:
         self._select = select
         self._colleagues: list[str] = []
         self._roaming: set[str] = set()
+        self.daemons: list[str] = []
         self._is_denied = False
         self._outdated = trio.Event()
 
@@ -246,6 +249,7 @@ class OtherSpokes:
         if listed is not None:
             self._colleagues = list(filter(rights.is_node_name, listed.colleagues[:MAX_SPOKES]))
             self._roaming = {spoke.node for spoke in listed.spokes[:MAX_SPOKES] if spoke.roams}
+            self.daemons = list(map(bounded, listed.daemons[:MAX_SPOKES]))
             self._roaming.update(listed.roaming[:MAX_SPOKES])
             await self._links.known_spokes.replace(hub, _read_selectors(listed), deadline)
         return problem
