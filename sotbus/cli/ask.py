@@ -158,8 +158,10 @@ def _print_message(client: Client, given: Namespace, line: str) -> bool:
     return may_be_shortened
 
 
-def print_text(client: Client, given: Namespace, line: str) -> int:
+def print_text(client: Client, given: Namespace, line: str, prefix: str = "") -> int:
     """Print the reply's text, and return the exit status. Only a value goes to standard output.
+
+    :param prefix: precedes the text of a reply that reports a failure.
 
     *Errors*: SotbusError if the text is not available.
     """
@@ -172,7 +174,7 @@ def print_text(client: Client, given: Namespace, line: str) -> int:
         raise TooLarge("the reply is too long for the node to return", hint="run 'sotbus join', and omit --from")
     text = whole_text(client, reply)
     if reply.error:
-        output.err(output.shown(text, newlines=True), wrap=False)
+        output.err(output.shown(prefix + text, newlines=True), wrap=False)
         return EX_FAILED
     print_body(text if os.isatty(1) else f"{text}\n")
     return 0

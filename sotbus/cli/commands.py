@@ -384,10 +384,19 @@ def _selects_many(parser: Parser, options: list[str]) -> bool:
 
 def _read_many(parser: Parser, options: list[str], text: list[str]) -> Namespace:
     """Parse the options and the text of a message to many. In the result, ``targets`` has the option that selects."""
+    import shlex
+
+    _check_no_late_option(parser, text)
     given = parser.parse_with_text([*options, LITERAL], text)
-    if given.all == (given.topic is not None):
-        raise _not_sent(parser, "give either --all or --topic" if given.all else "give --all or --topic too")
-    selection = "--all" if given.all else f"--topic {given.topic}"
+    selections = [word for word in options if parser.option(word) in ("--all", "--topic")]
+    if not selections:
+        hint = "to reach one recipient on another box, write NAME@NODE"
+        raise _not_sent(parser, "--node and --colleagues need --all or --topic", hint)
+    if len(selections) > 1:
+        raise _not_sent(parser, "give either --all or one --topic")
+    if sum(parser.option(word) == "--node" for word in options) > 1:
+        raise _not_sent(parser, "give one --node")
+    selection = "--all" if given.all else f"--topic {shlex.quote(given.topic)}"
     command = "sotbus human send" if given.subcommand == "human" else parser.prog
     if given.id is not None:
         raise _not_sent(parser, "--id cannot be used, since each copy has its own", "for a safe retry, use --key KEY")
@@ -405,6 +414,14 @@ def _read_many(parser: Parser, options: list[str], text: list[str]) -> Namespace
     given.targets = [selection]
     given.text = None if given.text == text[:1] == ["-"] else " ".join(given.text)
     return given
+
+
+def _check_no_late_option(parser: Parser, text: list[str]) -> None:
+    """Refuse an option after a quoted text if it counts only before it. As text, ``--node`` would narrow nothing."""
+    late, rest = parser.split_options(text[1:])
+    names = [name for name in map(parser.option, late) if name in parser.leading_options]
+    if names and not rest and (text[0] == "-" or " " in text[0]):
+        raise _not_sent(parser, f"{names[0]} must come before the text", "to send it as text, put -- before the text")
 
 
 def _read_ask(parser: Parser, words: list[str]) -> Namespace:

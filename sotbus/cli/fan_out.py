@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 
 class Report:
-    """The printer of one command's results. ``recipients`` counts those that were found.
+    """The printer of one command's results. ``recipients`` counts those found, and ``sent`` their copies.
 
     :param note: prints a note.
     """
@@ -52,6 +52,7 @@ class Report:
         self._given = given
         self._results = results
         self.recipients = 0
+        self.sent = 0
 
     def add(self, copy: CopyResult) -> None:
         """Print the result line of a send."""
@@ -80,6 +81,7 @@ class Report:
     def add_notes(self, copy: CopyResult) -> None:
         """Count a copy that was sent, and say what keeps its recipient from reading it, if anything does."""
         self.recipients += 1
+        self.sent += 1
         recipient = copy.sent and copy.sent.recipient
         if not recipient:
             return
@@ -108,7 +110,7 @@ def run_send(given: Namespace) -> int:
             return ""
 
         results.attempt(given.targets, attempt)
-        if given.expect and results.filed and not given.json:
+        if given.expect and report.sent and not given.json:
             from sotbus.comm.session import advice
 
             _print_note(f"for each recipient, {advice.for_answer(client, is_subagent=bool(given.child))}")
@@ -190,10 +192,11 @@ class Answers:
 
     def _print_reply(self, sent: SendResult, line: str) -> None:
         if self._given.body:
+            prefix = f"{sent.to.address}: "
             try:
-                self.status = max(self.status, ask.print_text(self._client, self._given, line))
+                self.status = max(self.status, ask.print_text(self._client, self._given, line, prefix))
             except SotbusError as error:
-                self.status = max(self.status, output.report(error, f"{sent.to.address}: "))
+                self.status = max(self.status, output.report(error, prefix))
                 return
             self.seen.append(line)
         else:

@@ -34,6 +34,8 @@ def no_recipient(request: SendManyRequest) -> Refused:
     else:
         why = f"no {'' if request.as_person else 'other '}running session with this topic was found{where}"
         hint = "'sotbus recipients' shows the topics; a session sets its own with 'sotbus status --topics LIST'"
+    if "," in (request.topic or ""):
+        hint = "a message has one topic; send it to each in turn"
     return Refused(f"{why}; nothing was sent", "not_found", hint=hint)
 
 

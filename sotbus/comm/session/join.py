@@ -434,6 +434,8 @@ def join(
             "to the shorter name goes to the other project"
         )
     _warn_of_other_protocol(client, claim.protocol_version)
+    if expertise and not as_sot_comm:
+        _warn_of_unlisted_topics(client, expertise)
 
     # Write the session's files.
     _write_identity(client, SelfFile(claim.handle, project.repo, project.root))
@@ -573,6 +575,16 @@ class _Claim:
         self.others = sorted(other for other in agents if other != self.handle)
         self.protocol_version = document.get("protocol_version")
         return True
+
+
+def _warn_of_unlisted_topics(client: Client, expertise: Sequence[str]) -> None:
+    """Warn of any words that cannot be topics. They are still stored, since sot-comm has no limits."""
+    from sotbus.wire.listing import MAX_TOPICS, listed_topics
+    from sotbus.wire.message import MAX_TOPIC
+
+    if len(listed_topics(map(str, expertise))) < len(expertise):
+        limits = f"at most {MAX_TOPICS}, of 1 to {MAX_TOPIC} printable characters"
+        client.notify(f"warning: some of these topics will get no mail; a session has {limits}")
 
 
 def _warn_of_other_protocol(client: Client, version: object) -> None:

@@ -13,7 +13,7 @@ from sotbus.errors import UsageError
     [
         ("send --all stop now", True, "stop now"),
         ("send --all stop --node gpu", True, "stop --node gpu"),
-        ("send --topic gpu 'is it free' --colleagues", True, "is it free --colleagues"),
+        ("send --topic gpu -- 'is it free' --colleagues", True, "is it free --colleagues"),
         ("send --topic gpu 'is it free' --quiet", True, "is it free"),
         ("send --all -- @web is down", True, "@web is down"),
         ("ask --wait 5m --all -", True, None),
@@ -40,6 +40,10 @@ def test_no_word_of_a_message_becomes_an_option(line, is_for_many, text):
     [
         "send --all",
         "send --all --topic gpu text",
+        "send --topic a --topic b text",
+        "send --all --node a --node b text",
+        "send --all 'stop now' --node gpu",
+        "ask --all 'what now?' --from me --wait 1s",
         "send --node gpu web text",
         "send --colleagues web text",
         "send --all --node '' text",
