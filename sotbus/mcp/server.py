@@ -102,7 +102,8 @@ class McpServer:
         self._open_client = open_client
         self._out = out
         self._nursery = nursery
-        self._tools = {tool.operation.name: tool for tool in TOOLS if not (reply_only and tool.operation.begins)}
+        omitted = [tool for tool in TOOLS if reply_only and (tool.operation.begins or tool.invites_mail)]
+        self._tools = {tool.operation.name: tool for tool in TOOLS if tool not in omitted}
         self._threads = trio.CapacityLimiter(THREADS)
         self._reading = trio.Lock()
         self._shown = trio.Event()  # set once the last mail is written and marked read; prevents duplicates

@@ -103,11 +103,14 @@ class Tool:
     If ``has_mail`` is true, the tool's result contains messages, and is returned only as escaped text. MCP also allows
     a structured copy of a result, but agent programs would then show the model that copy, unescaped. A message could
     then pose as something other than mail.
+
+    A tool that ``invites_mail`` lets an agent choose what it receives, so ``--reply-only`` omits it.
     """
 
     operation: PublishedOperation
     run: Callable[[Call], dict[str, Any]]
     has_mail: bool = False
+    invites_mail: bool = False
 
 
 def _list(call: Call) -> dict[str, Any]:
@@ -134,6 +137,11 @@ def _with_advice(call: Call, sent: dict[str, Any]) -> dict[str, Any]:
 def _track(call: Call) -> dict[str, Any]:
     job = call.node.call(TrackRequest(**call.given, needs_session=True))
     return job if call.given.get("to") else {**job, "note": advice.for_job(call.client)}
+
+
+def _topics(call: Call) -> dict[str, Any]:
+    _, topics = set_topics(call.client, call.given["topics"])
+    return {"topics": topics}
 
 
 def _ask(call: Call) -> SendResult:
@@ -194,7 +202,7 @@ TOOLS = (
     Tool(OPERATIONS["ack"], _ack),
     Tool(OPERATIONS["message"], lambda call: call.node.call(MessageRequest(**call.given))),
     Tool(OPERATIONS["track"], _track),
-    Tool(OPERATIONS["topics"], lambda call: {"topics": set_topics(call.client, call.given["topics"])[1]}),
+    Tool(OPERATIONS["topics"], _topics, invites_mail=True),
     Tool(OPERATIONS["resolve"], lambda call: call.node.call(ResolveRequest(**call.given))),
     Tool(OPERATIONS["node"], lambda call: call.node.call(NodeRequest())),
 )
