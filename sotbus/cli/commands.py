@@ -1810,7 +1810,7 @@ def _mcp(parser: Parser) -> None:
     )
     parser.add("action", "print client settings instead of running the server", nargs="?", choices=("config",))
     parser.add("program", "the client to print settings for", nargs="?", choices=_Agents((*BUNDLED, "json")))
-    parser.flag("--reply-only", "omit the tools that start a conversation (send, ask and track)")
+    parser.flag("--reply-only", "omit the tools that start a conversation (send, ask and track), and topics")
 
 
 @command(FOR_PROGRAMS, "bridge", "connect standard input and output to the node")
