@@ -55,9 +55,9 @@ from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.fan_out import SendManyRequest
-from sotbus.wire.listing import check_topic
 from sotbus.wire.message import check_text, stamp, to_valid_unicode, wrong_type
 from sotbus.wire.operations import AckRequest, FileRequest, MessageRequest, SendRequest, TrackRequest
+from sotbus.wire.topics import check_topic
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -263,7 +263,7 @@ class NodeClient:
         if down:  # an MCP server of 0.3.0 may run this with its own RecipientsRequest
             request.down = True
         if topic:
-            from sotbus.wire.listing import check_topic
+            from sotbus.wire.topics import check_topic
 
             check_topic(topic)
             request.topic = topic

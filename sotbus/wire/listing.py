@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
-from sotbus.wire.message import MAX_TOPIC, is_topic, shown, to_valid_unicode
+from sotbus.wire.message import shown, to_valid_unicode
+from sotbus.wire.topics import check_topic
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from sotbus.wire.results import Listed
 
 LIVE, BUSY, PARKED, IDLE, ALL = STATUSES = ("live", "busy", "parked", "idle", "all")
@@ -30,22 +29,6 @@ MAX_SUMMARY = 200
 
 MAX_PROJECT = 64
 """Maximum length of a project's name in a list of recipients, in characters."""
-
-
-MAX_TOPICS = 100
-"""Maximum number of a session's topics. A list of recipients omits further ones."""
-
-
-def check_topic(text: str) -> None:
-    """Check a topic that a caller has given. *Errors*: BadRequest."""
-    if not is_topic(text):
-        hint = f"a topic has 1 to {MAX_TOPIC} printable characters, and no space at either end"
-        raise BadRequest(f"{quoted(text)} is not a valid topic", hint=hint)
-
-
-def listed_topics(words: Iterable[str]) -> list[str]:
-    """Return the topics that a list of recipients shows, given the words in a registry entry or a peer's row."""
-    return [topic for word in words if is_topic(topic := word.strip())][:MAX_TOPICS]
 
 
 def project_name(folder: str) -> str:

@@ -249,16 +249,10 @@ def written(value: Mapping[str, Any]) -> str:
 MANY, TOPIC = "many", "topic"
 """The fields of a copy of a message to many: that others got it too, and the topic, unless it went to all agents."""
 
-MAX_TOPIC = 100
-"""Maximum length of a topic, in characters."""
-
-
-def is_topic(text: str) -> bool:
-    """Check that a text can be a topic: short, printable and without surrounding spaces."""
-    return 0 < len(text) <= MAX_TOPIC and text == text.strip() and shown(text) == text
-
 
 def _topic(given: object) -> str:
+    from sotbus.wire.topics import is_topic
+
     if not isinstance(given, str) or not is_topic(given):
         raise BadRequest(f"'sotbus.{TOPIC}' is not a valid topic: {quoted(given)}; nothing was filed")
     return given

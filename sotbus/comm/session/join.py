@@ -579,8 +579,7 @@ class _Claim:
 
 def _warn_of_unlisted_topics(client: Client, expertise: Sequence[str]) -> None:
     """Warn of any words that cannot be topics. They are still stored, since sot-comm has no limits."""
-    from sotbus.wire.listing import MAX_TOPICS, listed_topics
-    from sotbus.wire.message import MAX_TOPIC
+    from sotbus.wire.topics import MAX_TOPIC, MAX_TOPICS, listed_topics
 
     if len(listed_topics(map(str, expertise))) < len(expertise):
         limits = f"at most {MAX_TOPICS}, of 1 to {MAX_TOPIC} printable characters"

@@ -6,7 +6,7 @@ from sotbus.comm.session.record import OwnRecordEditor, load_own_record
 from sotbus.comm.session.register import parse_expertise
 from sotbus.comm.session.work_state import edit_own_entry
 from sotbus.errors import TooLarge
-from sotbus.wire.listing import MAX_TOPICS, check_topic
+from sotbus.wire.topics import MAX_TOPICS, check_topic
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -20,10 +20,10 @@ from sotbus.node.peers.links import LIST_S
 from sotbus.node.send.repeats import IdempotencyKey
 from sotbus.node.values import FEDERATED_S, GRACE_S, hung
 from sotbus.wire.fan_out import UNASKED, Copies, CopyResult
-from sotbus.wire.listing import check_topic
 from sotbus.wire.message import MANY, TOPIC, check_text
 from sotbus.wire.operations import SendRequest
 from sotbus.wire.response import refusal_payload
+from sotbus.wire.topics import check_topic
 
 if TYPE_CHECKING:
     from sotbus.node.handlers.agents import AgentService

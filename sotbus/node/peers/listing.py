@@ -22,10 +22,11 @@ from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Unavailable
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import seconds
-from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter, listed_topics, project_name
+from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter, project_name
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.peer_operations import PeerRecipients
 from sotbus.wire.results import Listed, NodeAnswer
+from sotbus.wire.topics import listed_topics
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

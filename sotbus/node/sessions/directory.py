@@ -18,8 +18,9 @@ from sotbus.node.sessions.shortest import by_label, is_typable
 from sotbus.resolve.directory import Claim, Directory, ServiceStatus
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, ResolvedTarget, resolve
 from sotbus.resolve.nodes import KnownNode
-from sotbus.wire.listing import PARKED, Filter, listed_topics, project_name, service_state
+from sotbus.wire.listing import PARKED, Filter, project_name, service_state
 from sotbus.wire.results import Listed
+from sotbus.wire.topics import listed_topics
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
