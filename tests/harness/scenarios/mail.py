@@ -110,7 +110,8 @@ def inspector(box):
     assert {tool["name"] for tool in listed} == set(OPERATIONS)
     values = {"to": "person", "text": "x", "id": box.json("send", "person", "hello")["id"], "wait": "1s"}
     values["job"] = f"pid:{os.getpid()}"
+    values["topics"] = "gpu"
     for tool in listed:
-        names = tool["inputSchema"]["required"] + (["wait"] if tool["name"] == "ask" else [])
+        names = tool["inputSchema"]["required"] + {"ask": ["wait"], "send": ["to"]}.get(tool["name"], [])
         arguments = [word for name in names for word in ("--tool-arg", f"{name}={values[name]}")]
         assert not inspect("tools/call", "--tool-name", tool["name"], *arguments).get("isError")
