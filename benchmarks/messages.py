@@ -72,9 +72,9 @@ def receipts(base: Path) -> None:
     index = MessageIndex(state, {kind: place.client("reader").with_folder(folder) for kind, folder in folders.items()})
     index.update()
     named = ((number, _id(number), _id(number - 1)) for number in range(1, RECORDS + 1))
-    rows = ((own, "instance", "u", number, 0, own, re, "v", "n", "", "2026", "", "") for number, own, re in named)
+    rows = ((own, "instance", "u", number, 0, own, re, "v", "n", "", "2026", "", "", "") for number, own, re in named)
     with index._transaction() as database:
-        database.executemany(f"INSERT INTO messages VALUES ({', '.join('?' * 13)})", rows)
+        database.executemany(f"INSERT INTO messages VALUES ({', '.join('?' * 14)})", rows)
     messages = MessageQueries(Receipts(index, store, MuteLists(store, time.time), time.time, "n"))
     sender = claimed("v", "n")
     times = [timed(partial(messages.facts, sender, _id(1 + number * 997 % RECORDS))) for number in range(ROUNDS)]
