@@ -27,15 +27,21 @@ LAST_LOOK_S = 0.2
 
 def no_recipient(request: SendManyRequest) -> Refused:
     """Build the error for a message that has found nobody, for the interfaces on which that is a failure."""
-    where = f" on {request.node}" if request.node else "" if request.colleagues else " on your boxes"
     if request.topic is None:
-        why = f"no {'' if request.as_person else 'other '}running agent was found{where}"
+        who = "running agent"
         hint = "run 'sotbus recipients' to see who is there"
     else:
-        why = f"no {'' if request.as_person else 'other '}running session with this topic was found{where}"
+        who = "running session with this topic"
         hint = "'sotbus recipients' shows the topics; a session sets its own with 'sotbus status --topics LIST'"
-    if "," in (request.topic or ""):
-        hint = "a message has one topic; send it to each in turn"
+        if "," in request.topic:
+            hint = "a message has one topic; send it to each in turn"
+    if not request.as_person:
+        who = f"other {who}"
+    why = f"no {who} was found"
+    if request.node:
+        why += f" on {request.node}"
+    elif not request.colleagues:
+        why += " on your boxes"
     return Refused(f"{why}; nothing was sent", "not_found", hint=hint)
 
 
