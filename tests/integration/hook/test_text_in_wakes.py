@@ -225,14 +225,11 @@ def test_five_agents_that_all_answer_with_all_are_paused_and_the_person_still_wa
                 turns.append(agent.context)
                 assert agent.run("send", "--all", "me too")[0] == 0
                 agent.finish()
-        return paused.items() <= desk.nodes.state()["not_woken"].items()
+        return len(paused.items() & desk.nodes.state()["not_woken"].items())
 
-    def answer_all_or_keep_talking():
-        is_over = answer_all()
-        desk.sender.run("send", "--all", "anybody?")  # one that has read everything shows no pause
-        return is_over
-
-    until(answer_all_or_keep_talking)
+    until(lambda: answer_all() >= 4)  # the last to speak has no unread mail, and so is not listed
+    desk.sender.run("send", "--all", "anybody?")
+    until(lambda: answer_all() == 5)
     assert 5 <= len(turns) <= 5 * 3
     assert ' to="all agents"' in turns[0]
     assert not any(agent.take_wake() for agent in agents)
