@@ -18,13 +18,17 @@ class SotbusError(Exception):
     """The base class of every error that sotbus raises deliberately.
 
     ``code`` is for programs and does not change; ``hint`` is a remedy or ``""``. With ``outcome_unknown`` the request
-    may have been carried out despite the error.
+    may have been carried out despite the error. ``subcode`` tells apart some errors that have the same code, and
+    ``raised_by`` names the node that raised the error, if that is another one.
     """
 
     code = "internal"
     exit_status = EX_FAILED
     hint = ""
     outcome_unknown = False
+    subcode = ""
+    raised_by = ""
+    unknown_field = ""  # the field of a request that the node does not know
 
     def __init__(self, text: str, *, hint: str = "", outcome_unknown: bool = False) -> None:
         super().__init__(text)

@@ -13,7 +13,7 @@ from sotbus.client import waiting
 from sotbus.client.connection import RESTART_HINT
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.foreground import Foreground
-from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, BadRequest, Refused, SotbusError, TooLarge
+from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError, TooLarge
 from sotbus.machine.pinned_code import pin_code
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.operations import MUTUAL_ASK
@@ -110,7 +110,7 @@ def _send_anonymously(client: Client, given: Namespace, text: str, wait_s: float
     try:
         return send_request(client, given, given.targets[0], text, wait_s=wait_s)
     except Refused as error:
-        if error.code == BadRequest.code and "wait_s" in str(error):
+        if error.unknown_field == "wait_s":
             why = f"the running node is too old for an ask without a session; {NOTHING_SENT}"
             raise Refused(why, error.code, hint=RESTART_HINT) from error
         raise

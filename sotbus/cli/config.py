@@ -102,9 +102,9 @@ def _check(given: Namespace, here: Box) -> int:
         files = _with_partner(named, here.declared_host)
         try:
             problems, ignored = _problems(*files)
-        except ConfigError as error:
-            file = next((file for file in files if str(error).startswith(f"{file}: ")), named)
-            problems, ignored = [Problem(file or "", None, str(error).removeprefix(f"{file}: "))], []
+        except configuration.UnreadableConfig as error:
+            problems = [Problem(error.path, None, error.problem)]
+            ignored = []
         ignored += _missed_edits(files[0], here.declared_host)
         found = [file for file in files if file and (file == named or os.path.lexists(file))]
         if not (found or given.json):
@@ -182,7 +182,7 @@ def _server(given: Namespace, here: Box) -> int:
 
 
 def _problems(file: str | None, supplement: str) -> tuple[list[Problem], list[Problem]]:
-    """Return all problems of a config and its plugins, and its ignored keys. *Errors*: ConfigError if unreadable."""
+    """Return all problems of a config and its plugins, and its ignored keys. *Errors*: UnreadableConfig."""
     from sotbus.plugin.manager import Plugins
 
     config, problems = configuration.read(file, None, supplement)

@@ -7,7 +7,7 @@ from argparse import Namespace
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.comm.session import join, register
-from sotbus.comm.session.client import Client
+from sotbus.comm.session.client import NO_HANDLE, Client
 from sotbus.errors import NotJoined, SotbusError
 
 
@@ -71,7 +71,7 @@ def run_leave(given: Namespace) -> int:
         try:
             client.identity(check=False)
         except NotJoined as error:
-            if not str(error).startswith("Not joined"):
+            if error.subcode != NO_HANDLE:
                 raise
             output.answer("Not joined — nothing to do.")
             return 0

@@ -16,7 +16,7 @@ from sotbus.errors import BadRequest, Busy, NeedsNode, Refused, SotbusError, Too
 from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_credentials
 from sotbus.package import __version__
 from sotbus.text import bounded
-from sotbus.wire import message
+from sotbus.wire import message, subcodes
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
 from sotbus.wire.response import FILE_FAILED, read_response
 
@@ -59,9 +59,6 @@ On a Unix socket, poll(2) cannot wait for room in the backlog.
 UNKNOWN = "the outcome is unknown: the node may have carried out the request"
 
 NOTHING_SENT = "nothing was sent"
-
-STOPPING = "the node is stopping; nothing was done"
-"""The text with which a stopping node refuses a request. Its code, ``busy``, has other causes too."""
 
 RESTART_HINT = "run 'sotbus node restart', or restart 'sotbus serve' if you started the node that way"
 
@@ -182,7 +179,7 @@ class NodeConnection:
 
     def was_ignored(self, error: Refused) -> bool:
         """Check whether this connection's only request has failed without effect, because the node is going away."""
-        return str(error) == STOPPING or (isinstance(error, NoResponse) and self.has_unread)
+        return is_stopping(error) or (isinstance(error, NoResponse) and self.has_unread)
 
     def why_not_greeted(self) -> str:
         """Return the reason why :meth:`greet` failed."""
@@ -230,16 +227,23 @@ class NodeConnection:
             except ValueError as invalid:
                 text = f"the daemon sent an invalid response: {invalid}"
                 raise _error(Refused, request, text, unknown=True) from None
+        from sotbus.wire import legacy
+
         hint = RESTART_HINT if request.for_agents and response.code == "unknown_op" else response.hint
         if request.for_agents and response.code == BadRequest.code and (problem := version_problem(self.version)):
             hint = f"{problem}; {RESTART_HINT}"  # the daemon might be too old for this request
         unknown = response.outcome_unknown
-        if not self.version and response.code == FILE_FAILED:  # sot-comm's daemon has only words for a silent box
-            unknown |= "did not answer" in response.error
+        if not self.version and response.code == FILE_FAILED:
+            unknown |= legacy.is_outcome_unknown(response.error)
         error = _error(Refused, request, response.error, response.code, hint, unknown=unknown)
         for name in ("candidates", "nodes"):
             if isinstance(listed := response.payload.get(name), list):
                 setattr(error, name, tuple(map(str, listed)))
+        for name in ("subcode", "raised_by", "unknown_field"):
+            value = response.payload.get(name)
+            setattr(error, name, value if isinstance(value, str) else "")
+        if self.version != __version__:
+            legacy.add_fields(error)
         error.unattested = response.payload.get("unattested") is True
         error.no_session = response.payload.get("no_session") is True
         raise error
@@ -253,6 +257,12 @@ class NodeConnection:
             return _error(Refused, request, text, code, NOTHING_SENT, unknown=False)
         why = f": {self.ended}" if self.ended else ""
         return _error(NoResponse, request, f"the daemon did not answer at unix:{self.path}{why}", unknown=written)
+
+
+def is_stopping(error: SotbusError) -> bool:
+    """Check whether this box's node has refused a request because it is stopping."""
+    # A waiting command of an older release loads this file beside errors that lack these fields.
+    return getattr(error, "subcode", "") == subcodes.STOPPING and not error.raised_by
 
 
 def wait_for(request: Request[Any]) -> float:

@@ -14,10 +14,10 @@ from sotbus.client.connection import (
     HELLO_ID,
     NO_SIGNAL,
     RESPONSE_WAIT_S,
-    STOPPING,
     NoDaemonError,
     ProtocolMismatch,
     encode,
+    is_stopping,
     wait_for,
 )
 from sotbus.client.waiting import LONG_POLL_S, AfterSend, first_reply, until_state
@@ -98,7 +98,7 @@ class KeptConnections:
             if not await self._in_thread(partial(self._node.negotiate, request.for_agents, deadline)):
                 raise
         except Refused as error:
-            if not (request.for_agents and str(error) == STOPPING):
+            if not (request.for_agents and is_stopping(error)):
                 raise
             self._open[request.for_agents].retire()
         finally:

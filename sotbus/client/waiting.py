@@ -6,8 +6,8 @@ import time
 
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
 from sotbus.errors import Busy, NeedsNode, Refused, SotbusError
-from sotbus.wire import message
-from sotbus.wire.operations import EXPIRED, MUTUAL_ASK, FirstReplyRequest, MessageRequest, RepliesRequest
+from sotbus.wire import legacy, message, subcodes
+from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest, RepliesRequest
 from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
 
 TYPE_CHECKING = False
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from sotbus.client.node import NodeClient
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Receipt, SendResult
+    from sotbus.wire.results import Fact, Receipt, SendResult
 
     T = TypeVar("T")
 
@@ -43,7 +43,7 @@ LATER_IN_FEED = "'sotbus human feed' will show a later reply"
 
 def is_temporary(error: SotbusError) -> bool:
     """Return whether a query failed only because the node was down, stopped or slow, so that a wait should go on."""
-    is_expired = str(error).startswith(EXPIRED)  # older nodes give it the code of a failed send
+    is_expired = getattr(error, "subcode", "") == subcodes.EXPIRED  # older nodes give it the code of a failed send
     return is_expired or error.code in (NeedsNode.code, Busy.code) or error.outcome_unknown or type(error) is NoResponse
 
 
@@ -123,14 +123,18 @@ async def until_state(
             if any(fact.state in wanted for fact in receipt.facts):
                 return receipt
             if receipt.state == RETURNED:
-                why = receipt.facts[0].by
-                is_unsure = why.startswith(OUTCOME_UNKNOWN)
-                raise Refused(f"the message {message_id} was returned: {why}", RETURNED, outcome_unknown=is_unsure)
+                raise _describe_return(message_id, receipt.facts[0])
         if time.monotonic() >= end:
             return None
         if not is_first:
             await sleep(max(0.0, min(began + POLL_S, end) - time.monotonic()))
         is_first = False
+
+
+def _describe_return(message_id: str, fact: Fact) -> Refused:
+    reason = fact.get("reason") or legacy.return_reason(fact.by)
+    text = f"the message {message_id} was returned: {fact.by}"
+    return Refused(text, RETURNED, outcome_unknown=reason == OUTCOME_UNKNOWN)
 
 
 def wait_for(

@@ -52,6 +52,15 @@ _TEXT = bytes([0x09, 0x0A, *range(0x20, 0x7F), *range(0x80, 0x100)])
 """The bytes allowed in a TOML comment, plus newline."""
 
 
+class UnreadableConfig(ConfigError):
+    """The file at ``path`` cannot be read. ``problem`` says so without its name."""
+
+    def __init__(self, path: str, cause: OSError) -> None:
+        self.path = path
+        self.problem = f"cannot be read: {cause.strerror or cause}"
+        super().__init__(f"{path}: {self.problem}")
+
+
 class Config:
     """The typed settings of one box. Each attribute holds the value of a key in the file, or its default.
 
@@ -240,7 +249,7 @@ def is_there(path: str) -> bool:
     except (FileNotFoundError, NotADirectoryError):
         return False
     except OSError as error:
-        raise ConfigError(f"{path}: cannot be read: {error.strerror or error}") from error
+        raise UnreadableConfig(path, error) from error
     return True
 
 
@@ -354,7 +363,7 @@ def read(path: str | None, cache: str | None = None, supplement: str | None = No
             if name is not None and not has_no_key(data := read_whole(name)):
                 contents[name] = data
         except OSError as error:
-            raise ConfigError(f"{name}: cannot be read: {error.strerror or error}") from error
+            raise UnreadableConfig(str(name), error) from error
     if not contents:
         return config, []
     from sotbus.config.config_file import merge, parse_files

@@ -144,9 +144,10 @@ class Request(Generic[R]):
             payload = {name: payload[name] for name in cls.fields if name in payload}
         for name, value in payload.items():
             if name not in cls.fields:
-                raise BadRequest(
-                    f"{cls.op}: unknown field {quoted(name)}; valid fields: {', '.join(cls.fields) or 'none'}"
-                )
+                valid = ", ".join(cls.fields) or "none"
+                refusal = BadRequest(f"{cls.op}: unknown field {quoted(name)}; valid fields: {valid}")
+                refusal.unknown_field = name
+                raise refusal
             try:
                 convert(cls.fields[name], value)
             except ValueError:

@@ -22,9 +22,6 @@ NOTICE = "agent.send"
 PROBE = "sotbus:probe"
 """The label of the temporary test sessions that ``sotbus doctor --probe`` creates. Their handles begin with it too."""
 
-EXPIRED = "request expired"
-"""The start of the error text for a request that waited too long while the node's process was stopped."""
-
 MUTUAL_ASK = "mutual_ask"
 """The error code that ends a wait for a reply from a session that is itself waiting for the caller's reply."""
 
@@ -349,11 +346,10 @@ class SendRequest(Request[results.SendResult], op="send", is_mail=True):
         return not self.to.startswith("@")
 
     def for_older_node(self, refusal: "SotbusError") -> "SendRequest | None":
-        if refusal.code != BadRequest.code:
-            return None
-        if self.wait_s and "wait_s" in str(refusal):  # first, because the text also lists the valid fields
+        unknown = getattr(refusal, "unknown_field", "")  # a waiting send of 0.3.0 has its own errors
+        if self.wait_s and unknown == "wait_s":
             return self.replace(wait_s=0) if self.sender is None else None  # it would not give a script its reply
-        if self.describe and "describe" in str(refusal):
+        if self.describe and unknown == "describe":
             return self.replace(describe=False)
         return None
 

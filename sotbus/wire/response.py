@@ -26,6 +26,9 @@ FILE_FAILED = "file_failed"
 MAX_CODE = 64
 """Maximum length of an error code, in characters. A longer code is ignored."""
 
+MAX_NODE = 512
+"""Maximum length of the name of the node that raised an error, in characters. A longer name is ignored."""
+
 MAX_WORDS = 4096
 """Maximum length of an error message or hint from another program, in characters. The rest is cut off."""
 
@@ -35,9 +38,10 @@ class Response:
 
     ``error`` is None on success, and otherwise the reason, in the daemon's own words if it gave any. ``code`` is the
     daemon's error code, or ``""``. ``outcome_unknown`` means that the request may have succeeded despite the error.
+    ``subcode`` and ``raised_by`` are as in :class:`~sotbus.errors.SotbusError`.
     """
 
-    __slots__ = ("code", "error", "hint", "outcome_unknown", "payload")
+    __slots__ = ("code", "error", "hint", "outcome_unknown", "payload", "raised_by", "subcode")
 
     def __init__(
         self,
@@ -53,6 +57,8 @@ class Response:
         self.outcome_unknown = outcome_unknown
         self.hint = hint
         self.payload: Mapping[str, Any] = payload or {}
+        self.subcode = _read_name(self.payload, "subcode", MAX_CODE)
+        self.raised_by = _read_name(self.payload, "raised_by", MAX_NODE)
 
     @property
     def ok(self) -> bool:
@@ -61,8 +67,19 @@ class Response:
     def check(self) -> None:
         """Check that the request succeeded. *Errors*: :class:`Refused` with the reason, its code and the hint."""
         if self.error is not None:
-            code = self.code or FILE_FAILED
-            raise Refused(self.error, code, hint=self.hint, outcome_unknown=self.outcome_unknown)
+            raise self.as_error(self.error, self.code or FILE_FAILED)
+
+    def as_error(self, text: str, code: str) -> Refused:
+        """Build an error that has this text and code, and the other fields of this refusal."""
+        error = Refused(text, code, hint=self.hint, outcome_unknown=self.outcome_unknown)
+        error.subcode = self.subcode
+        error.raised_by = self.raised_by
+        return error
+
+
+def _read_name(payload: Mapping[str, Any], key: str, max_length: int) -> str:
+    name = payload.get(key)
+    return name if isinstance(name, str) and len(name) <= max_length else ""
 
 
 def read_response(payload: object, who: str) -> Response:
@@ -73,10 +90,10 @@ def read_response(payload: object, who: str) -> Response:
     :param who: the name of the responder, for that error's message.
     """
     if isinstance(payload, dict) and (error := payload.get("error")) is not None:
-        code, hint = payload.get("code"), payload.get("hint")
+        hint = payload.get("hint")
         return Response(
             error_text(error),
-            code if isinstance(code, str) and len(code) <= MAX_CODE else "",
+            _read_name(payload, "code", MAX_CODE),
             outcome_unknown=payload.get("outcome_unknown") is True,
             hint=hint[:MAX_WORDS] if isinstance(hint, str) else "",
             payload=payload,
@@ -92,6 +109,9 @@ def refusal_payload(error: SotbusError) -> dict[str, Any]:
     if error.outcome_unknown:
         payload["outcome_unknown"] = True
     payload |= {name: True for name in ("unattested", "no_session") if getattr(error, name, False)}
+    for name in ("subcode", "raised_by", "unknown_field"):
+        if value := getattr(error, name):
+            payload[name] = error_text(to_valid_unicode(value))
     if error.hint:
         payload["hint"] = error_text(to_valid_unicode(error.hint))
     if retry_after_s := getattr(error, "retry_after_s", 0):

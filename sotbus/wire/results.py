@@ -547,9 +547,12 @@ class Resolved(Result):
 
 
 class Fact(Result):
+    """An entry of a receipt. ``by`` is for people. ``reason`` tells programs why it is ``returned`` or ``unknown``."""
+
     state: str
     at: str
     by: str
+    reason: str = ""
 
 
 class RecipientState(Result):

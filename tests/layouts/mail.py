@@ -192,10 +192,17 @@ def wake(sender, recipient, target, text):
 
 
 def held(sender, recipient, target, text):
+    """A new message and a reply both wait while the recipient's node is stopped."""
+    earlier = text.replace("/", ":")
+    recipient.terminal.run("send", f"{sender.terminal.handle}@{sender.name}", earlier, says="delivered")
+    question = sender.terminal.read(earlier)
     yield recipient.stop_node
     result = sender.terminal.run("send", target, text, status=None)
+    reply = sender.terminal.run("reply", question.id, f"re {earlier}", status=None)
     yield recipient.start_node
     assert "held -> " in result, result
+    assert "held -> " in reply, reply
+    recipient.terminal.read(f"re {earlier}")
     answer(recipient.agent, sender.terminal, text)
     yield
     sender.terminal.read(f"re {text}")

@@ -98,6 +98,20 @@ def test_only_the_notices_module_has_sql_for_its_table():
     assert modules_with(rf"\b(TABLE|ON){table}") == {"sotbus.node.store.database"}
 
 
+def searches_of_errors(source):
+    """The expressions that look for words in the text of an error. Cutting a text only formats it."""
+    text = r"str\((\w*error|refusal|failure)\)|\w*response\.error"
+    patterns = rf"({text})\.(startswith|endswith|find)\(.*|.* in ({text})|({text}) [=!]= ['A-Z].*"
+    found = (ast.unparse(node) for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call | ast.Compare))
+    return [expression for expression in found if re.fullmatch(patterns, expression)]
+
+
+def test_only_legacy_modules_decide_by_the_words_of_an_error():
+    assert searches_of_errors("str(error).startswith('x'), 'x' in str(refusal), str(error) == STOPPING") != []
+    own = {module: path for module, path in SOURCES.items() if package_of(module) and path.name != "legacy.py"}
+    assert {(module, use) for module, path in own.items() for use in searches_of_errors(path.read_text())} == set()
+
+
 PLATFORM_NAMES = re.compile(
     r"IS_MACOS|sys\.platform|platform\.system|.*\.sysname|.*inotify_\w+|.*pidfd_\w+|.*\.(epoll|kqueue)"
     r"|(time\.)?CLOCK_(BOOTTIME|MONOTONIC)|.*(SO_PEERCRED|F_FULLFSYNC|fdatasync|SC_CLK_TCK)|psutil(\..*)?"

@@ -40,16 +40,18 @@ class Obstacle:
     holder, or another process that began to remove the lock.
 
     ``remedy`` selects the advice in the error message. It is ``held`` if the holder is known, ``by_hand`` if only the
-    user can remove the lock, or ``unread`` if the lock file could not be read.
+    user can remove the lock, or ``unread`` if the lock file could not be read. ``may_be_clone`` is true if the blocker
+    may run on another machine with this one's names.
     """
 
-    __slots__ = ("blocker", "holder", "remedy", "why")
+    __slots__ = ("blocker", "holder", "may_be_clone", "remedy", "why")
 
     def __init__(self, remedy: str, why: str, holder: Holder | None = None, blocker: Holder | None = None) -> None:
         self.remedy = remedy
         self.why = why
         self.holder = holder
         self.blocker = blocker or holder
+        self.may_be_clone = False
 
     def failure(self, path: str) -> RegistryLockFailed:
         """Build the error for the lock at ``path``, in the same words as the sot-comm scripts."""
@@ -73,7 +75,7 @@ class Obstacle:
             if not self.blocker.provable:
                 text += f" No box can prove its death: if you know that it is dead, remove {path} by hand and retry."
         hint = ""
-        if why.endswith(MAYBE_A_CLONE):
+        if self.may_be_clone:
             hint = f"{REMEDY}; if there is no other machine, remove {path} by hand"
         return RegistryLockFailed(f"FAILED: {text}", hint=hint)
 
@@ -127,12 +129,14 @@ class Reclaim:
                 return Obstacle("held", UNFINISHED, holder, latest)
             state, why = self._state_of_last(chain)
             if state != DEAD:
+                if len(chain) == 1 and self._mount_doubt is not None:
+                    why = self._mount_doubt
+                obstacle = Obstacle("held", why, holder, latest)
+                obstacle.may_be_clone = why == MAYBE_A_CLONE
                 if len(chain) > 1:
                     described = f"{latest.name} pid {latest.pid}"
-                    why = f"it is dead, but its reclaim by {described} did not finish: {why}"
-                elif self._mount_doubt is not None:
-                    why = self._mount_doubt
-                return Obstacle("held", why, holder, latest)
+                    obstacle.why = f"it is dead, but its reclaim by {described} did not finish: {why}"
+                return obstacle
             if len(chain) == 1 and self._read_holder() != holder:
                 raise GoneError  # its holder released it and ended after its record was read
             if not latest.names_a_file:

@@ -54,6 +54,10 @@ A more recent file could change again and keep the same time.
 """
 
 
+class RegistryMissing(RegistryUnreadable):
+    """The registry does not exist."""
+
+
 class Registry:
     """A comm folder's registry. Every query reads the file again, so results are never out of date."""
 
@@ -204,7 +208,7 @@ class Registry:
                 return data
         except FileNotFoundError:
             if self._is_missing():
-                raise RegistryUnreadable(f"{path} is missing") from None
+                raise RegistryMissing(f"{path} is missing") from None
         except OSError:
             data = b""
         reason = "it is empty"

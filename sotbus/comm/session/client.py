@@ -30,6 +30,9 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
     from sotbus.machine.processes import ProcessId
 
+NO_HANDLE = "no_handle"
+"""The ``subcode`` of a session that has not joined, unlike one that may no longer use its handle."""
+
 
 def _make_registry(context: Context) -> Registry:
     from sotbus.comm.registry.registry import Registry
@@ -40,6 +43,12 @@ def _make_registry(context: Context) -> Registry:
 def _not_joined(_client: Client) -> NotJoined:
     """Return the error for a session without a handle, worded as in the sot-comm scripts."""
     return NotJoined("Not joined — run comm-join.sh first.", hint="run 'sotbus join'")
+
+
+def _without_handle(error: NotJoined) -> NotJoined:
+    """Mark the error of a session that has no handle at all, and return it."""
+    error.subcode = NO_HANDLE
+    return error
 
 
 class Client(Context):
@@ -264,11 +273,9 @@ class Client(Context):
         if shared is not None and shared.root == root and agents is not None:
             entry = Entry.find(agents, shared.handle)
             if entry is not None and session.is_outside(entry):
-                raise NotJoined(
-                    f"Not joined: @{shared.handle}, the handle last joined on this machine, belongs to "
-                    f"{describe_row(entry)}",
-                    hint="run 'sotbus join' to take another handle",
-                )
+                problem = f"@{shared.handle}, the handle last joined on this machine, belongs to {describe_row(entry)}"
+                refusal = NotJoined(f"Not joined: {problem}", hint="run 'sotbus join' to take another handle")
+                raise _without_handle(refusal)
             if entry is not None and session.may_adopt(entry):
                 self._check_still_ours(shared, entry)
                 if not entry.has_slot or session.recorded_by(entry) or not adopt or self._adopt(shared):
@@ -277,7 +284,7 @@ class Client(Context):
             from sotbus.comm.session import legacy
 
             legacy.warn_of_shared_self_file(session, self.notify)
-        raise self.not_joined(self)
+        raise _without_handle(self.not_joined(self))
 
     def _shared(self) -> SelfFile | None:
         """Return the handle and project that were last joined on this machine, from the file that its sessions share.

@@ -33,6 +33,7 @@ from sotbus.comm.session.record import (
 )
 from sotbus.errors import GateRefused, NeedsNode, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.machine.runtime_folder import find_node_sockets, socket_path
+from sotbus.wire import subcodes
 from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
@@ -87,7 +88,8 @@ def held_by_row(client: Client, handle: str) -> str:
     except SotbusError as error:
         if error.code == HELD_CODE:
             return str(error) or HELD_CODE
-        if not (isinstance(error, NeedsNode) or error.code in UNSUPPORTED_CODES or str(error).startswith("unknown op")):
+        is_unsupported = error.code in UNSUPPORTED_CODES or error.subcode == subcodes.UNKNOWN_OP
+        if not (isinstance(error, NeedsNode) or is_unsupported):
             why = shown(str(error))
             client.notify(f"warning: cannot ask the node whether another session holds @{handle}: {why}")
     return ""

@@ -13,6 +13,7 @@ from sotbus.comm.session.relay import endpoint_hint
 from sotbus.comm.settings import HUB
 from sotbus.errors import Busy, Refused, SotbusError
 from sotbus.machine.runtime_folder import NODE_LOCK, find_node_sockets, folders
+from sotbus.wire import subcodes
 from sotbus.wire.operations import StatusRequest
 
 if TYPE_CHECKING:
@@ -163,7 +164,7 @@ def _request_status(node: NodeClient) -> NodeView:
     try:
         found = node.call(StatusRequest(), ASK_S)
     except Refused as error:
-        if error.code in ("unknown_op", Busy.code) or str(error).startswith("unknown op"):
+        if error.code in ("unknown_op", Busy.code) or error.subcode == subcodes.UNKNOWN_OP:
             return NodeView(strange=str(error))
         if isinstance(error, NoResponse):
             return NodeView(problem=str(error))

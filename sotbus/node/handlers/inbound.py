@@ -99,6 +99,8 @@ class NodeInbound:
         finally:
             self._service.under_way -= 1
             _release(self._in_flight, peer)
+        if "error" in payload:
+            payload.setdefault("raised_by", self._service.name)
         return link_frames.encode_response(payload)
 
     async def _respond(self, peer: str, request: bytes, age_s: float) -> dict[str, Any]:

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-from sotbus.client.connection import STOPPING
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import RELAYED
@@ -45,12 +44,13 @@ from sotbus.node.values import (
 )
 from sotbus.package import __version__
 from sotbus.text import bounded, seconds
-from sotbus.wire import history, results
+from sotbus.wire import history, results, subcodes
 from sotbus.wire import operations as ops
 from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire.boxes import BoxesRequest, Needs, NeedsRequest, PeerBox, PeerSpokeBoxes
 from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
 from sotbus.wire.fields import Request
+from sotbus.wire.legacy import EXPIRED_WORDS, STOPPING_WORDS
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -165,7 +165,7 @@ class NodeService:
         try:
             operation = operation_for(name, caller.kind)
             if self.draining:
-                raise Busy(STOPPING)
+                raise _stopping()
             request = operation.read(payload)
             if age_s >= caller.waits_s and operation.bound_s < math.inf and name != ops.StatusRequest.op:
                 raise _expired(request, age_s, caller.waits_s)
@@ -450,15 +450,26 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
 """The handlers for other nodes' requests, for operations that local agents call by the same name with other fields."""
 
 
+def _stopping() -> Busy:
+    """Build the refusal of a node that is stopping."""
+    error = Busy(STOPPING_WORDS)
+    error.subcode = subcodes.STOPPING
+    return error
+
+
 def _expired(request: object, age_s: float, waits_s: float) -> SotbusError:
     """Build the refusal of a request whose caller may have given up on it."""
     text = (
-        f"{ops.EXPIRED}: it may be {age_s:.0f}s old and the sender's timeout is {seconds(waits_s)} "
+        f"{EXPIRED_WORDS}: it may be {age_s:.0f}s old and the sender's timeout is {seconds(waits_s)} "
         "(the node was suspended or overloaded)"
     )
+    error: SotbusError
     if isinstance(request, Request) and request.is_mail:
-        return FilingFailed(f"{text}; nothing was filed")
-    return Busy(text, hint="try again")
+        error = FilingFailed(f"{text}; nothing was filed")
+    else:
+        error = Busy(text, hint="try again")
+    error.subcode = subcodes.EXPIRED
+    return error
 
 
 def operation_for(name: str, kind: str) -> Operation[NodeService, Any]:

@@ -24,9 +24,10 @@ from sotbus.label import ANONYMOUS as ANON
 from sotbus.node.filing.unread_limit import MailboxFull
 from sotbus.node.held import wording
 from sotbus.node.messages.held_table import NO_ATTEMPT, Attempt
-from sotbus.node.messages.receipts import FILED, UNKNOWN
+from sotbus.node.messages.receipts import FILED
 from sotbus.node.send.admission import RateLimited
-from sotbus.node.send.held import is_said_by, is_unreachable
+from sotbus.node.send.outages import is_unanswered
+from sotbus.node.send.remote import NO_ANSWER
 from sotbus.node.tasks import CRASH_RETRY_S, Step
 from sotbus.node.values import FEDERATED_S, Dispatch, Outgoing, Sender
 from sotbus.plugin.protocols import NotSentError
@@ -239,7 +240,7 @@ class Courier:
             progress.declined = record.number, count + 1 if number == record.number else 1
             if progress.declined[1] < MAX_NOT_SENT:
                 raise error
-        elif error.code == RateLimited.code or is_unreachable(error, queue.peer, queue.node):
+        elif is_unanswered(error, queue.peer, queue.node):
             raise error
         elif error.code in BLOCKING:
             queue.why = _without_outcome(error)
@@ -255,12 +256,10 @@ class Courier:
         try:
             receipt = await self._remote.ask_receipt(letter.crossing, trio.current_time() + FEDERATED_S)
         except SotbusError as error:
-            is_silent = error.code == RateLimited.code or is_unreachable(error, record.peer, record.node)
-            return None if is_silent else False
-        facts = {fact.state: fact.by for fact in receipt.facts}
-        if FILED in facts or receipt.state == FILED:
+            return None if is_unanswered(error, record.peer, record.node) else False
+        if receipt.state == FILED or any(fact.state == FILED for fact in receipt.facts):
             return True
-        return False if is_said_by(record.node, facts.get(UNKNOWN, ""), record.peer) else None
+        return None if any(fact.reason == NO_ANSWER for fact in receipt.facts) else False
 
     def _confirm(self, queue: HeldQueue, letter: HeldLetter) -> None:
         """Record that an earlier attempt did file a message."""

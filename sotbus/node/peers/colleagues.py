@@ -18,7 +18,6 @@ from sotbus.text import bounded
 if TYPE_CHECKING:
     from sotbus.address import Address
     from sotbus.config.peers import Peer
-    from sotbus.errors import SotbusError
     from sotbus.node.peers.links import Links
     from sotbus.wire.peer_operations import PeerSend
 
@@ -110,23 +109,3 @@ def choose_carrier(links: Links, node: str) -> str:
     if hub is None or (isinstance(granted, list) and RELAYED in granted):
         return node
     return hub.name
-
-
-def reword_refusal(links: Links, hub: str, node: str, error: SotbusError) -> None:
-    """Reword the error of a request for ``node`` that went to a colleague's hub.
-
-    A sender's node of any release tells a node's refusal from an outage by the first name after that of its own hub.
-    So the colleague's hub is left out where it only repeats its spoke, or knows that the spoke has no such thing.
-    """
-    if not isinstance(error, Refused):
-        return
-    text = str(error).removeprefix(f"{hub}: ")
-    lacks_right = error.code == "no_forward" or text.endswith((f"'{FORWARD}'", f"'{RELAYED}'"))
-    if lacks_right and is_too_old(links, hub):
-        refusal = too_old(hub)
-        error.args = refusal.args
-        error.hint = refusal.hint
-    elif text.lower().startswith(f"{node.lower()}: "):
-        error.args = (text,)
-    elif error.code == NotFound.code:
-        error.args = (f"{node}: {text}",)

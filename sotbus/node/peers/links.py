@@ -12,6 +12,7 @@ from sotbus.comm.settings import HUB, LINKED, Settings
 from sotbus.config.peers import RELAYED, clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.log import Rate
+from sotbus.node.peers import legacy
 from sotbus.node.peers.daemons import Daemons, LinkedDaemon
 from sotbus.node.peers.known_spokes import KnownSpokes
 from sotbus.node.peers.names import NameCheck
@@ -283,7 +284,7 @@ class Links:
             try:
                 if hasattr(delivery, "ask"):
                     if delivery.reaches(destination):
-                        return read_response(await delivery.ask(node, operation.op, _payload(operation), bound_s), node)
+                        return await _ask(delivery, node, operation, bound_s)
                 elif mail is not None and delivery.reaches(destination):
                     return await _deliver(delivery, node, mail, bound_s)
             except SotbusError as error:
@@ -317,6 +318,14 @@ def read_result(node: str, operation: Request[R], response: Response) -> R:
         raise OutcomeUnknownError(f"{node} sent an invalid response ({error}); the outcome is unknown") from None
 
 
+async def _ask(delivery: Any, node: str, operation: Request[Any], bound_s: float) -> Response:
+    """Send a request through a plugin that has ``ask``. A refusal in the response names the node that raised it."""
+    payload = await delivery.ask(node, operation.op, _payload(operation), bound_s)
+    response = read_response(payload, node)
+    legacy.add_fields(response, node)
+    return response
+
+
 def _payload(operation: Request[Any]) -> dict[str, Any]:
     """Return a request's payload for a link, in a form that does not depend on the two clocks agreeing."""
     payload = operation.payload()
@@ -328,9 +337,10 @@ def _payload(operation: Request[Any]) -> dict[str, Any]:
 def _refusal(node: str, response: Response) -> Refused:
     if response.code == "unknown_op":
         hint = f"upgrade sotbus on {node}, or use 'sotbus send @HANDLE TEXT'"
-        return Refused(f"{node}: its sotbus is too old for addresses over links", NotSentError.code, hint=hint)
-    text, unsure = f"{node}: {response.error}", response.outcome_unknown
-    error = Refused(text, response.code or SotbusError.code, hint=response.hint, outcome_unknown=unsure)
+        error = Refused(f"{node}: its sotbus is too old for addresses over links", NotSentError.code, hint=hint)
+        error.raised_by = node
+        return error
+    error = response.as_error(f"{node}: {response.error}", response.code or SotbusError.code)
     candidates, retry_after_s = response.payload.get("candidates"), response.payload.get("retry_after_s")
     error.candidates = tuple(filter(_is_address, candidates[:MAX_CANDIDATES])) if isinstance(candidates, list) else ()
     error.retry_after_s = retry_after_s if type(retry_after_s) is int else 0

@@ -12,8 +12,9 @@ from sotbus.comm.session.record import BLOCKED
 from sotbus.comm.session.status import CLEARED, ENDED, PAUSED, SUSPENDED, Status
 from sotbus.errors import Refused
 from sotbus.resolve.local import LIST_HINT
+from sotbus.wire import subcodes
+from sotbus.wire.legacy import EXPIRED_WORDS
 from sotbus.wire.listing import Filter
-from sotbus.wire.operations import EXPIRED
 from sotbus.wire.results import Listed, RecipientState
 
 if TYPE_CHECKING:
@@ -88,8 +89,8 @@ def redact_error(error: SotbusError, spoke: str) -> None:
         error.hint = LIST_HINT if error.code == "not_found" else ""
     if isinstance(error, Refused) and error.code in VERDICTS:
         return
-    if f": {EXPIRED}: " in str(error):
-        text = f"{spoke}: {EXPIRED}: the node was suspended or overloaded"
+    if error.subcode == subcodes.EXPIRED:
+        text = f"{spoke}: {EXPIRED_WORDS}: the node was suspended or overloaded"
     elif isinstance(error, Refused):
         text = f"{spoke}: the request failed, and {WITHHELD}"
     elif error.outcome_unknown:

@@ -15,17 +15,16 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.address import Address, parse_target
-from sotbus.errors import Busy, FilingFailed, Refused, SotbusError
+from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.held_table import NO_ATTEMPT, Attempt, HeldRecord, ReturnRecord
 from sotbus.node.messages.lines import id_on_links
 from sotbus.node.peers.status import link_remedy
+from sotbus.node.send.outages import is_unreachable
 from sotbus.node.send.remote import describe
-from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
-from sotbus.resolve.nodes import may_select
+from sotbus.plugin.protocols import NotSentError
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import counted
 from sotbus.wire.message import HELD_FOR
-from sotbus.wire.operations import EXPIRED
 from sotbus.wire.results import RETURNED, HeldSummary, LinkStatus, PeerStatus
 
 if TYPE_CHECKING:
@@ -42,9 +41,6 @@ THREADS = 32
 
 STILL_HELD_S = 150.0
 """Seconds after another node's last attempt for which its mail counts as held. Nodes try at least once a minute."""
-
-NO_VERDICT = frozenset({OutcomeUnknownError.code, FilingFailed.code, SotbusError.code})
-"""The error codes with which a node reports its own or a link's failure, and does not judge the message."""
 
 NEEDS_PERSON = "the user must log in again or repair the link ('sotbus held' says how)"
 """The words for a link that will not return by itself. The transport's own remedy may quote the other box."""
@@ -96,24 +92,6 @@ class HeldQueue:
     def is_ahead_of(self, address: str) -> bool:
         """Check whether a new message to an address must wait for this queue."""
         return address in self.addresses or len(self.addresses) > len(self.blocked)
-
-
-def is_unreachable(error: SotbusError, peer: str, node: str) -> bool:
-    """Check whether an error means that a request for ``node`` did not get there through ``peer``, or got no answer."""
-    if error.code == NotSentError.code:  # also the code for a service that is down
-        return not (isinstance(error, Refused) and is_said_by(node, str(error), peer))
-    if error.code == Busy.code or f": {EXPIRED}: " in str(error):  # the node has just woken up
-        return True
-    return error.outcome_unknown and (error.code in NO_VERDICT or not isinstance(error, Refused))
-
-
-def is_said_by(node: str, text: str, peer: str) -> bool:
-    """Check whether the text of an error from ``peer`` is the word of ``node``, and not a report of failing to ask it.
-
-    Every release puts the name of the refusing node before a refusal that it passes on.
-    """
-    speaker, colon, _ = text.removeprefix(f"{peer}: ").partition(": ")
-    return node == peer or (bool(colon) and " " not in speaker and may_select(node, speaker))
 
 
 class HeldMail:

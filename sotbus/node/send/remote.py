@@ -20,9 +20,10 @@ from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATE
 from sotbus.node.peers import colleagues, public
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.peers.listing import is_kind
-from sotbus.node.send.legacy import send_to_peer
+from sotbus.node.send import legacy
+from sotbus.node.send.outages import is_unanswered
 from sotbus.node.values import ANONYMOUS
-from sotbus.plugin.protocols import OutcomeUnknownError
+from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.resolve.errors import Unavailable, UnknownNode
 from sotbus.resolve.local import ANY_BOX, HANDLE, INSTANCE
 from sotbus.resolve.nodes import may_select
@@ -47,6 +48,8 @@ REFUSED, NOT_LISTED, NO_ANSWER, NOT_SENT = "refused", "not listed", "no answer",
 
 FILED: it filed the message. REFUSED: it has the handle, but refused. NOT_LISTED: it does not have the handle.
 NO_ANSWER: it gave no response, or an inconclusive one. NOT_SENT: the offer was never sent.
+
+REFUSED and NO_ANSWER are also the reasons for which a receipt from another node is unknown.
 """
 
 LISTED = frozenset({"no_live_session", "file_failed", "too_large", "conflict"})
@@ -261,7 +264,7 @@ class Remote:
         async def ask(crossing: Crossing) -> Crossing:
             nonlocal reported
             try:
-                result = await send_to_peer(self._links, sent.node, request, new.deadline)
+                result = await legacy.send_to_peer(self._links, sent.node, request, new.deadline)
             except SotbusError as error:
                 if error.code == NOT_LIVE and not live_only:
                     error.code = Unavailable.code
@@ -290,13 +293,15 @@ class Remote:
         return reported._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
 
     def _reword(self, error: SotbusError, *, via: str, peer: str, node: str) -> None:
-        """Prepare the error of a request for its way back, if the request is between two people's boxes.
+        """Prepare the error of a request for its way back.
 
         :param via: the peer that the request came from, or ``""``.
         :param peer: the peer that it went to, on its way to ``node``.
         """
+        if via and isinstance(error, NotSentError):
+            legacy.reword_outage(error)
         if self._links.has_all_boxes(peer):
-            colleagues.reword_refusal(self._links, peer, node, error)
+            legacy.reword_refusal(self._links, peer, node, error)
         elif error.code == UnknownNode.code and "." in node and colleagues.is_too_old(self._links, peer):
             error.hint += f"; to reach a colleague's spoke, {colleagues.too_old(peer).hint}"
         asker = self._links.peers.get(via)
@@ -382,16 +387,24 @@ class Remote:
             raise
 
     async def ask_receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
-        """Ask the node that a message went to for its receipt, and return that unchecked."""
+        """Ask the node that a message went to for its receipt, and return that unchecked.
+
+        If that peer cannot confirm that the message was filed, the entry ``unknown`` has a ``reason``.
+        """
         if (peer := _peer_of(crossing)) == ANY_BOX:
             raise Unavailable("no box confirmed delivery")
         origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
         request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient)
         try:
-            return await self._links.call(peer, request, deadline - trio.current_time())
+            receipt = await self._links.call(peer, request, deadline - trio.current_time())
         except SotbusError as error:
             self._reword(error, via=crossing.via, peer=peer, node=crossing.node)
             raise
+        is_filed = any(fact.state == FILED for fact in receipt.facts)
+        for fact in receipt.facts:
+            if fact.state == UNKNOWN and not (fact.reason or is_filed):
+                fact["reason"] = NO_ANSWER if legacy.is_unanswered(fact.by, peer, crossing.node) else REFUSED
+        return receipt
 
     async def receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
         """Build the delivery receipt of a message that was sent to another node.
@@ -413,7 +426,8 @@ class Remote:
             facts = (
                 [Fact(state=FILED, at=message.stamp(crossing.at), by=f"confirmed by {peer}")] if crossing.filed else []
             )
-            facts.append(Fact(state=UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent")))
+            reason = NO_ANSWER if is_unanswered(error, peer, crossing.node) else REFUSED
+            facts.append(Fact(state=UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent"), reason=reason))
         here = await run_in_thread(partial(self._receipts.responses, crossing.indexed(), fresh=True), self._threads)
         takes_ack = self._links.may(peer, REPLY) and all(fact.state != ACKED for fact in here)
         facts = [fact for fact in facts if fact.state != REPLIED and (takes_ack or fact.state != ACKED)] + here
@@ -429,7 +443,8 @@ class Remote:
             by = f"on this node, until {state.node} takes it or {message.stamp(state.until)}"
             fact = Fact(state=HELD, at=message.stamp(state.at), by=by)
         elif isinstance(state, ReturnRecord):
-            fact = Fact(state=RETURNED, at=message.stamp(state.at), by=f"{state.reason}: {state.detail}")
+            by = f"{state.reason}: {state.detail}"
+            fact = Fact(state=RETURNED, at=message.stamp(state.at), by=by, reason=state.reason)
         else:
             return None
         facts = [fact, *self._receipts.responses(crossing.indexed(), fresh=True)]  # an unanswered attempt may be filed
@@ -451,4 +466,7 @@ def _address_on(selector: str, text: str) -> Address | None:
 
 
 def _checked(fact: Fact) -> Fact:
-    return Fact(state=fact.state, at=fact.at if message.is_stamp(fact.at) else "", by=fact.by[:MAX_NOTE])
+    checked = Fact(state=fact.state, at=fact.at if message.is_stamp(fact.at) else "", by=fact.by[:MAX_NOTE])
+    if fact.reason in (NO_ANSWER, REFUSED):
+        checked["reason"] = fact.reason
+    return checked

@@ -11,7 +11,7 @@ import trio
 from sotbus.comm.lock.boots import REMEDY, clone_in
 from sotbus.comm.lock.gate import allows, read, refusal, refusal_hint
 from sotbus.comm.lock.managers import NONE, inbox_lock_manager
-from sotbus.comm.registry.registry import RegistryFile
+from sotbus.comm.registry.registry import RegistryFile, RegistryMissing
 from sotbus.comm.settings import GUEST
 from sotbus.errors import RegistryUnreadable
 from sotbus.runtime.threads import Worker
@@ -131,8 +131,8 @@ class FolderView:
                 self._agents, self._trouble = client.registry.agents(), ""
             except RegistryUnreadable as error:
                 self._registry.forget()
-                missing = str(error).endswith("is missing")
-                self._agents, self._trouble = {}, MISSING if missing else UNREADABLE
+                self._agents = {}
+                self._trouble = MISSING if isinstance(error, RegistryMissing) else UNREADABLE
         seen = RegistrySnapshot(
             manager if may and own != NONE else None, refused, role == GUEST, self._agents, self._trouble, at
         )

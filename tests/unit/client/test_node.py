@@ -20,9 +20,10 @@ from support.node_world import FILE, HELLO
 from sotbus.client import connection as daemon
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import NodeClient
-from sotbus.errors import BadRequest, Refused, TooLarge
+from sotbus.errors import BadRequest, NeedsNode, Refused, TooLarge
 from sotbus.machine import runtime_folder
 from sotbus.machine.runtime_folder import TMP, PeerProcess
+from sotbus.package import __version__
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES
 from sotbus.wire.operations import FileRequest, JoinRequest, SendRequest
 
@@ -241,6 +242,26 @@ def test_failures_at_the_agent_socket_of_an_older_node(fake: Start, payload: str
         NodeClient({}, "vm", agent_socket=str(fake.path)).call(SendRequest("@b", "x"), PATIENT_S)
     error = caught.value
     assert (error.code, error.exit_status, error.outcome_unknown, daemon.RESTART_HINT in error.hint) == expected
+
+
+@pytest.mark.parametrize(
+    ("version", "payload", "fields"),
+    [
+        ("0.5.0", '{"error":"the node is stopping; nothing was done","code":"busy"}', (True, "")),
+        ("0.5.0", r'{"error":"send: unknown field \"wait_s\"; valid fields: describe"}', (False, "wait_s")),
+        ("0.1.0", r'{"error":"send has no field \"describe\"; it has to"}', (False, "describe")),
+        (__version__, '{"error":"the node is stopping; nothing was done","code":"busy"}', (False, "")),
+        (__version__, '{"error":"e","subcode":"stopping"}', (True, "")),
+        (__version__, '{"error":"e","subcode":"stopping","raised_by":"ann.hub"}', (False, "")),
+        (__version__, '{"error":"e","unknown_field":"wait_s"}', (False, "wait_s")),
+    ],
+)
+def test_only_an_older_nodes_error_is_read_by_its_words(fake, version, payload, fields):
+    fake(answering(res(f'{{"app_version":"sotbus {version}"}}', "0") + res(payload, op="send")))
+    with pytest.raises((Refused, NeedsNode)) as caught:
+        NodeClient({}, "vm", agent_socket=str(fake.path)).call(SendRequest("@b", "x"), PATIENT_S)
+    needs_new_node = isinstance(caught.value, NeedsNode)
+    assert (needs_new_node, caught.value.unknown_field) == fields
 
 
 # A refused hello

@@ -10,6 +10,7 @@ from sotbus.client.connection import NoDaemonError
 from sotbus.client.kept import ReplyWaits
 from sotbus.client.node import NodeClient
 from sotbus.errors import Busy, NeedsNode, Refused
+from sotbus.wire import legacy
 from sotbus.wire.operations import MessageRequest, SendRequest
 from sotbus.wire.results import Fact, Receipt, Thread
 
@@ -42,11 +43,17 @@ def reply_to(request, monkeypatch):
     return lambda node: trio.run(ReplyWaits(node, trio.to_thread.run_sync).first, "m1", 60)
 
 
+def expired_on_older_node():
+    error = Refused("request expired: it may be 40s old; nothing was filed", "file_failed")
+    legacy.add_fields(error)
+    return error
+
+
 @pytest.mark.parametrize(
     "make_error",
     [
         lambda: Busy("request expired: it may be 40s old"),
-        lambda: Refused("request expired: it may be 40s old; nothing was filed", "file_failed"),
+        expired_on_older_node,
         lambda: NeedsNode("this request needs the node, which is not running"),
     ],
     ids=["stopped", "older node, stopped", "down"],

@@ -7,15 +7,13 @@ import pytest
 from sotbus.address import Name, parse
 from sotbus.config.all_boxes import apply_grants
 from sotbus.config.peers import Peer
-from sotbus.errors import Busy, Refused, SotbusError
+from sotbus.errors import SotbusError
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.peers import colleagues, public, rights
 from sotbus.node.peers.known_spokes import KnownSpokes
 from sotbus.node.peers.links import Links
 from sotbus.node.peers.spokes import OtherSpokes
-from sotbus.node.send.held import is_unreachable
 from sotbus.node.values import Sender
-from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.wire.results import RecipientState
 
 TALK = ("send", "reply", "list")
@@ -105,31 +103,6 @@ def test_a_receipt_keeps_only_public_fields(obstacle, shown):
     private = {"jobs": ["1 train"], "reported": True, "status": {}, "asking": ["id"], "of_a_later_release": 1}
     state = RecipientState(id="x", state="idle", obstacle=obstacle, obstacle_s=1.0, **private)
     assert public.filter_state(state).keys() == {"id", "state"} | shown
-
-
-@pytest.mark.parametrize(
-    ("error", "is_outage"),
-    [
-        (NotSentError("ssh to secret failed", hint="ssh secret"), True),
-        (OutcomeUnknownError("secret hung up"), True),
-        (Busy("secret is busy"), True),
-        (Refused("bob.gpu: request expired: secret", "file_failed"), True),
-        (Refused("bob.gpu: cannot open /secret", "file_failed"), False),
-        (Refused("bob.gpu: secret", "of_a_later_release"), False),
-        (Refused("bob.gpu: the service x is down", "unavailable", hint="secret"), False),
-        (Refused("bob.gpu: unknown recipient x", "not_found", hint="secret is open in that project"), False),
-    ],
-)
-def test_an_error_loses_its_private_words_and_still_tells_an_outage_from_a_verdict(error, is_outage):
-    def passed_on(error, by):
-        return Refused(f"{by}: {error}", error.code, hint=error.hint, outcome_unknown=error.outcome_unknown)
-
-    public.redact_error(error, "bob.gpu")
-    at_hub = passed_on(error, "bob.fs")
-    colleagues.reword_refusal(Links({}, [colleague("bob")]), "bob.fs", "bob.gpu", at_hub)
-    assert "secret" not in f"{at_hub} {at_hub.hint}"
-    assert is_unreachable(at_hub, "bob.fs", "bob.gpu") == is_outage
-    assert is_unreachable(passed_on(at_hub, "ann.fs"), "ann.fs", "bob.gpu") == is_outage
 
 
 @pytest.mark.parametrize("content", ["", "[1]", "7", '{"hub": "ann.fs", "selectors": {"ann.gpu": 1}}'])

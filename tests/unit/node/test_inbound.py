@@ -142,7 +142,9 @@ async def test_only_the_senders_own_node_can_attest_it(world: World) -> None:
 async def test_an_unknown_op_is_reported_only_to_known_peers(world: World) -> None:
     near = Near(client_of(world), {"u.linked": "linked", "u.peer": "peer"})
     for node in ("u.linked", "u.peer"):
-        assert await near.ask(node, {}, "x") == {"error": "unknown op: x", "code": "unknown_op"}
+        refusal = await near.ask(node, {}, "x")
+        assert refusal.pop("raised_by") == near.pipeline.router.recipients.node
+        assert refusal == {"error": "unknown op: x", "code": "unknown_op"}
     assert (await near.ask("u.stranger", {}, "x"))["code"] == "peer_rejected"
 
 
@@ -292,7 +294,7 @@ async def test_a_guest_never_writes_the_record_and_forwards_once_what_it_cannot_
 
     assert unchanged(), "never written at the start"
     near = Near(client, {"u.far": "hub", "u.box": "guest"})
-    verbatim = {"error": "no live session holds @q", "code": "no_live_session"}
+    verbatim = {"error": "no live session holds @q", "code": "no_live_session", "raised_by": "u.far"}
 
     async def answer(_peer: str, request: bytes) -> bytes:
         await trio.lowlevel.checkpoint()

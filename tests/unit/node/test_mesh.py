@@ -135,6 +135,6 @@ async def test_an_offer_is_answered_from_the_own_registry_whatever_links_the_box
         return decode_response(await mesh.nodes["u.b1"].answer("u.b0", encode_request("comm.file", payload)))
 
     assert await offer("s1", True) == {"ok": True}
-    assert await offer("s2", True) == unknown
+    assert (await offer("s2", True)).items() >= unknown.items()
     assert (await offer("s1", "yes"))["code"] == "bad_request"
     assert mesh.asked == 0

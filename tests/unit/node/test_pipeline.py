@@ -221,7 +221,7 @@ async def test_a_hub_whose_record_names_another_manager_refuses_every_filing_wit
 @pytest.mark.never_rerun
 @pytest.mark.spec("S67", "S86")
 async def test_a_guest_forwards_to_the_hub_once_and_returns_its_answer(world: World) -> None:
-    refused = {"error": "no live session holds @b", "code": "no_live_session"}
+    refused = {"error": "no live session holds @b", "code": "no_live_session", "raised_by": "u.hub"}
     for answer in (OK, refused):
         view = View(world, {}, manager=None, refusal="x", guest=True)
         bench = Bench(view, Boxes({"u.hub": answer}), {"u.hub": "hub"})

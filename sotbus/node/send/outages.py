@@ -1,0 +1,27 @@
+"""The rules that tell an outage from a node's own answer, by an error's fields (docs/adr/0019-held-mail.md)."""
+
+from __future__ import annotations
+
+from sotbus.errors import Busy, FilingFailed, Refused, SotbusError
+from sotbus.node.send.admission import RateLimited
+from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
+from sotbus.resolve.nodes import may_select
+from sotbus.wire import subcodes
+
+NO_VERDICT = frozenset({OutcomeUnknownError.code, FilingFailed.code, SotbusError.code})
+"""The error codes with which a node reports its own or a link's failure, and does not judge the message."""
+
+
+def is_unreachable(error: SotbusError, peer: str, node: str) -> bool:
+    """Check whether an error means that a request for ``node`` did not get there through ``peer``, or got no answer."""
+    if error.code == NotSentError.code:  # also the code for a service that is down
+        is_from_node = node == peer or may_select(node, error.raised_by)
+        return not (isinstance(error, Refused) and is_from_node)
+    if error.code == Busy.code or error.subcode == subcodes.EXPIRED:  # the node has just woken up
+        return True
+    return error.outcome_unknown and (error.code in NO_VERDICT or not isinstance(error, Refused))
+
+
+def is_unanswered(error: SotbusError, peer: str, node: str) -> bool:
+    """Check whether ``node`` is unreachable, or has not looked at a request because of its rate limit."""
+    return error.code == RateLimited.code or is_unreachable(error, peer, node)

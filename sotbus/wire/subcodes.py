@@ -1,0 +1,10 @@
+"""The values of an error's ``subcode``, which tells apart errors that have the same ``code`` (docs/protocol.md)."""
+
+EXPIRED = "expired"
+"""The request waited too long while the node's process was stopped. Nothing was done."""
+
+STOPPING = "stopping"
+"""The node is stopping. Nothing was done."""
+
+UNKNOWN_OP = "unknown_op"
+"""A daemon of sot-comm lacks the operation. It may have given any code, or none."""
