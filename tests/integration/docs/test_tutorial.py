@@ -121,5 +121,6 @@ def test_two_boxes_on_one_machine_get_a_reply_and_leave_the_real_bus_alone():
         assert [pid for home in homes for pid in processes_with_home(home)] == []
         assert {path for path, _ in read_files(desk) ^ files} == set()
         os.kill(node, signal.SIGCONT)
+        until(lambda: "left" in left.run("sotbus recipients; :"))  # after a long freeze, the first request has expired
         assert re.findall(r"^\w+", left.run("sotbus recipients"), re.MULTILINE) == ["human", "left"]
         assert json.loads(left.run("sotbus node --json"))["pid"] == node

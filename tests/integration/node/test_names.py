@@ -65,7 +65,9 @@ def test_every_listed_address_resolves_and_senders_learn_the_state(federation: F
 def test_an_older_node_sends_without_describing_the_recipient(monkeypatch: pytest.MonkeyPatch) -> None:
     def call(_: NodeClient, request: SendRequest) -> object:
         if "describe" in request.payload():
-            raise Refused('send: unknown field "describe"; valid fields: to, text', "bad_request")
+            refusal = Refused("unknown field", "bad_request")
+            refusal.unknown_field = "describe"
+            raise refusal
         return request.payload()
 
     monkeypatch.setattr(NodeClient, "call", call)
