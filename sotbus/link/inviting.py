@@ -13,7 +13,7 @@ from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import endpoints, grants, invitation, invitation_list, list_planning, planning, probes, report
 from sotbus.link.facts import write_peers
-from sotbus.link.invitation_list import ListedNode
+from sotbus.link.invitation import ListedNode
 from sotbus.link.local import LocalBox
 from sotbus.link.pairing import OTHERS_S, Confirm
 from sotbus.link.planning import Options
@@ -71,7 +71,7 @@ class Inviting:
         here = self.here
         if os.path.isfile(text):
             raise BadRequest(f"{quoted(text)} is a file; nothing was changed", hint="use --accept-file for a list")
-        other, other_address = invitation.read(text)
+        other, other_address = invitation.read(text, here.facts.public_key)
         here.do("require_control")
         offer = self._standing_offer(options)
         change = planning.plan_invited(here.facts, other, other_address, offer.listen, options)

@@ -10,7 +10,7 @@ from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
 from sotbus.link import grants, planning
 from sotbus.link.facts import Facts
-from sotbus.link.invitation_list import ListedNode
+from sotbus.link.invitation import ListedNode
 from sotbus.link.planning import Options
 
 

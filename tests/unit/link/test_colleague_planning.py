@@ -9,7 +9,7 @@ from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
 from sotbus.link import addresses, list_planning, planning, report
 from sotbus.link.facts import Facts
-from sotbus.link.invitation_list import ListedNode
+from sotbus.link.invitation import ListedNode
 from sotbus.link.planning import DialRoute, Options
 
 ANN = Facts("ann", "fs", "1" * 40)

@@ -1,4 +1,4 @@
-"""Lists of invitations as people make them."""
+"""Invitations in the lists and mails that people make."""
 
 import textwrap
 
@@ -10,6 +10,8 @@ from sotbus.link.facts import Facts
 
 ANN = invitation.write(Facts("ann.lee", "srv1", "1" * 40), "tcp://srv1:7710")
 BOB = invitation.write(Facts("bob", "fs", "2" * 40), "")
+
+ANN_FOUND = ("ann.lee.srv1", "tcp://srv1:7710")
 
 RELEASED_OUTPUT = f"""\
 Send this line to the other person. It contains no secret.
@@ -40,6 +42,10 @@ def test_encodings_and_line_endings(encoding, ending):
         textwrap.indent(RELEASED_OUTPUT, "> "),
         f"ann@srv1:~$ sotbus link --invite --port 7710\nwarning: a setting is ignored\n{RELEASED_OUTPUT}",
         f"root@srv1:~# sotbus link --invite\n{RELEASED_OUTPUT}",
+        f"root@srv1:~# sotbus link --accept {ANN}",
+        f"# Ann:\n#\n{ANN}",
+        f"Bob <3 | lab\n{ANN}\n> quoted",
+        f"{ANN[:75]}=\r\n{ANN[75:]}",
         f"# {BOB}\n \t\n\ufeff# joined\n{ANN}#Ann",
         f"\x1b[01;31m\x1b[K{ANN}\x1b[m",
         f"```text\n- Ann: `{ANN}`\n```",
@@ -50,30 +56,73 @@ def test_text_around_an_invitation_is_accepted(text):
     assert parse(text) == [("ann.lee.srv1", "tcp://srv1:7710")]
 
 
-@pytest.mark.parametrize("line", [ANN, f"sotbus link --accept {ANN}"])
-def test_an_invitation_that_is_cut_anywhere_is_named(line):
-    for cut in range(1, len(line)):
-        damaged = [line[:cut], f"{line[:cut]}\n{line[cut:]}"]
-        if cut > line.index(ANN):
-            damaged.append(line[cut:])
-        for text in damaged:
-            with pytest.raises(BadRequest, match=r"lab\.txt, line 3\b"):
-                parse(f"{BOB}\r\n\r\n{text}\r\n")
+def mail(text, width, quote="", *, splits_words=True):
+    """Wrap and quote a text as a mail program does."""
+    rules = {"break_long_words": splits_words, "break_on_hyphens": False}
+    lines = [part for line in text.splitlines() for part in textwrap.wrap(line, width, **rules) or [""]]
+    return "".join(f"{quote}{line}\r\n" for line in lines)
+
+
+def accept(text, own_key=""):
+    node, address = invitation.read(text, own_key)
+    return [(node.name, address)]
+
+
+@pytest.mark.parametrize("read", [parse, accept])
+@pytest.mark.parametrize("quote", ["", "> ", ">>\xa0", "| "])
+@pytest.mark.parametrize("splits_words", [True, False])
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"Hi all,\n\n{RELEASED_OUTPUT}\n-- \nAnn Lee <ann@example.org> | Room #4",
+        f"Ann:\n{ANN}\nBest regards\nAnn",
+        f"here it is: sotbus\xa0link\xa0--accept\xa0{ANN} and thanks",
+        f"{ANN}\nann",
+        f"{ANN}Best regards",
+        f"{ANN}\nOn Monday, Ann wrote:\n{ANN}\nAnn",
+        f"It is v1, on srv1,srv2 and so on, tcp://srv1:7710. Run 'sotbus link --accept' with this.\n{ANN}\nBye",
+    ],
+    ids=range(7),
+)
+def test_an_invitation_is_found_in_a_mail(read, quote, splits_words, text):
+    for width in range(60, 80):
+        assert read(mail(text, width, quote, splits_words=splits_words)) == [ANN_FOUND]
+
+
+def test_an_invitation_may_be_wrapped_anywhere_and_is_known_by_its_first_line():
+    for cut in range(1, len(ANN)):
+        found = invitation.find(f"{BOB}\n\n{ANN[:cut]}\n{ANN[cut:]}\n{BOB}")
+        assert [(listed.line, listed.node.name) for listed in found.require("")] == [(5, "bob.fs"), (3, ANN_FOUND[0])]
+
+
+@pytest.mark.parametrize("line", [f"# {ANN}", f"#{ANN}", f"# left in May:  sotbus link --accept {ANN}"])
+@pytest.mark.parametrize("mark", ["", "> ", "# "])
+def test_an_invitation_in_a_comment_is_left_out_wherever_it_is_wrapped(line, mark):
+    first = line.index("sotbus" if "sotbus" in line else ANN)
+    for cut in range(first + 1, len(line) + 1):
+        text = f"{line[:cut]}\r\n{mark}{line[cut:]}\r\n"
+        assert parse(f"{text}{BOB}") == [("bob.fs", "")]
+        with pytest.raises(BadRequest):
+            invitation.read(text)
+
+
+@pytest.mark.parametrize("after", ["", BOB, f"sotbus link --accept {BOB}", RELEASED_OUTPUT, "Bob", "Best regards\nAl"])
+def test_a_truncated_invitation_is_named_and_never_completed_by_what_follows(after):
+    for cut in range(len("v1,a"), len(ANN)):
+        with pytest.raises(BadRequest, match=r"lab\.txt, line 3\b"):
+            parse(f"{BOB}\r\n\r\n{ANN[:cut]}\r\n{after}\r\n")
 
 
 @pytest.mark.parametrize(
     "line",
     [
-        ANN + BOB,
-        f"{ANN} {BOB}",
+        *(ANN[cut:] for cut in (1, 10, 20, -64, -32)),
         ANN[:30] + BOB,
-        ANN + RELEASED_OUTPUT,
-        f"{ANN} --allow reply",
+        f"{ANN[:60]}\n# {ANN[60:]}",
         ANN.replace("v1,", "v2,", 1),
         ANN.replace(",", ";"),
         ANN.replace("7710", "77100"),
-        f"root@srv1:~# sotbus link --accept {ANN}",
-        ANN.replace("ann.lee", "ann lee"),
+        f"{ANN}a",
         "v1," * 5000,
     ],
     ids=lambda line: line[:40],
@@ -81,6 +130,17 @@ def test_an_invitation_that_is_cut_anywhere_is_named(line):
 def test_other_damage_is_named(line):
     with pytest.raises(BadRequest, match=r"line 2\b"):
         parse(f"{BOB}\n{line}\n")
+
+
+def test_accept_takes_the_other_persons_invitation_from_a_reply():
+    for end in ("", "\n> Bob"):
+        assert accept(f"{ANN}\nBob wrote:\n> {BOB}{end}", own_key="2" * 40) == [ANN_FOUND]
+
+
+def test_accept_takes_one_of_several_only_if_it_ends_the_text():
+    assert accept(f"{BOB} {BOB[:20]} {ANN}.") == [ANN_FOUND]
+    with pytest.raises(BadRequest, match="line 1, line 2"):
+        accept(f"{BOB}\n{ANN}\nBye")
 
 
 def test_a_file_that_is_no_list_is_refused(tmp_path):

@@ -30,7 +30,6 @@ def test_an_invitation_needs_no_quotes_and_has_only_name_key_and_address():
     [
         *(LINE[:length] for length in (0, 10, -8, -1)),
         f"{LINE},forward",
-        f"{LINE} and more",
         LINE.replace("v1", "v2", 1),
         LINE.replace("a.b", "a\x1b[2J"),
         LINE.replace(",desk,", ",../desk,"),
