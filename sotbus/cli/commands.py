@@ -1594,7 +1594,8 @@ def _link(parser: Parser) -> None:
         type=lambda text: _peer_value("allow")(text) or (),
     )
     parser.add("--view", "look up bare names on the other node", action=BooleanOptionalAction)
-    parser.flag("--roaming", "the joining box is often offline; without a hub, that is this box", default=None)
+    roaming = "the accepted or joining box is often offline; over ssh without a hub, that is this box"
+    parser.flag("--roaming", roaming, default=None)
     parser.flag("--inbox", "keep your one inbox on this box: the other sends its mail for 'human' here", default=None)
     parser.add("--via", "the transport: zmq, ssh, or another installed plugin", metavar="PLUGIN")
     parser.add("--address", "the name or IP address of the box that listens", metavar="HOST", type=_host)
@@ -1705,6 +1706,7 @@ def _keys(parser: Parser) -> None:
         elif name != "public_key":
             metavar = {"nickname": "NAME", "hold": "TIME", "via": "PLUGIN"}.get(name, "LIST")
             trust.add(f"--{name}", key.about, metavar=metavar, type=_peer_value(name))
+    trust.add("--roaming", "the colleague's node is often offline, so report no outage", action=BooleanOptionalAction)
     trust.flag("--replace", "replace the key of a trusted node, and cut connections with the old one")
     trust.flag("--remove", "remove the node from the peers file")
     # A key may begin with a hyphen.

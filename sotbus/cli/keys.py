@@ -16,7 +16,7 @@ from sotbus.cli.context import this_box
 from sotbus.comm.folder import Folder
 from sotbus.comm.lock.managers import identity_of
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER, Topology
-from sotbus.config import all_boxes, documents, key_file, peers, peers_edit
+from sotbus.config import all_boxes, documents, editing, key_file, peers, peers_edit, roaming
 from sotbus.config import loader as configuration
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
@@ -113,6 +113,12 @@ class NodeKeyContext:
         *Errors*: see :meth:`plugins`.
         """
         return self.plugins().identify(self.host, address) is not None
+
+    def complete(self, peer: Peer) -> Peer:
+        """Return an entry with what follows from any identity in its address. *Errors*: see :meth:`plugins`."""
+        if peer.public_key:
+            return peer
+        return self.own.complete(peer, self.plugins()) or peer
 
     def role(self) -> str | None:
         """Return this machine's role in a group of machines: ``HUB``, ``LINKED`` or ``GUEST``.
@@ -319,18 +325,20 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
     """Add, change or remove a peer in the peers file. *Errors*: BadRequest, ConfigError."""
     values = {key: value for key in peers.KEYS if key != "user" and (value := getattr(given, key)) is not None}
     if given.remove:
-        if given.replace or any(value != "" for value in values.values()):
+        if given.replace or given.roaming is not None or any(value != "" for value in values.values()):
             raise UsageError("sotbus keys trust: --remove accepts only a name")
         old = peers_edit.remove(here.peers_file, given.name)
         if old is None:
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
         _revoke_all_boxes(here, old)
+        _save_roaming(here, replace(old, marked_roaming=False))
         output.answer(f"removed     {old.name}")
         return _done(here, servers=not (old.public_key or old.via))
     old, peer = _build_peer(given, here, values)
     if old is None or (old.public_key, old.user) != (peer.public_key, peer.user):
         _revoke_all_boxes(here, peer)
     peers_edit.put(here.peers_file, peer)
+    _save_roaming(here, peer)
     way = f"at {peer.address}" if peer.address else "it connects to this box"
     output.answer(f"trusted     {peer.name} ({peer.role}; {way})")
     if old is not None and old.public_key not in ("", peer.public_key):
@@ -339,7 +347,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.answer(f"fingerprint {_fingerprint(peer)}")
     if peer.allow:
         output.answer(f"allow       {', '.join(peer.allow)}")
-        if not peer.public_key and (used := here.own.complete(peer, here.plugins())) and not used.view:
+        if not peer.public_key and not here.complete(peer).view:
             output.answer(f"view        bare names are not looked up there; send to NAME@{peer.name}, or add --view")
     elif peer.role == PEER:
         output.err(
@@ -348,6 +356,10 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         )
     else:
         output.answer(f"allow       only mail to @handles; for addresses add --allow {','.join(GRANTS[peer.role])}")
+    if given.roaming:
+        output.answer("roaming     an outage is not reported")
+    elif given.roaming is False and here.complete(peer).roams:
+        output.err(f"hint: {peer.name} still roams, since it has no ZeroMQ address; --address or --view ends that")
     if peer.role == LINKED and here.role() != HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
     is_new = old is None or old.address != peer.address
@@ -364,6 +376,17 @@ def _revoke_all_boxes(here: NodeKeyContext, peer: Peer) -> None:
         output.answer(f"revoked     the grant of {name} for all boxes; 'link --accept' with --all-boxes renews it")
 
 
+def _save_roaming(here: NodeKeyContext, peer: Peer) -> None:
+    """Write or delete the roaming mark under a peer's name, and keep the others."""
+    config = here.config
+    names = [name for name in config.roaming or () if not peer.is_called(name)]
+    names += roaming.marked_names([peer])
+    if set(names) != set(config.roaming or ()):
+        path = config.path or configuration.host_file(os.environ, here.host)
+        supplement = configuration.supplement_file(os.environ, here.host, config.path)
+        editing.edit(path, supplement, partial(roaming.save, sorted(names)))
+
+
 def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
     """Build a peer's entry from the options of ``sotbus keys trust``, after validating them.
 
@@ -375,7 +398,7 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
     """
     if given.public_key is not None and not peers.is_public_key(given.public_key):
         raise BadRequest(f"invalid public key; expected {peers.EXPECTED_KEY}", hint="put the key in single quotes")
-    trusted = peers.read(here.peers_file)
+    trusted = roaming.apply_marks(peers.read(here.peers_file), here.config.roaming or ())
     old = next((peer for peer in trusted if peer.is_called(given.name)), None)
 
     address = given.address
@@ -394,11 +417,18 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
             if not by_identity:
                 peer = replace(peer, via=here.plugins().carrier(here.host, peer))
             peer = replace(peer, public_key="")  # drop the old entry's key
-        changes_nothing = not values
+        changes_nothing = not values and given.roaming is None
         can_be_authenticated = bool(peer.public_key or is_keyless or peer.via)
         if changes_nothing or not can_be_authenticated:
             raise UsageError(f"sotbus keys trust: {EXPECTED}")
 
+    if given.roaming is not None:
+        peer = replace(peer, marked_roaming=given.roaming)
+        if not here.complete(peer).is_colleague:
+            raise BadRequest(
+                f"{peer.name} is one of your own boxes; nothing was changed",
+                hint="your own box roams with --no-view, and is expected to be up with --view",
+            )
     _check_against_own_node(here, given.name, peer, by_identity=by_identity)
     _check_key_is_unused(peer, others=[other for other in trusted if other is not old])
     if old is not None:

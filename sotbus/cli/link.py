@@ -26,20 +26,9 @@ from sotbus.link.pool import open_box
 from sotbus.machine.installation import installed_plugins
 
 NOT_FOR = {
-    "invite": (
-        "peer",
-        "roaming",
-        "remote_command",
-        "replace",
-        "nickname",
-        "allow",
-        "view",
-        "via",
-        "inbox",
-        "all_boxes",
-    ),
-    "accept_file": ("roaming", "remote_command", "via", "inbox", "replace", "nickname"),
-    "accept": ("roaming", "remote_command", "via", "inbox"),
+    "invite": ("peer", "remote_command", "replace", "nickname", "allow", "view", "via", "inbox", "all_boxes"),
+    "accept_file": ("remote_command", "via", "inbox", "replace", "nickname"),
+    "accept": ("remote_command", "via", "inbox"),
     "peer": ("inbox",),
 }
 """The options that cannot be combined with each of these."""
@@ -49,6 +38,9 @@ ALL_BOXES_QUESTION = "Link all your boxes with all of theirs? Then answer 'all';
 
 
 def run_link(given: Namespace) -> int:
+    if given.roaming and given.invite:
+        hint = "a laptop invites with --no-listen, or the others accept it with --roaming"
+        raise UsageError("sotbus link: --roaming cannot be combined with --invite", hint=hint)
     for form, names in NOT_FOR.items():
         for name in names if getattr(given, form) else ():
             if getattr(given, name) is not None:

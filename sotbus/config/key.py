@@ -79,6 +79,12 @@ def public_keys(value: Any) -> dict[str, str]:
     raise ValueError('a table of node names and public keys, both in quotes, such as { "bob.fs" = "KEY" }')
 
 
+def node_names(value: Any) -> tuple[str, ...]:
+    if isinstance(value, list) and all(isinstance(name, str) and is_dotted(name) for name in value):
+        return tuple(value)
+    raise ValueError('a list of node names in quotes, such as ["bob.laptop"]')
+
+
 def plugin_names(value: Any) -> tuple[str, ...]:
     expected = 'a list of unique plugin names, such as ["filesystem"]'
     if not isinstance(value, list) or not all(isinstance(name, str) for name in value):

@@ -169,6 +169,7 @@ class Config:
     all_boxes = setting(
         "link.all_boxes", key.public_keys, None, "colleagues' hubs whose link covers all boxes, each with its key"
     )
+    roaming = setting("link.roaming", key.node_names, None, "colleagues' nodes that are often offline")
 
     def __init__(self, path: str | None = None, supplement: str | None = None) -> None:
         self.path, self.supplement = path, supplement

@@ -201,6 +201,8 @@ class Peer:
     )
     all_boxes: bool = False
     """Whether the peer is a colleague's hub whose link covers all boxes; see :mod:`sotbus.config.all_boxes`."""
+    marked_roaming: bool = field(default=False, compare=False)
+    """Whether the peer is a colleague who was accepted with ``--roaming``; see :mod:`sotbus.config.roaming`."""
 
     @property
     def name(self) -> str:
@@ -229,9 +231,13 @@ class Peer:
     def roams(self) -> bool:
         """Whether the peer is expected to be offline often, as a laptop or a host of a login pool is.
 
-        Such a peer is outside the view. So is a laptop's hub, and usually a colleague that this node connects to.
+        A colleague with a ZeroMQ address roams only if it is marked so, and this node's hub never does. Any other peer
+        roams if it is outside the view.
         """
-        is_server = self.role == HUB or (self.is_colleague and self.address is not None)
+        if self.marked_roaming:
+            return True
+        has_zmq_address = self.via in (None, "zmq") and (self.address or "").startswith("tcp://")
+        is_server = self.role == HUB or (self.is_colleague and has_zmq_address)
         return not (self.view or is_server)
 
     @property

@@ -9,7 +9,7 @@ from typing import Any
 import tomlkit
 
 from sotbus.comm.settings import GUEST, HUB, LINKED
-from sotbus.config import peers
+from sotbus.config import peers, roaming
 from sotbus.config.key import is_dotted
 from sotbus.config.peers import Peer
 from sotbus.config.peers_edit import peer_table
@@ -31,6 +31,8 @@ OLDER = {
     "knows_inbox": False,
     "knows_all_boxes": False,
     "all_boxes": [],
+    "knows_roaming": False,
+    "roaming": [],
     "inbox": "",
     "other_spokes": "",
 }
@@ -61,6 +63,7 @@ class Facts:
     :param folder_owner: if the box cannot file, the host that has set its comm folder up; ``""`` if unknown.
     :param knows_inbox: whether the box's release has ``link --inbox``.
     :param knows_all_boxes: whether the box's release has ``link --all-boxes``.
+    :param knows_roaming: whether the box's release has ``[link] roaming``.
     :param inbox: ``human.inbox`` in the config, or ``""``.
     :param other_spokes: the names of its hub's other spokes that the box knows of, one on each line.
 
@@ -92,6 +95,7 @@ class Facts:
     knows_all_boxes: bool = True
     inbox: str = ""
     other_spokes: str = ""
+    knows_roaming: bool = True
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)
@@ -130,7 +134,8 @@ class Facts:
         holds = {peer.name: peer.hold for peer in self.peers if peer.hold}  # apart, for releases that reject the key
         entries = write_peers(replace(peer, hold=None) for peer in self.peers)
         granted = [peer.name for peer in self.peers if peer.all_boxes]
-        return vars(self) | {"peers": entries, "holds": holds, "all_boxes": granted}
+        marked = roaming.marked_names(self.peers)
+        return vars(self) | {"peers": entries, "holds": holds, "all_boxes": granted, "roaming": marked}
 
     @classmethod
     def from_json(cls, value: object) -> Facts:
@@ -141,9 +146,9 @@ class Facts:
         }
         holds = {name: peers.KEYS["hold"].read(hold) for name, hold in convert(dict, given["holds"]).items()}
         granted = convert(list[str], given["all_boxes"])
+        entries = roaming.apply_marks(read_peers(values["peers"]), convert(list[str], given["roaming"]))
         values["peers"] = tuple(
-            replace(peer, hold=holds.get(peer.name), all_boxes=peer.name in granted)
-            for peer in read_peers(values["peers"])
+            replace(peer, hold=holds.get(peer.name), all_boxes=peer.name in granted) for peer in entries
         )
         return cls(**values)
 

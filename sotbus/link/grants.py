@@ -35,14 +35,17 @@ def is_inherited(old: Peer, new: Peer) -> bool:
 def with_entries(before: Sequence[Peer], entries: Iterable[Peer], user: str) -> tuple[Peer, ...]:
     """Return a box's peers after it has added these entries, with the grants that count then.
 
+    An entry keeps the roaming mark of the one that it replaces, also under a new name or key.
+
     :param user: the user in that box's name.
     """
     after = list(before)
     for entry in entries:
         replaced = [old for old in after if is_same_node(old, entry)]
         is_granted = entry.all_boxes or any(is_inherited(old, entry) for old in replaced)
+        is_marked = entry.is_colleague and any(old.marked_roaming for old in replaced)
         after = [old for old in after if old not in replaced]
-        after.append(replace(entry, all_boxes=is_granted))
+        after.append(replace(entry, all_boxes=is_granted, marked_roaming=is_marked))
     plain = [replace(peer, all_boxes=False) for peer in after]
     return apply_grants(plain, granted_keys(after), user)
 

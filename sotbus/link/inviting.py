@@ -128,6 +128,7 @@ class Inviting:
         if entries:
             here.do("add", write_peers(entries), "", offer.listen, [])
         here.grant([*entries, *upgraded])
+        here.mark_roaming(entries)
         here.do("invite", *offer)
         notes = here.restart()
         here.do("commit")

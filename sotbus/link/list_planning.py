@@ -70,6 +70,7 @@ def plan(box: Facts, invitations: Sequence[ListedNode], listen: str, options: Op
             _include(planned, so_far, listed, listen, options)
         except BadRequest as error:
             raise BadRequest(f"line {listed.line} ({listed.node.name}): {error}", hint=error.hint) from error
+    planned.remarks += _unmarked_rows([*planned.upgraded, *planned.kept], options)
     planned.remarks += _unlisted_rows(box, invitations)
     planned.remarks += _shared_address_rows(invitations)
     return planned
@@ -126,6 +127,14 @@ def _check_unique(listed: ListedNode, invitations: Sequence[ListedNode]) -> None
                 "nothing was changed",
                 hint=f"ask {node.user} which is right, and remove the other line",
             )
+
+
+def _unmarked_rows(existing: Sequence[Peer], options: Options) -> Iterator[tuple[str, str]]:
+    """Yield a row about the existing links to which ``--roaming`` does not spread."""
+    names = [peer.name for peer in existing if not peer.roams]
+    if options.roaming and names:
+        remedy = "only 'sotbus keys trust NODE --roaming' changes that"
+        yield "differs", f"linked before, and still expected to be up: {', '.join(names)}; {remedy}"
 
 
 def _unlisted_rows(box: Facts, invitations: Sequence[ListedNode]) -> Iterator[tuple[str, str]]:

@@ -21,7 +21,7 @@ from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.session import autostart
 from sotbus.comm.session.pool import card_path, members
 from sotbus.comm.settings import HUB, PEER
-from sotbus.config import common_file, documents, editing, key_file, loader, peers, peers_edit
+from sotbus.config import common_file, documents, editing, key_file, loader, peers, peers_edit, roaming
 from sotbus.config.all_boxes import apply_grants
 from sotbus.config.pool_cards import read_card
 from sotbus.errors import ConfigError, SotbusError
@@ -126,8 +126,8 @@ class LocalBox:
         return OwnNode.of(self.node.config, self.node.box.declared_host)
 
     def _read_peers(self) -> tuple[peers.Peer, ...]:
-        """Read the peers file, and mark the entries whose grant for all boxes counts."""
-        entries = peers.read(self._peers)
+        """Read the peers file, with the roaming marks, and the grants for all boxes that count."""
+        entries = roaming.apply_marks(peers.read(self._peers), self.node.config.roaming or ())
         keys = self.node.config.all_boxes
         return apply_grants(entries, keys, self._own.user) if keys else entries
 
@@ -312,12 +312,12 @@ class LocalBox:
         before = Facts.from_json(self.facts())
         if pinned := addresses.pin_inbox(before, added):
             self._set_inbox(memo, pinned)
-        self._save_grants(before.peers)  # first, so that no stale grant ever matches a new entry
+        self._save_link_table(before.peers)  # first, so that no stale grant or mark ever matches a new entry
         replaced = [self._put(peer, memo) for peer in added]
         self._ensure_config(memo)
         edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=plugin)
         memo.added = sorted({*memo.added, *editing.edit(self._config, self._supplement, edit)})
-        self._save_grants(grants.with_entries(before.peers, added, own.user))
+        self._save_link_table(grants.with_entries(before.peers, added, own.user))
         if listen:
             memo.callers = sorted({*memo.callers, *(peer.name for peer in added)})
         if ssh:
@@ -354,11 +354,24 @@ class LocalBox:
         entries = apply_grants(self._read_peers(), keys, self._own.user)
         if not keys.items() <= grants.granted_keys(entries).items():
             raise SotbusError("the peers file changed during linking", hint="run this command again")
-        self._save_grants(entries)
+        self._save_link_table(entries)
         self.node.reload()
 
-    def _save_grants(self, entries: Sequence[peers.Peer]) -> None:
-        editing.edit(self._config, self._supplement, partial(grants.save, entries))
+    def mark_roaming(self, names: list[str]) -> None:
+        """Mark these colleagues as often offline, besides those that are marked already."""
+        self._begin()
+        entries = self._read_peers()
+        self._save_link_table(roaming.apply_marks(entries, [*names, *roaming.marked_names(entries)]))
+        self.node.reload()
+
+    def _save_link_table(self, entries: Sequence[peers.Peer]) -> None:
+        """Write the grants and the roaming marks of these entries, and delete all others."""
+
+        def save(config: editing.ConfigEdit) -> None:
+            grants.save(entries, config)
+            roaming.save(roaming.marked_names(entries), config)
+
+        editing.edit(self._config, self._supplement, save)
 
     def _ensure_config(self, memo: Memo) -> None:
         if not os.path.lexists(self._config):
@@ -426,7 +439,7 @@ class LocalBox:
 
         if not may_reach(rest, memo.inbox.partition("@")[2]):
             self._reopen_inbox(memo)
-        self._save_grants(rest)
+        self._save_link_table(rest)
         self._remove_unused(memo, rest)
         for name in nodes:
             peers_edit.remove(self._peers, name)

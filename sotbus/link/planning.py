@@ -42,6 +42,8 @@ class Options:
     ``nickname``, ``allow`` and ``view`` are written to the first box's peers file, in its entry for the second box. If
     one of them is None, an existing entry keeps its value.
 
+    ``roaming`` is about the joining box, or the node of an invitation. Without it, a colleague keeps its mark.
+
     ``via`` is the transport plugin; ``""`` keeps that of an existing link, or else lets ``link`` choose.
     """
 
@@ -180,6 +182,8 @@ def plan(
         # Neither box's bare names depend on a roaming link, unless the roaming box asks for it with --view.
         if options.roaming and (box is (hub or second) or not (box is first and options.view)):
             entry = replace(entry, view=False)
+        if options.roaming and box is second and entry.is_colleague and box.knows_roaming:
+            entry = replace(entry, marked_roaming=True)
         addresses.check(box, entry)
         listen = routes[box.name].listen if box is listener else ""
         planned = Change(_with_grant(box, other, entry, options), hub.host if hub else "", listen)
@@ -203,6 +207,10 @@ def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: O
     check_distinct(own, other)
     entry = _customized(_entry(own, other, PEER, options, same_user=False), options)
     entry = replace(entry, address=address or entry.address)
+    if options.roaming and entry.is_colleague:
+        entry = replace(entry, marked_roaming=True)
+    elif options.roaming:  # one of this user's own boxes
+        entry = replace(entry, view=False)
     if not (entry.address or listen):
         raise BadRequest(
             f"neither {own.name} nor {other.name} offers to listen; nothing was changed",

@@ -62,7 +62,15 @@ def _list_rows(box: Facts, plan: ListPlan, listen: str) -> Iterator[tuple[str, s
     yield "names", f"bare names are {names}"
     yield from addresses.describe(box, plan.new)
     yield "hold", f"while one is unreachable, mail for it waits here for up to {entry.hold}"
+    yield from _outage_rows(plan.new)
     yield "port", _port(box, listen)
+
+
+def _outage_rows(colleagues: Sequence[Peer]) -> Iterator[tuple[str, str]]:
+    if roaming := [entry.name for entry in colleagues if entry.roams]:
+        yield "roaming", f"often offline, so an outage is not reported: {', '.join(roaming)}"
+    if steady := [entry.name for entry in colleagues if not entry.roams]:
+        yield "outages", f"reported while mail waits for {', '.join(steady)}"
 
 
 def _rights(entry: Peer) -> str:
@@ -108,6 +116,8 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     yield from addresses.describe(box, [entry])
     if entry.hold_s:
         yield "hold", f"while it is unreachable, mail for it waits here for up to {entry.hold}"
+    if entry.is_colleague:
+        yield from _outage_rows([entry])
     if entry.via:
         yield "via", entry.via if entry.address else f"{entry.via}; it dials this box"
     if entry.address:

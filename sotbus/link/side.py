@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from sotbus.config import roaming
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import endpoints, grants
@@ -87,6 +88,12 @@ class Side:
         own_folder = [True] if change.own_folder else []  # older releases take no such argument
         self.do("add", write_peers([change.entry]), change.hub, change.listen, list(ssh), *own_folder)
         self.grant([change.entry])
+        self.mark_roaming([change.entry])
+
+    def mark_roaming(self, entries: Sequence[Peer]) -> None:
+        """Save the roaming mark of each entry that has it."""
+        if names := roaming.marked_names(entries):
+            self.do("mark_roaming", names)
 
     def grant(self, entries: Sequence[Peer]) -> None:
         """Save the grant for all boxes of each entry that has it."""

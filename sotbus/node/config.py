@@ -28,7 +28,7 @@ from sotbus.plugin.own_node import OwnNode
 from sotbus.plugin.protocols import BoxFacts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Collection, Mapping
 
     from sotbus.comm.folder import Folder
     from sotbus.config.loader import Config
@@ -112,9 +112,11 @@ class Setup:
             awaits_peers=self.in_pool,
         )
 
-    def read_peers(self, grants: Mapping[str, str] | None = None) -> tuple[Peer, ...]:
+    def read_peers(
+        self, grants: Mapping[str, str] | None = None, roaming: Collection[str] | None = None
+    ) -> tuple[Peer, ...]:
         """Read the peers file again; see :meth:`OwnNode.read_peers`. *Errors*: ConfigError."""
-        return self.own.read_peers(self.peers_path, self.plugins, grants)
+        return self.own.read_peers(self.peers_path, self.plugins, grants, roaming)
 
 
 def read(

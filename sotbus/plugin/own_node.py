@@ -12,7 +12,7 @@ from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
 
     from sotbus.comm.context import Context
     from sotbus.config.loader import Config
@@ -70,7 +70,13 @@ class OwnNode:
     def name(self) -> str:
         return f"{self.user}.{self.host}"
 
-    def read_peers(self, path: str, plugins: Plugins, grants: Mapping[str, str] | None = None) -> tuple[Peer, ...]:
+    def read_peers(
+        self,
+        path: str,
+        plugins: Plugins,
+        grants: Mapping[str, str] | None = None,
+        roaming: Collection[str] | None = None,
+    ) -> tuple[Peer, ...]:
         """Read a peers file and return its peers. *Errors*: ConfigError.
 
         If a peer's address contains an identity (a name from a credential such as a certificate), the peer's ``owner``
@@ -78,14 +84,19 @@ class OwnNode:
         file.
 
         :param grants: the value of ``[link] all_boxes``, if it may have changed since the config was read.
+        :param roaming: the same for ``[link] roaming``.
         """
         from sotbus.config import peers
         from sotbus.config.all_boxes import apply_grants
+        from sotbus.config.roaming import apply_marks
 
         if grants is None:
             grants = self._config.all_boxes or {}
+        if roaming is None:
+            roaming = self._config.roaming or ()
         found = (self.complete(peer, plugins) for peer in peers.read(path, lambda p: self.peer_problem(p, plugins)))
-        return apply_grants([peer for peer in found if peer is not None], grants, self.user)
+        others = [peer for peer in found if peer is not None]
+        return apply_grants(apply_marks(others, roaming), grants, self.user)
 
     def complete(self, peer: Peer, plugins: Plugins) -> Peer | None:
         """Return an entry with what follows from the identity in its address, or None if that is this node's own.

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.config import loader
+from sotbus.config.roaming import marked_names
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import is_there
 from sotbus.node.tasks import Step
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from sotbus.config.peers import Peer
     from sotbus.node.config import Setup
@@ -100,7 +101,8 @@ class Reloading:
                 f"{setup.peers_path} is missing; keeping the current peers",
                 hint="to remove all peers, create an empty file at that path",
             )
-        peers = setup.read_peers(self._read_grants())
+        grants, roaming = self._read_link_table()
+        peers = setup.read_peers(grants, roaming)
         facts = setup.facts(peers)
         setup.plugins.check_carriers(facts, self._links.deliveries)
         over_links = [
@@ -108,10 +110,12 @@ class Reloading:
         ]
         return peers, [delivery.prepare(setup.plugins.facts_for(facts, name)) for name, delivery in over_links]
 
-    def _read_grants(self) -> dict[str, str]:
-        """Read ``[link] all_boxes`` again. An invalid config keeps the current grants, and delays no peer's removal."""
+    def _read_link_table(self) -> tuple[dict[str, str], Collection[str]]:
+        """Read ``[link] all_boxes`` and ``roaming`` again. An invalid config keeps both, and delays no removal."""
         config = self._setup.config
         try:
-            return loader.load(config.path, None, config.supplement).all_boxes or {}
+            config = loader.load(config.path, None, config.supplement)
         except ConfigError:
-            return {name: peer.public_key for name, peer in self._links.peers.items() if peer.all_boxes}
+            peers = self._links.peers.values()
+            return {peer.name: peer.public_key for peer in peers if peer.all_boxes}, marked_names(peers)
+        return config.all_boxes or {}, config.roaming or ()
