@@ -1,6 +1,8 @@
 """The commands of docs/lab.md, in the page's order, on one set of boxes; and other orders of setting up a lab."""
 
+import itertools
 import json
+import shlex
 import sys
 
 import pytest
@@ -137,17 +139,32 @@ def test_the_lab_is_set_up_and_changed_as_the_page_says(network):
     lab["old"].run("SOT_COMM_SELF_FILE=$PWD/moved sotbus send @moved-ws2 'a v3 client does not'", 1)
 
 
+def make_lab_folder(box):
+    """Make the group ``lab``, and its folder. That is not setgid, so a new file gets its creator's own group."""
+    with open(box.base / "group", "a") as groups:
+        groups.write("lab:x:2000:ann,bob,svc\n")
+    box.as_root("install", "-d", "-m770", "-glab", "/tmp/lab")
+
+
+def in_lab_folder(command):
+    """Wrap a command in a new login, which has the user's groups."""
+    return shlex.join(["ssh", "fs", f"PATH=~/.local/bin:$PATH; umask 022; cd /tmp/lab && {command}"])
+
+
 def test_several_people_join_and_leave_as_the_page_says(network):
     shells = {}
     for who in ("ann@fs", "ann@ws1", "bob@fs", "bob@gpu1", "svc@fs"):
         user, host = who.split("@")
         shells[who] = network.shell(host, user)
-        shells[who].run("ln -s /tmp/lab/list lab.txt" if host == "fs" else "sotbus link fs --yes")
+        if host != "fs":
+            shells[who].run("sotbus link fs --yes")
     ann, bob, service = shells["ann@ws1"], shells["bob@gpu1"], shells["svc@fs"]
-    service.run("(umask 0; mkdir /tmp/lab; touch /tmp/lab/list)")
+    make_lab_folder(service.box)
     page = page_section("lab.md", "Several people")
 
     for step in transcript(page):
+        if step.who == "root@fs":
+            continue
         command = step.command.split()[1]
         if command == "recipients":
             wait_until(lambda: "train@" in ann.run("sotbus recipients"), "the link")
@@ -156,7 +173,8 @@ def test_several_people_join_and_leave_as_the_page_says(network):
             service.run(f"{sys.executable} ~/gpuq.py >/dev/null 2>&1 &")
             wait_until(lambda: "gpuq@" in bob.run("sotbus recipients"), "the service")
         asks = command == "unlink" or "--accept-file" in step.command
-        output = shells[step.who].run(f"{step.command} --yes" if asks else step.command)
+        line = f"{step.command} --yes" if asks else step.command
+        output = shells[step.who].run(in_lab_folder(line) if "lab.txt" in line else line)
         if step.shown:
             check_output(step, output)
         if command == "ask":
@@ -167,6 +185,29 @@ def test_several_people_join_and_leave_as_the_page_says(network):
     bob.run("sotbus send --no-hold web@ann.ws1 'shut out'", 1)
     wait_until(lambda: "gpuq@" in ann.run("sotbus recipients"), "the service")
     assert "reserved for" in ann.run("sotbus ask gpuq@svc.fs again")
+
+
+def test_an_administrator_joins_the_accounts_as_the_page_says(network):
+    ann = network.managed_shell("fs")
+    bob, service = (network.shell("fs", user) for user in ("bob", "svc"))
+    ann.run("sotbus setup --yes")
+    bob_gpu = network.shell("gpu1", "bob")
+    bob_gpu.run("sotbus link fs --yes")
+    make_lab_folder(ann.box)
+    steps = list(transcript(page_section("lab.md", "Several people")))
+    ann.run(in_lab_folder(steps[0].command))
+
+    for step in steps:
+        if step.who == "root@fs":
+            ann.box.as_root("env", "-i", "PATH=/usr/sbin:/usr/bin", "sh", "-ec", f"cd /tmp/lab; {step.command}")
+
+    for shell in (ann, bob_gpu, service):
+        shell.run(f"sotbus join {shell.user}-here")
+    for sender, reader in itertools.permutations((ann, bob_gpu, service), 2):
+        sender.run(f"sotbus send {reader.user}-here@{reader.user}.{reader.box.name} from-{sender.user}")
+        wait_until(lambda: f"from-{sender.user}" in reader.run("sotbus poll"), "the mail")  # noqa: B023
+    assert set(bob.peers()) == {"ann.fs", "bob.gpu1", "svc.fs"}
+    assert ann.run("find /run/home/* -user root", None).count("sotbus") == 0
 
 
 def test_setup_on_a_client_links_it_with_the_file_server_and_a_lost_hub_can_be_left(network):
