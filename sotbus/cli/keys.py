@@ -360,10 +360,20 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.answer("roaming     an outage is not reported")
     elif given.roaming is False and here.complete(peer).roams:
         output.err(f"hint: {peer.name} still roams, since it has no ZeroMQ address; --address or --view ends that")
+    if given.targets:
+        _warn_of_targets(peer)
     if peer.role == LINKED and here.role() != HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
     is_new = old is None or old.address != peer.address
     return _done(here, servers=is_new and not (peer.public_key or peer.via), revokes=given.replace)
+
+
+def _warn_of_targets(peer: Peer) -> None:
+    from sotbus.cli.doctor import place_here
+    from sotbus.doctor.checks.targets import check_entry
+
+    if found := check_entry(place_here(), peer):
+        output.err(f"warning: {found.text}; {found.remedy}")
 
 
 def _revoke_all_boxes(here: NodeKeyContext, peer: Peer) -> None:

@@ -38,7 +38,7 @@ ALL_BOXES_QUESTION = "Link all your boxes with all of theirs? Then answer 'all';
 
 
 def run_link(given: Namespace) -> int:
-    if given.roaming and given.invite:
+    if given.invite and given.roaming:
         hint = "a laptop invites with --no-listen, or the others accept it with --roaming"
         raise UsageError("sotbus link: --roaming cannot be combined with --invite", hint=hint)
     for form, names in NOT_FOR.items():

@@ -17,6 +17,7 @@ from sotbus.comm.session.autostart import stop_marker, uses_host_node
 from sotbus.config.documents import ManualEditError
 from sotbus.doctor.check import FAULT, OK, NotChecked
 from sotbus.doctor.checks.agents import after_upgrade
+from sotbus.doctor.checks.targets import targets
 from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.link import guest_steps, pool, pool_steps
@@ -277,6 +278,9 @@ def _test_node(plan: SetupPlan, node: NodeControl) -> str:
         raise SotbusError(check.text, hint=check.remedy)
     with suppress(NotChecked):
         plan.notes += [f"Warning: {text}; {remedy}." for text, remedy in after_upgrade(place)]
+    with suppress(NotChecked, OSError):
+        if (limits := targets(place)).remedy:
+            plan.notes.append(f"Warning: {limits.text}; {limits.remedy}.")
     if failure := node.listen_failure():
         raise SotbusError(f"no other box can reach this node: {failure}", hint=OTHER_PORT)
     return check.text if check.status == OK else f"skipped: {check.text}"

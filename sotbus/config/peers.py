@@ -183,7 +183,8 @@ class Peer:
     )
     allow: tuple[str, ...] | None = field(default=None, metadata=_key(_rights, "rights to grant the peer"))
     targets: tuple[str, ...] | None = field(
-        default=None, metadata=_key(_targets, "restrict the peer to these recipients")
+        default=None,
+        metadata=_key(_targets, "restrict the peer to these @handles, IDs and registered services"),
     )
     same_user: bool = field(default=False, metadata=_key(_flag, "the peer belongs to the same user as this node"))
     view: bool = field(default=True, metadata=_key(_flag, "also look up bare names and IDs on the peer"))

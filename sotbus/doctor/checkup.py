@@ -29,6 +29,7 @@ from sotbus.doctor.checks import registry as registry_checks
 from sotbus.doctor.checks import run_rules as rule_checks
 from sotbus.doctor.checks import self_files as self_checks
 from sotbus.doctor.checks import stalls as stall_checks
+from sotbus.doctor.checks import targets as target_checks
 from sotbus.doctor.checks.access import unreadable
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
@@ -73,6 +74,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("node", node_checks.node),
         ("login-pool", pool_checks.login_pool),
         ("all-boxes", grant_checks.all_boxes),
+        ("targets", target_checks.targets),
         ("link-clocks", node_checks.link_clocks),
         ("held-mail", node_checks.held_mail),
         ("linger", node_start.linger),

@@ -143,6 +143,7 @@ def test_a_healthy_folder_passes_every_check_in_order(seeded: World) -> None:
     lock_checks = {"registry-lock-holder", "registry-lock-age"}
     assert skipped == {
         "all-boxes",
+        "targets",
         "held-mail",
         "hooks",
         "run-rules",
