@@ -34,6 +34,9 @@ _LINK_LABEL = re.compile(rf"(<[^<>|#]*)\|(?![^<>]*\b{VERSION},)[^<>#]*>")
 _DECORATION = re.compile(r"[^\S\n]|[<>|'\"`\\\u2018-\u201f\u00ab\u00bb\u2039\u203a\ufffd]")
 """Characters that pasting may add: any space, mail's ``>``, a shell's backslash, quotes, and undecodable bytes."""
 
+_LONE_COMMENT_SIGN = re.compile(rf"(\A|^[^#\n]*\n) *# *\n(?= *{VERSION},)", re.MULTILINE)
+"""A ``#`` that wrapping has parted from its invitation. Below another comment, it only ends that comment."""
+
 _COMMAND = "".join(rf"{character} *+\n? *+" for character in "sotbuslink--accept")
 
 _INVITATION = re.compile(
@@ -121,7 +124,7 @@ def find(text: str) -> FoundInvitations:
 
     A ``#`` begins a comment. An invitation whose command or text begins in one is left out, with all its lines.
     """
-    plain = _undecorate(text)
+    plain = _LONE_COMMENT_SIGN.sub(r"\1\n#", _undecorate(text))
     rest = list(re.sub("#.*", lambda comment: " " * len(comment[0]), plain))
     whole: dict[tuple[str, str], ListedNode] = {}
     last = None

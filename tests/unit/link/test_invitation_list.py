@@ -106,6 +106,13 @@ def test_an_invitation_in_a_comment_is_left_out_wherever_it_is_wrapped(line, mar
             invitation.read(text)
 
 
+@pytest.mark.parametrize("quote", ["", "> "])
+@pytest.mark.parametrize("line", [f"# {ANN}", f"# sotbus link --accept {ANN}"])
+def test_a_comment_that_mail_has_wrapped_before_its_invitation_stays_one(line, quote):
+    text = mail(f"{line}\n{line}\n{BOB}\n{line}", 72, quote, splits_words=False)
+    assert parse(text) == [("bob.fs", "")]
+
+
 @pytest.mark.parametrize("after", ["", BOB, f"sotbus link --accept {BOB}", RELEASED_OUTPUT, "Bob", "Best regards\nAl"])
 def test_a_truncated_invitation_is_named_and_never_completed_by_what_follows(after):
     for cut in range(len("v1,a"), len(ANN)):
