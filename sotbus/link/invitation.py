@@ -25,27 +25,17 @@ NEXT = "Then run the line that their 'sotbus link --invite' prints."
 
 MAX_NAMED_LINES = 10
 
-_INVISIBLE = re.compile(r"\x1b\[[0-9;]*[mK]|=$|^\[?root@\S+( \S+\])?#(?= sotbus )", re.MULTILINE)
-"""A terminal's colour code, mail's soft line break, or root's prompt, whose ``#`` begins no comment."""
+_INVISIBLE = re.compile(r"\x1b\[[0-9;]*[mK]|=$|#.*", re.MULTILINE)
+"""A terminal's colour code, mail's soft line break, or a comment."""
 
-_LINK_LABEL = re.compile(rf"(<[^<>|#]*)\|(?![^<>]*\b{VERSION},)[^<>#]*>")
+_LINK_LABEL = re.compile(rf"(<[^<>|]*)\|(?![^<>]*\b{VERSION},)[^<>]*>")
 """A chat program's ``<ADDRESS|LABEL>``."""
 
 _DECORATION = re.compile(r"[^\S\n]|[<>|'\"`\\\u2018-\u201f\u00ab\u00bb\u2039\u203a\ufffd]")
 """Characters that pasting may add: any space, mail's ``>``, a shell's backslash, quotes, and undecodable bytes."""
 
-_LONE_COMMENT_SIGN = re.compile(rf"(\A|^[^#\n]*\n) *# *\n(?= *{VERSION},)", re.MULTILINE)
-"""A ``#`` that wrapping has parted from its invitation. Below another comment, it only ends that comment."""
-
-_COMMAND = "".join(rf"{character} *+\n? *+" for character in "sotbuslink--accept")
-
-_INVITATION = re.compile(
-    rf"(?:{_COMMAND})?[vV]\s*1\s*,([^,]*),([^,]*),([^,]*),((?:[\s-]*[A-Za-z2-7]){{64}})(?!,?[a-z0-9])"
-)
-"""An invitation that may be wrapped anywhere, with its command. The length of the key shows where it ends."""
-
-_SIGNATURE = re.compile(r"\s[A-Z][A-Za-z\s]*\Z")
-"""Words that have filled up a truncated key. Lower-case words can do so unnoticed, but then the fingerprint differs."""
+_INVITATION = re.compile(r"[vV]\s*1\s*,([^,]*),([^,]*),([^,]*),((?:[\s-]*[A-Za-z2-7]){64})(?!,?[a-z0-9])")
+"""An invitation that may be wrapped anywhere. The length of the key shows where it ends."""
 
 _FRAGMENT = re.compile(rf"\b{VERSION},\S|--accept +v\d|\w,tcp://|(?<![^\s,;])[a-z2-7]{{32,}}(?![^\s,.])")
 """A part of an invitation: its beginning, its address, or half of its key."""
@@ -59,32 +49,6 @@ class ListedNode(NamedTuple):
     address: str
 
 
-class FoundInvitations(NamedTuple):
-    """The invitations in a text, in order. Of several with one name and key, the last counts.
-
-    :param damaged: the numbers of the lines with a part of an invitation.
-    :param final: the invitation that ends the text, if any.
-    """
-
-    whole: list[ListedNode]
-    damaged: list[int]
-    final: ListedNode | None
-
-    def require(self, source: str) -> list[ListedNode]:
-        """Return the invitations. *Errors*: BadRequest, which names the source, if there is none or one is damaged."""
-        if self.damaged:
-            raise BadRequest(
-                f"{source}, {_name_lines(self.damaged)}: damaged invitation; nothing was changed",
-                hint="paste it again, or put # before each of its lines",
-            )
-        if not self.whole:
-            raise BadRequest(
-                f"{source} has no invitation; nothing was changed",
-                hint="'sotbus link --invite' prints one. Text after a # is ignored",
-            )
-        return self.whole
-
-
 def write(box: Facts, address: str) -> str:
     """Format the invitation text that another person passes to ``sotbus link --accept``.
 
@@ -96,76 +60,66 @@ def write(box: Facts, address: str) -> str:
 
 
 def read(text: str, own_key: str = "") -> tuple[Facts, str]:
-    """Return the node that invites in a text, and its address, which is ``""`` if it does not listen.
-
-    An invitation that ends the text counts, whatever is before it. Otherwise there must be only one.
+    """Return the one node that invites in a text, and its address, which is ``""`` if it does not listen.
 
     :param own_key: the public key of the accepting node, whose invitation a reply may quote.
 
     *Errors*: BadRequest.
     """
-    found = find(text)
-    if found.final and found.final.node.public_key != own_key:
-        return found.final.node, found.final.address
-    invitations = found.require("the text")
+    invitations = find(text, "the text")
     others = [listed for listed in invitations if listed.node.public_key != own_key]
     if len(others) > 1:
-        raise BadRequest(
-            f"the text has several invitations, on {_name_lines([listed.line for listed in others])}; "
-            "nothing was changed",
-            hint="give only one, or use --accept-file for a list",
-        )
-    [chosen] = others or invitations[:1]
+        lines = _name_lines([listed.line for listed in others])
+        hint = "give only one, or use --accept-file for a list"
+        raise BadRequest(f"the text has several invitations, on {lines}; nothing was changed", hint=hint)
+    chosen = (others or invitations)[0]
     return chosen.node, chosen.address
 
 
-def find(text: str) -> FoundInvitations:
-    """Find the invitations in any text, as a mail or chat program has wrapped, quoted and decorated it.
+def find(text: str, source: str) -> list[ListedNode]:
+    """Find the invitations in any text, also if a mail or chat program has wrapped, quoted or decorated it.
 
-    A ``#`` begins a comment. An invitation whose command or text begins in one is left out, with all its lines.
+    A ``#`` begins a comment. Of several invitations with one name and key, the last counts.
+
+    *Errors*: BadRequest, which names ``source``, if there is none or one is damaged.
     """
-    plain = _LONE_COMMENT_SIGN.sub(r"\1\n#", _undecorate(text))
-    rest = list(re.sub("#.*", lambda comment: " " * len(comment[0]), plain))
-    whole: dict[tuple[str, str], ListedNode] = {}
-    last = None
-    line = 1
-    counted_to = position = end = 0
-    while match := _INVITATION.search(plain, position):
-        line += plain.count("\n", counted_to, match.start())
-        counted_to = match.start()
-        position = match.start() + 1
-        listed = _decode(line, match)
+    found: dict[tuple[str, str], ListedNode] = {}
+
+    def take_out(match: re.Match[str]) -> str:
+        listed = _decode(match)
         if listed is None:
-            continue
-        position = match.end()
-        is_comment = rest[match.start()] == " "
-        rest[match.start() : position] = re.sub(".", " ", match[0])
-        if not is_comment:
-            whole[listed.node.name, listed.node.public_key] = listed
-            last = listed
-            end = position
-    lines = "".join(rest).split("\n")
-    damaged = [number for number, remainder in enumerate(lines, 1) if _FRAGMENT.search(remainder)]
-    is_followed = re.search(r"\w", plain[end:]) is not None
-    return FoundInvitations(list(whole.values()), damaged, final=None if is_followed else last)
+            return match[0]
+        found[listed.node.name, listed.node.public_key] = listed
+        return "\n" * match[0].count("\n")
+
+    rest = _INVITATION.sub(take_out, _undecorate(text))
+    damaged = [number for number, line in enumerate(rest.split("\n"), 1) if _FRAGMENT.search(line)]
+    if damaged:
+        hint = "paste it again, or put # before each of its lines"
+        raise BadRequest(f"{source}, {_name_lines(damaged)}: damaged invitation; nothing was changed", hint=hint)
+    if not found:
+        hint = "'sotbus link --invite' prints one. Text after a # is ignored"
+        raise BadRequest(f"{source} has no invitation; nothing was changed", hint=hint)
+    return list(found.values())
 
 
 def _undecorate(text: str) -> str:
-    """Remove what is invisible, and replace decoration with spaces. Lines then end with a line feed."""
+    """Remove comments and what is invisible, and replace decoration with spaces. Lines then end with a line feed."""
     text = "".join(character for character in text if unicodedata.category(character) != "Cf")
     text = re.sub(r"\r{0,2}\n|\r", "\n", text)
     text = re.sub("[\u2010\u2011]", "-", text)
-    text = _LINK_LABEL.sub(r"\1", _INVISIBLE.sub("", text))
+    text = _INVISIBLE.sub("", text)
+    text = _LINK_LABEL.sub(r"\1", text)
     return _DECORATION.sub(" ", text)
 
 
-def _decode(line: int, match: re.Match[str]) -> ListedNode | None:
+def _decode(match: re.Match[str]) -> ListedNode | None:
     """Return the invitation in a match, or None if a field is invalid."""
-    if _SIGNATURE.search(match[4]) and not match[4].isupper():
-        return None
     user, host, address, key = ("".join(field.split()) for field in match.groups())
-    if address and not endpoints.can_dial(address):
+    has_signature = not (key[1:].islower() or key.isupper())  # a name or greeting has filled up a truncated key
+    if has_signature or (address and not endpoints.can_dial(address)):
         return None
+    line = match.string.count("\n", 0, match.start()) + 1
     with suppress(ValueError, BadRequest):
         public_key = base64.b32decode(key.replace("-", ""), casefold=True).decode()
         return ListedNode(line, Facts(user, host, public_key), address)

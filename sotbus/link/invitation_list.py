@@ -28,4 +28,4 @@ def parse(path: str, data: bytes) -> list[ListedNode]:
     """Decode a list, and return its invitations. *Errors*: BadRequest."""
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = data.decode("utf-16" if is_utf16 else "utf-8", errors="replace")
-    return invitation.find(text).require(path)
+    return invitation.find(text, path)

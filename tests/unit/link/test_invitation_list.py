@@ -42,7 +42,7 @@ def test_encodings_and_line_endings(encoding, ending):
         textwrap.indent(RELEASED_OUTPUT, "> "),
         f"ann@srv1:~$ sotbus link --invite --port 7710\nwarning: a setting is ignored\n{RELEASED_OUTPUT}",
         f"root@srv1:~# sotbus link --invite\n{RELEASED_OUTPUT}",
-        f"root@srv1:~# sotbus link --accept {ANN}",
+        f"#\n{ANN}",
         f"# Ann:\n#\n{ANN}",
         f"Bob <3 | lab\n{ANN}\n> quoted",
         f"{ANN[:75]}=\r\n{ANN[75:]}",
@@ -91,26 +91,20 @@ def test_an_invitation_is_found_in_a_mail(read, quote, splits_words, text):
 
 def test_an_invitation_may_be_wrapped_anywhere_and_is_known_by_its_first_line():
     for cut in range(1, len(ANN)):
-        found = invitation.find(f"{BOB}\n\n{ANN[:cut]}\n{ANN[cut:]}\n{BOB}")
-        assert [(listed.line, listed.node.name) for listed in found.require("")] == [(5, "bob.fs"), (3, ANN_FOUND[0])]
+        found = invitation.find(f"{BOB}\n\n{ANN[:cut]}\n{ANN[cut:]}\n{BOB}", "")
+        assert [(listed.line, listed.node.name) for listed in found] == [(5, "bob.fs"), (3, ANN_FOUND[0])]
 
 
 @pytest.mark.parametrize("line", [f"# {ANN}", f"#{ANN}", f"# left in May:  sotbus link --accept {ANN}"])
-@pytest.mark.parametrize("mark", ["", "> ", "# "])
-def test_an_invitation_in_a_comment_is_left_out_wherever_it_is_wrapped(line, mark):
-    first = line.index("sotbus" if "sotbus" in line else ANN)
-    for cut in range(first + 1, len(line) + 1):
-        text = f"{line[:cut]}\r\n{mark}{line[cut:]}\r\n"
-        assert parse(f"{text}{BOB}") == [("bob.fs", "")]
-        with pytest.raises(BadRequest):
-            invitation.read(text)
+def test_an_invitation_in_a_comment_is_left_out(line):
+    assert parse(f"{line}\n{BOB}") == [("bob.fs", "")]
+    with pytest.raises(BadRequest, match="has no invitation"):
+        invitation.read(line)
 
 
-@pytest.mark.parametrize("quote", ["", "> "])
-@pytest.mark.parametrize("line", [f"# {ANN}", f"# sotbus link --accept {ANN}"])
-def test_a_comment_that_mail_has_wrapped_before_its_invitation_stays_one(line, quote):
-    text = mail(f"{line}\n{line}\n{BOB}\n{line}", 72, quote, splits_words=False)
-    assert parse(text) == [("bob.fs", "")]
+def test_the_rest_of_a_wrapped_comment_is_named():
+    with pytest.raises(BadRequest, match=r"line 2\b"):
+        parse(f"# {ANN[:60]}\n{ANN[60:]}\n{BOB}")
 
 
 @pytest.mark.parametrize("after", ["", BOB, f"sotbus link --accept {BOB}", RELEASED_OUTPUT, "Bob", "Best regards\nAl"])
@@ -144,8 +138,7 @@ def test_accept_takes_the_other_persons_invitation_from_a_reply():
         assert accept(f"{ANN}\nBob wrote:\n> {BOB}{end}", own_key="2" * 40) == [ANN_FOUND]
 
 
-def test_accept_takes_one_of_several_only_if_it_ends_the_text():
-    assert accept(f"{BOB} {BOB[:20]} {ANN}.") == [ANN_FOUND]
+def test_accept_refuses_several_invitations():
     with pytest.raises(BadRequest, match="line 1, line 2"):
         accept(f"{BOB}\n{ANN}\nBye")
 
