@@ -156,7 +156,7 @@ class BoxService:
 
         async def ask(peer: Peer) -> None:
             contact = BoxContact(node=peer.name, role=peer.role, outcome=DOWN, transport=self._transport(peer.name))
-            contact["may_be_absent"] = not peer.view and peer.role != HUB
+            contact["may_be_absent"] = peer.roams
             found.append(contact)
             with trio.move_on_after(wait_s) as limit:
                 if work or await self._greet(peer, contact):
