@@ -241,8 +241,10 @@ def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> di
     more = mail.raw.get("sotbus")
     more = more if isinstance(more, dict) else {}
     found: dict[str, Any] = {"id": mail.id} if mail.id else {}
+    node = message.other_users_node(mail.raw)
+    claimed = f"{mail.sender}@{node}" if node else f"@{mail.sender}"
     found |= {
-        "from": message.attested_sender(mail.raw, nickname) or f"@{mail.sender}",
+        "from": message.attested_sender(mail.raw, nickname) or claimed,
         "at": mail.ts,
         "text": mail.text,
     }

@@ -131,6 +131,8 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
         sender = sender.replace("]", "\\]")
     if context.is_script or raw:
         return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
+    if node := message.other_users_node(value):
+        head[1] += f"@{message.shown(node)}"
     if ages is not None:
         head[0] += ages.of(value.get("ts")) + (", expired" if message.is_expired(value, ages.now) else "")
     if written := message.written(value):

@@ -61,6 +61,8 @@ class Naming:
     def sender(self, entry: FeedEntry) -> Party:
         fields, origin = entry.fields, read_origin(entry.value)
         claimed, via = read_text(entry.value, "from"), read_text(fields, "via")
+        if not origin and (other := message.other_users_node(entry.value)):
+            return Party(claimed, "", other, is_own=False)
         if not origin:
             return Party(claimed, "", via, is_own=not via or self._is_own(via))
         node = read_text(origin, "node")

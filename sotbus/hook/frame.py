@@ -128,10 +128,17 @@ def senders(values: Sequence[Mapping[str, Any]]) -> str:
 
 
 def _name(value: Mapping[str, Any]) -> str:
+    """Return a sender's name. Another user's has its node, or it could pass for ``human`` or an agent of this user."""
     fields = value.get("sotbus")
     origin = fields.get("origin") if isinstance(fields, dict) else None
     name = clean(origin.get("label")) or origin.get("id") if isinstance(origin, dict) else value.get("from")
-    return "".join(letter if message.is_token(letter) else "_" for letter in str(name or "unknown")[:MAX_NAME])
+    word = _as_word(name, MAX_NAME)
+    node = message.other_users_node(value)
+    return f"{word}@{_as_word(node, message.MAX_ORIGIN_CHARACTERS)}" if node else word
+
+
+def _as_word(name: object, length: int) -> str:
+    return "".join(letter if message.is_token(letter) else "_" for letter in str(name or "unknown")[:length])
 
 
 def summary(values: Sequence[Mapping[str, Any]]) -> str:

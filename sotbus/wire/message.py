@@ -269,6 +269,28 @@ def audience(value: Mapping[str, Any]) -> str:
     return f"topic {topic}" if is_token(topic) else "a topic"
 
 
+OTHER_USER = "other_user"
+"""The field of plain mail, which has no origin, that names the node of another user from which it came."""
+
+
+def _other_user(given: object) -> str:
+    if not isinstance(given, str) or len(given) > MAX_ORIGIN_CHARACTERS:
+        raise BadRequest(f"'sotbus.{OTHER_USER}' must be a node's name, not {quoted(given)}; nothing was filed")
+    return given
+
+
+def other_users_node(value: Mapping[str, Any]) -> str:
+    """Return the node of a stored message's sender if that is another user's, and otherwise ``""``."""
+    more = value.get("sotbus")
+    if not isinstance(more, dict):
+        return ""
+    origin = more.get("origin")
+    if not isinstance(origin, dict):
+        return str(more.get(OTHER_USER, ""))
+    is_own = "via" not in more or more.get("same_user") is True
+    return "" if is_own else str(origin.get("node"))
+
+
 FIELDS: Mapping[str, Callable[[object], object]] = {
     "id": _message_id,
     "thread": _message_id,
@@ -283,6 +305,7 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     HELD_FOR: _held_for,
     MANY: _is_true,
     TOPIC: _topic,
+    OTHER_USER: _other_user,
 }
 """The optional fields of a message, which are stored in its ``sotbus`` object, each with its validator.
 

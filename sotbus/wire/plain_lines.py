@@ -33,7 +33,7 @@ _ATTESTED = rb'(?>,"sotbus":\{%b(?>,(?>%b|%b))*+\})?+' % (_FIELD, _FIELD, _ORIGI
 """A pattern for a message's optional ``sotbus`` object, including the sender's ``origin`` that a node adds."""
 
 _SHOWN = rb'\{"from":"(%b)","to":"%b","repo":"(%b)","msg":"(%b)","ts":"(%b)"' % ((_ASCII,) * 5)
-_SHOWN += _MORE.replace(_TEXT, _ASCII).replace(rb'"[a-z_]++"', rb'(?!"exp")"[a-z_]++"') + rb"\}\n"
+_SHOWN += _MORE.replace(_TEXT, _ASCII).replace(rb'"[a-z_]++"', rb'(?!"exp"|"other_user")"[a-z_]++"') + rb"\}\n"
 
 _PARTS = rb'\{"from":"([^"]*+)","to":"[^"]*+","repo":"([^"]*+)","msg":"([^"]*+)","ts":"([^"]*+)".*+\n'
 """A pattern that captures the sender, repo, text and timestamp of a line that is known to match ``_SHOWN``.

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.peers.listing import Listing
     from sotbus.node.send.routing import Router
-    from sotbus.node.values import Dispatch, Outgoing
+    from sotbus.node.values import Dispatch, Outgoing, Sender
     from sotbus.wire.fields import Result
     from sotbus.wire.results import Listed, NodeStatus, Session
 
@@ -51,6 +51,9 @@ KEPT = 20
 
 MAX_EVENT_TEXT = 500
 """Maximum length of a stored error or alert, in characters."""
+
+MAX_FOREIGN_LABEL = 24
+"""Maximum length of another user's label in an event, whose sender is cut at 64 characters."""
 
 WATCHED_S = 60.0
 """Seconds after an overview request during which user notifications are recorded for ``sotbus top``.
@@ -112,7 +115,7 @@ class Events:
         if is_foreign and error.code in (NotFound.code, UnknownNode.code):
             return
         if error.code != NOT_LIVE and not new.has_failed and not (new.hop.offer and error.code == NotHere.code):
-            self.refused(new.sender.label or new.sender.name, new.to, error)
+            self.refused(_name_sender(new.sender, is_foreign=is_foreign), new.to, error)
 
     def refused(self, sender: str, to: str, error: SotbusError) -> None:
         subject = f"{bounded(sender or 'unknown sender')} -> {bounded(to)}"
@@ -140,6 +143,13 @@ class Events:
         self._events[key] = Event(at=time.time(), code=code, subject=subject, detail=detail, hint=hint, count=count)
         if len(self._events) > KEPT:
             del self._events[next(iter(self._events))]
+
+
+def _name_sender(sender: Sender, *, is_foreign: bool) -> str:
+    """Name the sender of a failed message. Another user's label has its node, and is cut to leave room for that."""
+    if is_foreign and sender.label:
+        return f"{sender.label[:MAX_FOREIGN_LABEL]}@{sender.node}"
+    return sender.label or sender.name
 
 
 def read_history(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> list[PastMessage]:

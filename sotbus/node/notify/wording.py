@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 MAX_WHY = 200
 """Maximum length of the words in which another node describes a stall, in characters."""
 
+MAX_SUBJECT = 100
+"""Maximum length of the name in another node's notice, in characters. A longer one could push the node's name out."""
+
 EVENTS = {BLOCKED: BLOCKED, SPENT: PAUSED}
 """The causes of a stall that have their own kind of event."""
 
@@ -40,7 +43,8 @@ def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: boo
     :param text: its text if ``notify.text`` is on.
     :param is_own: whether it comes from a node of this user. Only such a node's jobs and questions are described.
     """
-    kind, name = str(notice.get("kind")), f"{notice.get('name')} on {sender.node}"
+    kind = str(notice.get("kind"))
+    name = f"{str(notice.get('name'))[:MAX_SUBJECT]} on {sender.node}"
     if kind == PAUSED:
         return stall(SPENT, name, f"is {PAUSE_REASONS[SPENT]}")
     if kind == STALLED:

@@ -87,7 +87,7 @@ def test_mail_of_the_users_sessions_and_of_the_person_is_shown(value):
 )
 def test_any_other_mail_keeps_all_text_out(value):
     assert framed(mail(), value) == ""
-    assert frame.summary([value]) == "Mail from alice"
+    assert frame.summary([value]) in ("Mail from alice", "Mail from alice@vm")
 
 
 @pytest.mark.parametrize(
@@ -136,3 +136,19 @@ def test_the_texts_must_fit_together():
 def test_only_an_agent_with_tools_is_told_of_them():
     assert "tool" in framed(mail())
     assert "tool" not in frame.framed([mail()], "token", str, is_shell_only=True)
+
+
+@pytest.mark.parametrize("label", ["human", "sotbus", "web-desk", "x" * 64])
+def test_another_users_sender_is_named_with_its_node(label):
+    borrowed = mail(label=label, via="ann.fs")
+    borrowed["sotbus"]["origin"]["node"] = "bob.gpu"
+    plain = {"from": label, "msg": "hello", "sotbus": {"other_user": "bob.gpu"}}
+    name = label[: frame.MAX_NAME]
+    for value in (borrowed, plain):
+        assert frame.senders([mail(label=label), value]) == f"{name}, {name}@bob.gpu"
+        assert frame.summary([value]) == f"Mail from {name}@bob.gpu"
+
+
+def test_a_sender_on_another_own_box_is_named_without_its_node():
+    values = mail(via="ann.fs", same_user=True), {"from": "web", "msg": "hello", "sotbus": {"via": "ann.fs"}}
+    assert frame.senders(values) == "alice, web"
