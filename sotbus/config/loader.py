@@ -106,7 +106,7 @@ class Config:
         "mail.max_unread",
         key.number,
         MAX_UNREAD,
-        "maximum number of unread messages for a session ID or service",
+        "maximum number of unread messages for a session ID or service; for other users, also for a handle",
     )
     max_unread_bytes = setting(
         "mail.max_bytes", key.number_of_bytes, MAX_UNREAD_BYTES, "maximum size of those unread messages, in bytes"

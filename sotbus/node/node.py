@@ -25,6 +25,7 @@ from sotbus.node import config, preflight
 from sotbus.node.environment import LoginVariables
 from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.settling import settle_open
+from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.filing.writer import FolderWriter, Workers, WriterStatistics
 from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.node.handlers.table import NodeService
@@ -352,7 +353,10 @@ class Node:
             log = self.log.warning if unused.remedy else self.log.info
             log("lock manager unused", plugin=unused.plugin, reason=unused.text, hint=unused.remedy)
         gate = WriterGate(client.folder, client.box, topology=client.topology)
-        self._folder = WriteTarget(client.folder, gate.manager, self.store, client.settings, known_as=known_as)
+        limit = UnreadLimit(self.setup.config.max_unread, self.setup.config.max_unread_bytes)
+        self._folder = WriteTarget(
+            client.folder, gate.manager, self.store, client.settings, known_as=known_as, unread_limit=limit
+        )
         bound_s = client.settings.inbox_lock_wait_s
         settled = settle_open(self.store, client.folder, gate.manager, bound_s, known_as)
         if settled.filed or settled.not_filed or settled.left:

@@ -19,6 +19,7 @@ import trio
 from sotbus.comm.mailbox.inbox import Batch, Inbox
 from sotbus.errors import Conflict, FilingFailed, InboxLockHeld, SotbusError
 from sotbus.node.filing.settling import ids_on_disk, line_hash, settle
+from sotbus.node.filing.unread_limit import Quota
 from sotbus.node.standstill import elapsed_s
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import FILED, NOT_FILED, Intent
@@ -138,8 +139,8 @@ class WaitingFiling:
     Callers that send the same message ID share one object. ``key`` is the pair of folder and mailbox name. ``deadline``
     is the latest of the callers' deadlines, on the :func:`elapsed_s` clock. ``waits`` has an entry for each waiting
     caller. Once ``done`` is true, ``error`` is the failure, or None if the message is on disk. ``is_written`` then
-    says whether it is there as ``line``: an earlier attempt's line has another time stamp. With ``is_exempt``, the
-    limit on unread mail does not apply to it.
+    says whether it is there as ``line``: an earlier attempt's line has another time stamp. ``quota`` is the
+    part of the limit on unread mail that it may use.
 
     ``state`` changes only under the queue's lock; ``waits`` and ``done`` change only in the trio thread.
     """
@@ -150,11 +151,11 @@ class WaitingFiling:
         "deadline",
         "done",
         "error",
-        "is_exempt",
         "is_written",
         "key",
         "line",
         "message_id",
+        "quota",
         "state",
         "waits",
     )
@@ -170,7 +171,7 @@ class WaitingFiling:
         self.state = QUEUED
         self.error: SotbusError | None = None
         self.done = False
-        self.is_exempt = False
+        self.quota = Quota.WHOLE
         self.is_written = False
 
     def finish(self) -> None:
@@ -311,6 +312,7 @@ class GroupCommit:
         self._written: list[WaitingFiling] = []
         self._open: list[tuple[WaitingFiling, Intent]] = []
         self._known: dict[WaitingFiling, Intent | None] = {}
+        self._limit: UnreadLimit | None = None  # set if this batch has counted the unread mail
         self.decided: list[WaitingFiling] = []
         self.lines = self.syncs = self.cut_bytes = 0
         self.longest_wait_s = 0.0
@@ -361,8 +363,8 @@ class GroupCommit:
                 self._fail(error, first)
         else:
             self.lines = len(batch.lines)
-            if target.unread_limit is not None:
-                target.unread_limit.note_filed(target.folder, self._handle, batch.lines)
+            if self._limit is not None:
+                self._limit.note_filed(target.folder, self._handle, batch.lines)
             target.store.settle({filing.message_id: True for filing in self._written if filing.message_id is not None})
             for filing in self._written:
                 filing.is_written = True
@@ -463,8 +465,9 @@ class GroupCommit:
     def _room(self, offset: int) -> tuple[float, float]:
         """Return how many more lines and bytes the mailbox accepts. *Errors*: OSError."""
         limit = self._target.unread_limit
-        if limit is None:
+        if limit is None or all(filing.quota is Quota.UNLIMITED for filing in self._taken):
             return math.inf, math.inf
+        self._limit = limit
         return limit.room(self._target.folder, self._handle, offset, [filing.line for filing in self._taken])
 
     def _sort(self, offset: int, lines: float, room: float) -> tuple[list[WaitingFiling], list[Intent]]:
@@ -487,10 +490,11 @@ class GroupCommit:
                 else:
                     self._decide([filing], Conflict.of(before.message_id))
                 continue
-            lines, room = lines - 1, room - len(filing.line)
-            if self._target.unread_limit is not None and min(lines, room) < 0 and not filing.is_exempt:
-                self._decide([filing], self._target.unread_limit.refusal(self._handle))
+            if self._limit is not None and not self._limit.admits(filing.quota, lines - 1, room - len(filing.line)):
+                self._decide([filing], self._limit.refusal(self._handle, filing.quota))
                 continue
+            lines -= 1
+            room -= len(filing.line)
             if filing.message_id is not None:
                 size, hashed = len(filing.line), line_hash(filing.line)
                 intents.append(Intent(filing.message_id, *filing.key, filing.body_hash, offset, size, hashed))

@@ -1,12 +1,13 @@
 """The limit on a mailbox's unread mail, so that mail for an absent session cannot fill the disk.
 
-It applies to the mailboxes of session IDs and services, which the node keeps in its own folder. Replies that ``ask``
-has returned use no room, and one that it is waiting for needs none.
+It applies to the mailboxes of session IDs and services, which the node keeps in its own folder, and to other users'
+mail in a handle's inbox. Replies that ``ask`` has returned use no room, and one that it is waiting for needs none.
 """
 
 from __future__ import annotations
 
 import os
+from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.folder import open_regular
@@ -29,6 +30,17 @@ class MailboxFull(SotbusError):
     """The recipient's mailbox has reached its limit of unread mail; nothing was filed."""
 
     code = "mailbox_full"
+
+
+class Quota(Enum):
+    """The part of the limit that one message may use.
+
+    ``GUARDED`` is nine tenths. It is for other users' mail to the person, and leaves room for the person's own agents.
+    """
+
+    UNLIMITED = auto()
+    WHOLE = auto()
+    GUARDED = auto()
 
 
 class _Count(NamedTuple):
@@ -58,7 +70,8 @@ class UnreadLimit:
         """Return how many more lines and bytes a mailbox accepts. The caller must hold its lock.
 
         :param end: the length of its file, in bytes.
-        :param wanted: the lines to be filed. As long as they fit, the room that new marks have freed may be left out.
+        :param wanted: the lines to be filed. As long as they fit in any quota, the room that new marks have freed may
+            be left out.
 
         *Errors*: OSError.
         """
@@ -85,7 +98,7 @@ class UnreadLimit:
 
     def _fits(self, count: _Count, wanted: Sequence[bytes]) -> bool:
         lines, size = self._left(count)
-        return len(wanted) <= lines and sum(map(len, wanted)) <= size
+        return self.admits(Quota.GUARDED, lines - len(wanted), size - sum(map(len, wanted)))
 
     def note_filed(self, folder: Folder, key: str, lines: Sequence[bytes]) -> None:
         """Add the lines appended since :meth:`room` to the cached count, so that they need not be read back."""
@@ -95,12 +108,26 @@ class UnreadLimit:
             end = before.end + sum(map(len, lines))
             self._counts[path] = before._replace(end=end, lines=before.lines + len(lines))
 
-    def refusal(self, key: str) -> MailboxFull:
+    def admits(self, quota: Quota, lines_left: float, bytes_left: float) -> bool:
+        """Check whether a message may be filed, given the :meth:`room` that would be left after it."""
+        if quota is Quota.UNLIMITED:
+            return True
+        max_lines, max_bytes = self._maxima(quota)
+        return lines_left >= self.max_lines - max_lines and bytes_left >= self.max_bytes - max_bytes
+
+    def _maxima(self, quota: Quota) -> tuple[int, int]:
+        if quota is Quota.GUARDED:
+            return self.max_lines * 9 // 10, self.max_bytes * 9 // 10
+        return self.max_lines, self.max_bytes
+
+    def refusal(self, key: str, quota: Quota) -> MailboxFull:
         """Build the error for a message to a full mailbox."""
+        max_lines, max_bytes = self._maxima(quota)
+        command = "human" if quota is Quota.GUARDED else "poll"
         return MailboxFull(
-            f"the mailbox of {key} is full (limit: {self.max_lines} unread messages or {self.max_bytes} bytes); "
+            f"the mailbox of {key} is full (limit: {max_lines} unread messages or {max_bytes} bytes); "
             "nothing was filed",
-            hint="the recipient must run 'sotbus poll' first",
+            hint=f"the recipient must run 'sotbus {command}' first",
         )
 
 

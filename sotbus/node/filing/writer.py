@@ -17,6 +17,7 @@ import trio
 from sotbus.errors import Busy, Conflict, FilingFailed, NoThread
 from sotbus.node.filing.batch import STILL_OPEN, Deadlines, FilingQueue, GroupCommit, Wait, WaitingFiling, body_hash
 from sotbus.node.filing.settling import ids_on_disk
+from sotbus.node.filing.unread_limit import Quota
 from sotbus.node.standstill import elapsed_s
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import NOT_FILED, OPEN
@@ -150,7 +151,7 @@ class MailboxWriter:
         deadline_s: float,
         on_written: Callable[[bytes], object] | None = None,
         *,
-        is_exempt: bool = False,
+        quota: Quota = Quota.WHOLE,
     ) -> Receipt:
         """Append one message to the mailbox, and return its receipt. Messages appear in the order of the calls.
 
@@ -159,7 +160,7 @@ class MailboxWriter:
 
         :param deadline_s: the timeout, in seconds from now.
         :param on_written: gets the line once it is on disk, unless an earlier attempt had written it.
-        :param is_exempt: write it even if the mailbox has reached its limit of unread mail.
+        :param quota: the part of the limit on unread mail that the message may use.
 
         *Durability*: the line is on disk when this returns.
 
@@ -172,7 +173,7 @@ class MailboxWriter:
         """
         target, deadlines = self._target, self._workers.deadlines
         waiting = WaitingFiling(filing, self._key, message.stamp(target.clock()), elapsed_s() + deadline_s)
-        waiting.is_exempt = is_exempt
+        waiting.quota = quota
         if waiting.message_id in target.store.flights:
             waiting = self._join(waiting)
         else:
@@ -392,7 +393,7 @@ class FolderWriter:
         manager: Callable[[], LockManager] | None = None,
         *,
         on_written: Callable[[bytes], object] | None = None,
-        is_exempt: bool = False,
+        quota: Quota = Quota.WHOLE,
     ) -> Awaitable[Receipt]:
         """Append a message to its recipient's mailbox; see :meth:`MailboxWriter.write`.
 
@@ -410,7 +411,7 @@ class FolderWriter:
             writer = MailboxWriter(self.target, filing.to, self._workers, self._now_idle)
             self._drop_idle(IDLE_KEPT - 1)
             self._writers[filing.to] = writer
-        return writer.write(filing, deadline_s, on_written, is_exempt=is_exempt)
+        return writer.write(filing, deadline_s, on_written, quota=quota)
 
     async def was_filed(self, filing: Filing) -> bool:
         """Return whether a message with the same ID and content is already in the recipient's mailbox.

@@ -19,6 +19,7 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import RELAYED
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
+from sotbus.node.filing.unread_limit import MailboxFull
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.feed import FeedService
@@ -30,6 +31,7 @@ from sotbus.node.messages.mutes import Muted
 from sotbus.node.peers import rights
 from sotbus.node.peers.status import contact_peers
 from sotbus.node.process import drop_tracebacks
+from sotbus.node.send.admission import is_other_users_peer
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.values import (
     AGENT,
@@ -51,6 +53,7 @@ from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire.boxes import BoxesRequest, Needs, NeedsRequest, PeerBox, PeerSpokeBoxes
 from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
 from sotbus.wire.fields import Request
+from sotbus.wire.message import OTHER_USER
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -188,10 +191,12 @@ class NodeService:
         self.links.daemons.note_mail_from(caller.host)
         if new.fields:
             new.fields = rights.vouched(new.fields, self.links.peers.get(peer))
+        if "origin" not in new.fields and is_other_users_peer(self.pipeline.router, peer):
+            new.fields = {**new.fields, OTHER_USER: peer}
         try:
             sent = await self.pipeline.send(new)
-        except Muted as error:
-            if request.offer:  # a hub would not understand from op_denied that this box has the handle
+        except (Muted, MailboxFull) as error:
+            if request.offer:  # a hub would not understand from these codes that this box has the handle
                 raise FilingFailed(str(error)) from error
             raise
         why = why_no_reply(self.pipeline.router, new, sent) if "origin" in request.more and caller.kind in BOXES else ""

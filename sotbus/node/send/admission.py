@@ -1,4 +1,4 @@
-"""The checks that a new message must pass: the recipient's mute list and the sender's rate limit.
+"""The checks that a new message must pass: the recipient's mute list, the sender's rate limit, and its unread quota.
 
 The rate limit stops a runaway script. Agents are too slow to reach it; the wake budget stops their loops.
 """
@@ -11,15 +11,19 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.registry.entry import Entry
+from sotbus.config.all_boxes import is_named_for
 from sotbus.errors import EX_TRY_AGAIN, SotbusError
+from sotbus.node.filing.unread_limit import Quota
 from sotbus.resolve.local import HANDLE
 from sotbus.text import seconds
+from sotbus.wire.message import OTHER_USER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
     from sotbus.node.messages.mutes import MuteLists
-    from sotbus.node.values import Indexed, Outgoing, Sender
+    from sotbus.node.send.routing import Router
+    from sotbus.node.values import Dispatch, Indexed, Outgoing, Sender
     from sotbus.resolve.local import ResolvedTarget
 
 SENDERS_KEPT = 10_000
@@ -177,3 +181,28 @@ class Admission:
         origin: Any = new.fields["origin"]  # mail for a handle may have one too, from another box
         sender = f"{origin['id']}@{origin['node']}" if new.hop.peer else origin["id"]
         self.mutes.check(recipient, sender, origin.get("label", ""), origin.get("handle", ""))
+
+
+def choose_quota(router: Router, new: Outgoing, sent: Dispatch) -> Quota:
+    """Choose how much of the limit on unread mail a message may use. sot-comm has none for one's own handles."""
+    if not _is_from_other_user(router, new):
+        return Quota.UNLIMITED if sent.kind == HANDLE else Quota.WHOLE
+    return Quota.GUARDED if router.recipients.person.has_received(sent) else Quota.WHOLE
+
+
+def _is_from_other_user(router: Router, new: Outgoing) -> bool:
+    """Check whether a message is another user's. Links of early releases lack ``same_user``, so names count too."""
+    if not new.hop.peer:
+        return False
+    origin = new.fields.get("origin")
+    if not isinstance(origin, dict):
+        return OTHER_USER in new.fields
+    if new.fields.get("same_user"):
+        return False
+    return is_other_users_peer(router, new.hop.peer) or not is_named_for(origin["node"], router.recipients.own.user)
+
+
+def is_other_users_peer(router: Router, node: str) -> bool:
+    """Check whether a node is a peer that belongs to another user. Entries without ``allow`` do not say."""
+    peer = router.links.federated.get(node)
+    return peer is not None and router.nodes.spokes.is_colleague(peer)

@@ -15,6 +15,7 @@ import trio
 
 from sotbus.comm.folder import Folder
 from sotbus.errors import NoThread, Refused, SotbusError
+from sotbus.node.filing.unread_limit import Quota
 from sotbus.node.messages.receipts import MAX_KEPT
 from sotbus.node.send import mailbox_check
 from sotbus.node.send.hub_filing import file_by_hub
@@ -69,10 +70,10 @@ class Deliveries:
         self._root = writers[HANDLE].target.folder.root
         self._plugins = list(_for_folder(links.deliveries.values(), self._root, node))
 
-    async def deliver(self, new: Outgoing, sent: Dispatch, *, is_exempt: bool = False) -> Dispatch:
+    async def deliver(self, new: Outgoing, sent: Dispatch, quota: Quota) -> Dispatch:
         """Deliver a message. Once it is on disk, return ``sent`` with what the delivery has found out.
 
-        :param is_exempt: file this reply even if the mailbox has reached its limit of unread mail.
+        :param quota: the part of the mailbox's limit on unread mail that the message may use.
 
         *Errors*: SotbusError: not filed, unless ``outcome_unknown``.
         """
@@ -80,15 +81,15 @@ class Deliveries:
         if sent.node != HERE:
             return await self._to_other_box(new, sent)
         if sent.kind == HANDLE:
-            await self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s)
+            await self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s, quota)
         elif sent.kind == ANONYMOUS:
             await self._to_anonymous(new, sent)
         elif sent.kind == SUBAGENT:
-            await self._to_subagent(new.filing(sent), bound_s, is_exempt)
+            await self._to_subagent(new.filing(sent), bound_s, quota)
         elif "re" in new.fields:
-            return await self._write_reply(new, sent, bound_s, is_exempt)
+            return await self._write_reply(new, sent, bound_s, quota)
         else:
-            await self._writers[sent.kind].write(new.filing(sent), bound_s)
+            await self._writers[sent.kind].write(new.filing(sent), bound_s, quota=quota)
         return sent
 
     async def _to_other_box(self, new: Outgoing, sent: Dispatch) -> Dispatch:
@@ -96,12 +97,10 @@ class Deliveries:
             return sent
         return await self.remote.file(new, sent)
 
-    async def _write_reply(self, reply: Outgoing, sent: Dispatch, bound_s: float, is_exempt: bool) -> Dispatch:
+    async def _write_reply(self, reply: Outgoing, sent: Dispatch, bound_s: float, quota: Quota) -> Dispatch:
         """File a reply for a session or service. The result has its line, so a waiting asker need not read it back."""
         written: list[bytes] = []
-        await self._writers[sent.kind].write(
-            reply.filing(sent), bound_s, on_written=written.append, is_exempt=is_exempt
-        )
+        await self._writers[sent.kind].write(reply.filing(sent), bound_s, on_written=written.append, quota=quota)
         if not written:  # an earlier attempt wrote it
             return sent
         return sent._replace(reply_line=written[0].removesuffix(b"\n"))
@@ -112,13 +111,13 @@ class Deliveries:
                 f"the thread has reached its limit of {MAX_KEPT} stored replies; nothing was sent", "mailbox_full"
             )
 
-    async def _to_subagent(self, filing: Filing, bound_s: float, is_exempt: bool) -> None:
-        await self._writers[SUBAGENT].write(filing, bound_s, is_exempt=is_exempt)
+    async def _to_subagent(self, filing: Filing, bound_s: float, quota: Quota) -> None:
+        await self._writers[SUBAGENT].write(filing, bound_s, quota=quota)
         if self._hand_over.is_due(filing.to):  # its turn has ended meanwhile
             with suppress(SotbusError):  # the message is filed, and handed over later
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
 
-    def _to_folder(self, filing: Filing, live: bool, bound_s: float) -> Awaitable[object]:
+    def _to_folder(self, filing: Filing, live: bool, bound_s: float, quota: Quota) -> Awaitable[object]:
         """Write a message to a handle's mailbox, using the first delivery plugin that can deliver to that handle.
 
         If no plugin can, the node's own writer is used.
@@ -126,12 +125,14 @@ class Deliveries:
         writer = self._writers[HANDLE]
         for delivery, plain in self._plugins:
             if plain is not None:
-                return writer.write(filing, bound_s, plain.manager)
+                return writer.write(filing, bound_s, plain.manager, quota=quota)
             if delivery.reaches(Destination(self._node, filing.to, live)):
-                return self._lending(writer, delivery, filing, bound_s)
-        return writer.write(filing, bound_s)  # a plugin may provide only the lock manager
+                return self._lending(writer, delivery, filing, bound_s, quota)
+        return writer.write(filing, bound_s, quota=quota)  # a plugin may provide only the lock manager
 
-    async def _lending(self, writer: FolderWriter, delivery: Delivery, filing: Filing, bound_s: float) -> None:
+    async def _lending(
+        self, writer: FolderWriter, delivery: Delivery, filing: Filing, bound_s: float, quota: Quota
+    ) -> None:
         """Call a delivery plugin's ``deliver`` method, and lend the plugin the node's mailbox writer.
 
         During the call, the plugin can get the writer from the context variable ``NODE_WRITER``. Its messages are then
@@ -142,7 +143,7 @@ class Deliveries:
         def write(*arguments: Any, **named: Any) -> Awaitable[Receipt]:
             nonlocal is_written
             is_written = True
-            return writer.write(*arguments, **named)
+            return writer.write(*arguments, quota=quota, **named)
 
         lent = NODE_WRITER.set((self._root, write))
         try:

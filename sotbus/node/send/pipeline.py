@@ -17,9 +17,10 @@ from weakref import WeakSet, WeakValueDictionary
 import trio
 
 from sotbus.errors import FilingFailed, PluginError, Refused, SotbusError
-from sotbus.node.filing.unread_limit import MailboxFull
+from sotbus.node.filing.unread_limit import MailboxFull, Quota
 from sotbus.node.log.log import Rate
 from sotbus.node.messages.lines import new_ulid
+from sotbus.node.send.admission import choose_quota
 from sotbus.node.send.awaited import AwaitedReplies
 from sotbus.node.send.questions import Questions
 from sotbus.node.send.repeats import IdempotencyKey
@@ -363,7 +364,7 @@ class Pipeline:
                 listener(sent)
         if new.replied_to is not None:
             return self._file_reply(new, sent, new.replied_to)
-        return self.deliveries.deliver(new, sent)
+        return self.deliveries.deliver(new, sent, choose_quota(self.router, new, sent))
 
     def _name_recipient(self, sent: Dispatch) -> Dispatch:
         """Add the name that people know, if it is not the name of the recipient's mailbox."""
@@ -380,7 +381,8 @@ class Pipeline:
 
         async def attempt() -> Dispatch:
             with self.awaited.answering(question) as is_awaited:
-                return await self.deliveries.deliver(reply, sent, is_exempt=is_awaited)
+                quota = Quota.UNLIMITED if is_awaited else choose_quota(self.router, reply, sent)
+                return await self.deliveries.deliver(reply, sent, quota)
 
         try:
             return await attempt()

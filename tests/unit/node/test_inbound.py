@@ -53,7 +53,7 @@ class Near:
         self.gate: trio.Event | None = None
         self.error: FilingFailed | None = None
 
-    async def write(self, filing: Filing, bound_s: float) -> None:
+    async def write(self, filing: Filing, bound_s: float, **_options) -> None:
         await trio.lowlevel.checkpoint()
         if self.gate is not None:
             await self.gate.wait()

@@ -56,7 +56,7 @@ class Mailboxes:
         self.node = node
         self.filed = filed
 
-    async def write(self, filing: Filing, _deadline_s: float) -> None:
+    async def write(self, filing: Filing, _deadline_s: float, **_options) -> None:
         await trio.lowlevel.checkpoint()
         self.filed.append((self.node, filing.to))
 

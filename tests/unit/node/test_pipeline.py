@@ -74,7 +74,7 @@ class Bench:
         self.alive: set[str] = set()
         self.pipeline = pipeline_of(view, links, self, self.alive.__contains__, self._note)
 
-    async def write(self, filing: Filing, bound_s: float, *_: object) -> None:
+    async def write(self, filing: Filing, bound_s: float, *_: object, **_options) -> None:
         await trio.lowlevel.checkpoint()
         assert bound_s > 0
         if self.append_error is not None:
@@ -544,7 +544,7 @@ async def test_a_waiter_does_not_miss_a_reply_that_is_filed_while_it_looks(autoj
 
 async def test_a_cancelled_send_counts_as_an_unknown_outcome(listed, autojump_clock):
     bench, waiters = Bench(listed), Waiters()
-    bench.write = lambda *_: trio.sleep_forever()
+    bench.write = lambda *_, **_options: trio.sleep_forever()
     bench.pipeline.on_failed = [waiters.failed]
     with trio.move_on_after(1) as scope:
         await bench.ask()
