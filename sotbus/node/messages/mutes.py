@@ -6,7 +6,10 @@ import threading
 from typing import TYPE_CHECKING
 
 from sotbus.address import UUID
-from sotbus.errors import Refused
+from sotbus.comm.registry.handles import is_handle
+from sotbus.errors import BadRequest, Refused
+from sotbus.label import clean
+from sotbus.text import quoted
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -14,6 +17,21 @@ if TYPE_CHECKING:
     from sotbus.node.store.store import Store
 
 FOREVER = 0.0
+
+WILDCARDS = frozenset("*?[")
+"""The characters that make a name a pattern. A sender whose label has one can be muted by its ID."""
+
+ONE_SENDER_HINT = (
+    "mute one sender at a time, as ID@NODE or NAME@NODE from its mail; to refuse all new mail of a colleague, "
+    "run 'sotbus keys trust USER.HUB --allow reply,list' and 'sotbus setup' on your hub"
+)
+
+
+class NotOneSender(BadRequest):
+    """A pattern, or another text that can match no sender."""
+
+    def __init__(self, named: str) -> None:
+        super().__init__(f"{quoted(named)} does not name one sender; nothing was changed", hint=ONE_SENDER_HINT)
 
 
 class Muted(Refused):
@@ -50,7 +68,9 @@ class MuteLists:
         self._until = {(recipient, sender): until for recipient, sender, until in found}
 
     def add(self, recipient: str, sender: str, for_s: float = 0.0) -> None:
-        """Mute a sender for ``for_s`` seconds, or indefinitely if that is 0."""
+        """Mute a sender for ``for_s`` seconds, or indefinitely if that is 0. *Errors*: :class:`NotOneSender`."""
+        if not _may_match(sender):
+            raise NotOneSender(sender)
         until = self._clock() + for_s if for_s else FOREVER
         sender = _plain(sender)
         sql = "INSERT OR REPLACE INTO mutes (recipient, sender, until) VALUES (?, ?, ?)"
@@ -78,17 +98,20 @@ class MuteLists:
 
         A session ID without a node is muted on every node, since a conversation can move.
 
-        :param labels: the sender's label and handle, if it is on another node. A mute of ``name@node`` matches too,
-            because this node cannot resolve another node's names to IDs.
+        :param labels: the sender's label and handle. A mute of ``name@node`` or ``ID/name`` matches too, because this
+            node cannot resolve another node's names to IDs, nor that of a subagent which has yet to start.
         """
         own, at, node = _plain(sender).partition("@")
-        names = [own, own.partition("/")[0]]
+        parent, slash, _ = own.partition("/")
+        names = [own, parent]
+        if slash:
+            names += [f"{parent}/{label}" for label in labels]
         if at:
             anywhere = names if UUID.match(own) else []
-            names = [*(f"{name}@{node}" for name in (*names, *map(str.lower, labels))), *anywhere]
-        for name in names:
-            until = self._until.get((recipient, name))
-            if until is not None and (until == FOREVER or until > self._clock()):
+            names = [*(f"{name}@{node}" for name in (*names, *labels)), *anywhere]
+        matching = set(map(_folded, names))
+        for muted, until in self.of(recipient):
+            if _folded(muted) in matching and (until == FOREVER or until > self._clock()):
                 return until
         return None
 
@@ -113,6 +136,19 @@ class MuteLists:
         )
         with self._mutex:
             self._until = {pair: until for pair, until in self._until.items() if until == FOREVER or until > now}
+
+
+def _may_match(sender: str) -> bool:
+    """Check whether a text, in the form that a mute list stores, can be a sender's."""
+    name = sender.partition("@")[0]
+    if not WILDCARDS.isdisjoint(name):
+        return False
+    return bool(UUID.match(name)) or is_handle(name) or clean(name) == name
+
+
+def _folded(sender: str) -> str:
+    """Return a sender for comparison. One on another node is stored as it was typed, so its case must not count."""
+    return sender.lower() if "@" in sender else sender
 
 
 def _plain(sender: str) -> str:

@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import Address, AtHandle, Name, Subagent, parse, parse_target
+from sotbus.address import Address, AtHandle, Name, Subagent, parse, parse_target, without_label
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.handles import is_handle
 from sotbus.config.peers import FORWARD, SEND
 from sotbus.errors import BadHandle, BadRequest, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import HUMAN
+from sotbus.node.messages.mutes import WILDCARDS, NotOneSender
 from sotbus.node.peers import colleagues, rights
 from sotbus.node.peers.view import View, remote
 from sotbus.node.sessions.registry_view import UNREADABLE
@@ -409,7 +410,24 @@ class Router:
 
         That form is a session ID, ``anon``, or a lower-case service name. An address on another node is not resolved,
         and keeps its ``@node``.
+
+        *Errors*: those of resolving an address; NotOneSender for a pattern, or a whole box or person.
         """
+        try:
+            return await self._find_identity(named, deadline)
+        except (BadRequest, NotFound, UnknownNode):
+            if self._means_many(without_label(named)):
+                raise NotOneSender(named) from None
+            raise
+
+    def _means_many(self, named: str) -> bool:
+        """Check whether a text that is no sender was meant as a pattern, a box or a colleague."""
+        name = named.strip("@")
+        is_user = any(peer.user == name for peer in self.links.peers.values())
+        is_box = bool(self.nodes.select(name)) or self.nodes.spokes.may_be_colleagues(name)
+        return is_user or is_box or not WILDCARDS.isdisjoint(named)
+
+    async def _find_identity(self, named: str, deadline: float) -> str:
         target = self.recipients.person.expand(parse_target(named))
         if isinstance(target, Address):
             recipient = target.recipient
