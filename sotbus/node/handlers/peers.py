@@ -15,6 +15,7 @@ from sotbus.comm.settings import GUEST, HUB
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
 from sotbus.errors import BadRequest, Conflict, Refused, SotbusError
 from sotbus.node.expect.asks import CHECK_S
+from sotbus.node.handlers import moved_inbox
 from sotbus.node.handlers.all_recipients import AllRecipients
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
 from sotbus.node.messages.lines import is_made_by
@@ -158,6 +159,12 @@ class PeerService:
                 if is_own and self._hints.may_advise(peer.name) and not replied_to:
                     await self._hints.add_to(error, to, deadline, is_for_peer=True)
                 raise
+            except SotbusError as error:
+                if moved_inbox.is_addressed(self._router, new):
+                    moved_inbox.raise_if_away(new, error)
+                raise
+            if moved_inbox.is_addressed(self._router, new):
+                sent = moved_inbox.as_filed_here(sent, self._node)
             self._expectations.note_sent(new)
             result = sent.result()
             if peer.same_user and (why := why_no_reply(self._router, new, sent)):

@@ -318,16 +318,19 @@ class Router:
         return far
 
     def _moved_inbox(self, address: Address, peer: Peer, hop: Hop) -> ResolvedTarget | None:
-        """Return the person's inbox on another node, for a spoke of the same user that still expects it on this one.
+        """Return the person's inbox on another node, for a peer that expects it on this one and may reach it there.
 
-        The hosts of a login pool do so until they next read the pool's settings.
+        Colleagues know only this address. The hosts of a login pool use it until they next read the pool's settings.
         """
-        person = self.recipients.person
-        may_forward = peer.same_user and peer.may(FORWARD) and peer.targets is None and not hop.forwarded
-        if person.name or not (may_forward and person.is_called(str(address.recipient))):
+        if peer.targets is not None or not self.recipients.person.has_moved(str(address.recipient)):
             return None
         inbox = parse(self.full_inbox_address())
-        return None if peer.is_called(inbox.node) else self.nodes.explicit(inbox, forwarding=True)
+        if hop.all_boxes:
+            spokes = colleagues.covered_spokes(self.links, self.recipients.own.user)
+            may_forward = any(spoke.is_called(inbox.node) for spoke in spokes)
+        else:
+            may_forward = peer.same_user and peer.may(FORWARD) and not hop.forwarded and not peer.is_called(inbox.node)
+        return self.nodes.explicit(inbox, forwarding=True) if may_forward else None
 
     def is_target(self, peer: Peer, kind: str, key: str, snapshot: RegistrySnapshot) -> bool:
         """Check whether a peer may see and reach a recipient. A session matches by its ID or its handle."""

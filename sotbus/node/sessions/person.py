@@ -88,3 +88,7 @@ class PersonInbox:
     def is_called(self, name: str) -> bool:
         """Check whether a bare name means the inbox. An inbox on another node also answers to ``human``."""
         return not self.trouble and name.lower() in self._bare_names
+
+    def has_moved(self, name: str) -> bool:
+        """Check whether a bare name means the inbox, and that is on another node."""
+        return not self.name and self.is_called(name)
