@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import Address, AtHandle, Name, Subagent, parse, parse_target
+from sotbus.address import Address, AtHandle, Name, Subagent, parse, parse_target, without_label
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.handles import is_handle
 from sotbus.config.peers import FORWARD, SEND
 from sotbus.errors import BadHandle, BadRequest, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import HUMAN
+from sotbus.node.messages.mutes import WILDCARDS, NotOneSender
 from sotbus.node.peers import colleagues, rights
 from sotbus.node.peers.view import View, remote
 from sotbus.node.sessions.registry_view import UNREADABLE
@@ -317,16 +318,19 @@ class Router:
         return far
 
     def _moved_inbox(self, address: Address, peer: Peer, hop: Hop) -> ResolvedTarget | None:
-        """Return the person's inbox on another node, for a spoke of the same user that still expects it on this one.
+        """Return the person's inbox on another node, for a peer that expects it on this one and may reach it there.
 
-        The hosts of a login pool do so until they next read the pool's settings.
+        Colleagues know only this address. The hosts of a login pool use it until they next read the pool's settings.
         """
-        person = self.recipients.person
-        may_forward = peer.same_user and peer.may(FORWARD) and peer.targets is None and not hop.forwarded
-        if person.name or not (may_forward and person.is_called(str(address.recipient))):
+        if peer.targets is not None or not self.recipients.person.has_moved(str(address.recipient)):
             return None
         inbox = parse(self.full_inbox_address())
-        return None if peer.is_called(inbox.node) else self.nodes.explicit(inbox, forwarding=True)
+        if hop.all_boxes:
+            spokes = colleagues.covered_spokes(self.links, self.recipients.own.user)
+            may_forward = any(spoke.is_called(inbox.node) for spoke in spokes)
+        else:
+            may_forward = peer.same_user and peer.may(FORWARD) and not hop.forwarded and not peer.is_called(inbox.node)
+        return self.nodes.explicit(inbox, forwarding=True) if may_forward else None
 
     def is_target(self, peer: Peer, kind: str, key: str, snapshot: RegistrySnapshot) -> bool:
         """Check whether a peer may see and reach a recipient. A session matches by its ID or its handle."""
@@ -409,7 +413,24 @@ class Router:
 
         That form is a session ID, ``anon``, or a lower-case service name. An address on another node is not resolved,
         and keeps its ``@node``.
+
+        *Errors*: those of resolving an address; NotOneSender for a pattern, or a whole box or person.
         """
+        try:
+            return await self._find_identity(named, deadline)
+        except (BadRequest, NotFound, UnknownNode):
+            if self._means_many(without_label(named)):
+                raise NotOneSender(named) from None
+            raise
+
+    def _means_many(self, named: str) -> bool:
+        """Check whether a text that is no sender was meant as a pattern, a box or a colleague."""
+        name = named.strip("@")
+        is_user = any(peer.user == name for peer in self.links.peers.values())
+        is_box = bool(self.nodes.select(name)) or self.nodes.spokes.may_be_colleagues(name)
+        return is_user or is_box or not WILDCARDS.isdisjoint(named)
+
+    async def _find_identity(self, named: str, deadline: float) -> str:
         target = self.recipients.person.expand(parse_target(named))
         if isinstance(target, Address):
             recipient = target.recipient
