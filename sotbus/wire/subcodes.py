@@ -6,5 +6,8 @@ EXPIRED = "expired"
 STOPPING = "stopping"
 """The node is stopping. Nothing was done."""
 
+INBOX_AWAY = "inbox_away"
+"""The hub that was asked works, but cannot reach the spoke that has the person's inbox."""
+
 UNKNOWN_OP = "unknown_op"
 """A daemon of sot-comm lacks the operation. It may have given any code, or none."""

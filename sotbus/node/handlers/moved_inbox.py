@@ -11,6 +11,7 @@ from sotbus.address import Address, parse
 from sotbus.errors import Busy
 from sotbus.resolve.errors import ServiceDown, Unavailable
 from sotbus.resolve.local import HANDLE, HERE, SERVICE
+from sotbus.wire import subcodes
 from sotbus.wire.message import HELD_FOR
 
 if TYPE_CHECKING:
@@ -49,4 +50,6 @@ def raise_if_away(new: Outgoing, error: SotbusError) -> None:
         return
     kind = Unavailable if HELD_FOR in new.fields else Busy
     outcome = "the outcome is unknown" if error.outcome_unknown else "nothing was filed"
-    raise kind(f"the box with the inbox is unreachable; {outcome}", outcome_unknown=error.outcome_unknown) from error
+    away = kind(f"the box with the inbox is unreachable; {outcome}", outcome_unknown=error.outcome_unknown)
+    away.subcode = subcodes.INBOX_AWAY
+    raise away from error

@@ -24,6 +24,7 @@ from sotbus.node.send.remote import describe
 from sotbus.plugin.protocols import NotSentError
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import counted
+from sotbus.wire import subcodes
 from sotbus.wire.message import HELD_FOR
 from sotbus.wire.results import RETURNED, HeldSummary, LinkStatus, PeerStatus
 
@@ -200,7 +201,7 @@ class HeldMail:
                 raise
             failure = error
         why = f"{node} did not answer" if failure.outcome_unknown else f"{node} is unreachable"
-        if not is_unreachable(failure, sent.node, node):
+        if failure.subcode == subcodes.INBOX_AWAY or not is_unreachable(failure, sent.node, node):
             why = f"{node} cannot reach the inbox"
         elif node != sent.node and isinstance(failure, NotSentError):
             why = f"{node} is not a peer of this node, and {sent.node}, which may know it, is unreachable"

@@ -147,7 +147,8 @@ def test_mail_for_a_moved_inbox_waits_while_its_box_is_off_and_delays_no_other(f
     train = lab.bob_fs.agent("train")
     held.stop(lab.bob_laptop, lab.bob_fs)
     for sender in senders:
-        assert sender.send("human@bob.fs", sender.address)["outcome"] == "held"
+        sent = sender.send("human@bob.fs", sender.address)
+        assert (sent["outcome"], sent["waits"].partition(";")[0]) == ("held", "bob.fs cannot reach the inbox")
         assert sender.send("human@bob.fs", "never", "--no-hold")["error"] == "busy"
         sender.ok("send", "train@bob.fs", "passes")
         until(train.mail)
