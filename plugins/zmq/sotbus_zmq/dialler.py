@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket as sockets
 from contextlib import suppress
 from typing import Any
@@ -22,6 +23,9 @@ from sotbus_zmq.serving import GREETING_S, Serving
 
 MAX_ADDRESSES = 4
 """Maximum number of a host name's IP addresses to try in one dial."""
+
+SILENT_S = 2.0
+"""Seconds after which a host that has neither accepted nor refused a connection counts as silent."""
 
 
 async def keep_dialled(serving: Serving, state: ZmqPeer) -> None:
@@ -53,14 +57,17 @@ async def _dial(serving: Serving, state: ZmqPeer) -> ZmqLink | None:
         addresses = await _addresses(endpoint, state.names)
     except (OSError, UnicodeError, SotbusError) as error:
         why = getattr(error, "strerror", None) or error
-        state.note_dial(Failure("no address", f"cannot resolve {endpoint.host}: {why}"))
+        state.note_dial(Failure("no address", f"cannot resolve {endpoint.host}: {why}", "unresolved"))
         return None
+    was_reached = False
     for address in addresses:
         connection = DialAttempt(serving, state, address)
         if (link := await connection.run()) is not None:
             return link
-        if failure is None or connection.reached:
+        is_first_answer = connection.failure == monitor.NOBODY and not was_reached
+        if failure is None or connection.reached or is_first_answer:
             failure = connection.failure
+        was_reached = was_reached or connection.reached
     if failure is not None:
         state.note_dial(failure)
     return None
@@ -90,6 +97,20 @@ def _look_up(endpoint: Endpoint, flags: int = 0) -> list[Any]:
     return sockets.getaddrinfo(endpoint.host, endpoint.port, type=sockets.SOCK_STREAM, flags=flags)
 
 
+async def _diagnose(where: Endpoint) -> Failure:
+    """Connect once more, without libzmq, to learn whether a host refuses the connection or cannot be reached."""
+    try:
+        with trio.socket.socket(sockets.AF_INET6 if where.is_v6 else sockets.AF_INET) as probe:
+            with trio.move_on_after(SILENT_S):
+                await probe.connect((where.host, where.port))
+                return monitor.NOBODY  # the port has opened since, and the next dial finds it
+    except ConnectionRefusedError:
+        return monitor.NOBODY
+    except OSError as error:
+        return monitor.SILENCE._replace(words=f"cannot connect: {os.strerror(error.errno or errno.EHOSTUNREACH)}")
+    return monitor.SILENCE
+
+
 class DialAttempt:
     """One connection attempt: a DEALER socket that connects once, sends HELLO and then carries the link.
 
@@ -103,6 +124,7 @@ class DialAttempt:
         self._state = state
         self._where = where
         self._settled = trio.Event()
+        self._was_silent = False
         self._link: ZmqLink | None = None
         self._pump: Pump
         self._events: Pump
@@ -140,6 +162,8 @@ class DialAttempt:
             socket.disable_monitor()
             events.close()
             socket.close(linger=None if bye is not None else 0)
+        if self.failure == monitor.NOBODY:
+            self.failure = monitor.SILENCE if self._was_silent else await _diagnose(self._where)
         return self._link
 
     def _set_up(self, socket: zmq.Socket[bytes]) -> None:
@@ -153,12 +177,21 @@ class DialAttempt:
             nursery.start_soon(self._pump.run)
             nursery.start_soon(self._events.run)
             with trio.move_on_after(GREETING_S):
-                await self._settled.wait()
+                await self._wait_until_settled()
             if self._link is not None:
                 await self._link.beat(self._serving.settings.heartbeat_s, self._serving.settings.dead_after_s)
             elif self.failure is None:
-                self._fail(monitor.NO_ANSWER if self.reached else monitor.NOBODY)
+                self._fail(monitor.NO_ANSWER if self.reached else monitor.SILENCE)
             nursery.cancel_scope.cancel()
+
+    async def _wait_until_settled(self) -> None:
+        """Wait for the link or a failure. A silent host shows early, for whoever has just linked with it."""
+        with trio.move_on_after(SILENT_S):
+            await self._settled.wait()
+        if not (self.reached or self._settled.is_set()):
+            self._was_silent = True
+            self._state.suspect(monitor.SILENCE)
+        await self._settled.wait()
 
     def _fail(self, failure: Failure) -> None:
         """Record why the attempt failed. Only the first reason is kept."""

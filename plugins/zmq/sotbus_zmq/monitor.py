@@ -27,19 +27,27 @@ class MonitorEvent(NamedTuple):
 
 
 class Failure(NamedTuple):
-    """A connection failure: its category in the statistics, and its description for the user."""
+    """A connection failure: its category in the statistics, and its description for the user.
+
+    ``cause`` is its name among those that the node gives advice for (docs/plugins.md), or ``""``.
+    """
 
     kind: str
     words: str
+    cause: str = ""
 
 
-NOBODY = Failure("nobody listens", "connection refused, or host unreachable")
+NOBODY = Failure("nobody listens", "connection refused", "refused")
+SILENCE = Failure("unreachable", "no answer from its host", "unreachable")
 NO_ANSWER = Failure("no answer", "the handshake timed out")
 WRONG_KEY = Failure(
     "wrong server key",
     "the handshake failed: its key probably differs from the one in the peers file, or another node has that port",
+    "wrong-key",
 )
-NOT_ON_LIST = Failure("not on its list", "the handshake failed: this node's key is not in its peers file")
+NOT_ON_LIST = Failure(
+    "not on its list", "the handshake failed: this node's key is not in its peers file", "key-refused"
+)
 NOT_CURVE = Failure("not a CURVE link", "the handshake failed: the listener is not a sotbus node, or is not encrypted")
 CLOSED = Failure("closed", "it closed the connection")
 
@@ -52,7 +60,7 @@ def read(parts: list[zmq.Frame]) -> MonitorEvent:
 def dial_failure(event: MonitorEvent, *, connected: bool) -> Failure | None:
     """Return the dial failure that an event indicates, or None if it indicates none.
 
-    :param connected: whether a TCP connection had been made.
+    :param connected: whether a TCP connection had been made. If not, any failure is ``NOBODY``: libzmq gives no errno.
     """
     if event.event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
         return NOT_ON_LIST

@@ -59,6 +59,7 @@ class ZmqPeer:
         self.answering = Answering(ANSWERING_PER_REQUEST * max_in_flight)
         self.in_flight = 0
         self.why = ""
+        self.cause = ""
         self.names = trio.CapacityLimiter(1)
         """The limiter for this peer's DNS lookup thread, so that a slow name server delays no other peer."""
         self.next_dial: float | None = None
@@ -152,6 +153,7 @@ class ZmqPeer:
         del self._links[link.way]
         if link.kind in OWN_ENDS:
             self.why = link.why
+            self.cause = ""
         else:
             self.note(Failure(link.kind, link.why))
         if not self._links:
@@ -160,7 +162,7 @@ class ZmqPeer:
 
     def note_dial(self, failure: Failure) -> None:
         """Record a failed dial, and log it unless the previous failure had the same reason."""
-        if failure.words != self.why:
+        if failure.words != self.why or not self.counts.failures:
             fields = {"event": "dial failed", "peer": self.name, "address": self.peer.address}
             log.warning("%s", failure.words, extra=fields)
         self.note(failure)
@@ -169,6 +171,13 @@ class ZmqPeer:
         """Count a failed connection attempt or a lost link, and keep its description as the peer's latest failure."""
         self.counts.failures[failure.kind] += 1
         self.why = failure.words
+        self.cause = failure.cause
+
+    def suspect(self, failure: Failure) -> None:
+        """Show how the first connection attempt is likely to fail, while it goes on."""
+        if not self.why:
+            self.why = failure.words
+            self.cause = failure.cause
 
     async def link(self, deadline: float) -> ZmqLink:
         """Return a working link to the peer, waiting briefly if a connection attempt is in progress.
@@ -219,6 +228,7 @@ class ZmqPeer:
             state=self._state,
             since_s=now - self._since if self._since is not None else 0.0,
             why=self.why,
+            cause=self.cause,
             fault=self.shared_key(now),
             next_dial_s=None if self.next_dial is None else max(0.0, self.next_dial - now),
             ways=tuple(self._links),

@@ -55,6 +55,7 @@ class PeerStatistics(Counts):
         the transport is not running).
     :param since_s: seconds spent in that state.
     :param why: the reason for the last failure or disconnect; ``""`` if there was none.
+    :param cause: the :attr:`~sotbus_zmq.monitor.Failure.cause` of that failure.
     :param fault: a problem that can exist while the link is up, or ``""``.
     :param next_dial_s: seconds until the next dial; None if none is planned.
     :param ways: the directions of the links that are up: ``dialled``, ``accepted`` or both.
@@ -70,6 +71,7 @@ class PeerStatistics(Counts):
     ways: tuple[str, ...]
     in_flight: int
     answering: int
+    cause: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True)

@@ -115,7 +115,8 @@ async def test_dialling_fails_if_nobody_listens(near: Node, far: Node) -> None:
         said = await refused(transport, far.name)
     assert "bob.far is not connected: " in said
     assert f"{far.listens}" in said
-    assert "connection refused, or host unreachable" in said
+    assert "connection refused" in said
+    assert transport.statistics().peers[0].cause == "refused"
     assert said.endswith("; nothing was sent")
 
 
@@ -124,6 +125,7 @@ async def test_dialling_an_unresolvable_name_fails(near: Node, far: Node) -> Non
     async with serving(transport):
         await dialled(transport)
         assert "cannot resolve no-such-host.invalid" in await refused(transport, far.name)
+    assert transport.statistics().peers[0].cause == "unresolved"
 
 
 async def test_a_silent_name_server_delays_neither_other_peers_nor_shutdown(
@@ -185,6 +187,7 @@ async def test_a_wrong_server_key_fails_and_names_the_handshake(
         with trio.fail_after(PATIENT_S):
             said = await refused(transport, far.name, NEVER_S)
         assert transport.statistics().peers[0].failures["wrong server key"] >= 1
+        assert transport.statistics().peers[0].cause == "wrong-key"
         await eventually(lambda: server.statistics().refused.get("another server's key", 0) >= 1)
     assert "the handshake failed: its key probably differs from the one" in said
 
@@ -197,6 +200,7 @@ async def test_an_unknown_key_is_refused_with_the_reason(near: Node, far: Node) 
         await dialled(transport)
         said = await refused(transport, far.name)
         assert transport.statistics().peers[0].failures["not on its list"] >= 1
+        assert transport.statistics().peers[0].cause == "key-refused"
         assert server.statistics().refused["unknown key"] >= 1
     assert "the handshake failed: this node's key is not in its peers file" in said
     assert inbound.changes == []
