@@ -63,8 +63,8 @@ def _lines(peer: PeerStatus) -> Iterator[str]:
         rows["mail"] = f"{peer.held.describe()}; see 'sotbus held'"
     if peer.detail:
         rows["problem"] = peer.detail
-    if peer.hint:
-        rows["remedy"] = peer.hint
+    if peer.hint or peer.advice:
+        rows["remedy"] = peer.hint or peer.advice
     yield from (f"  {title:<11} {text}" for title, text in rows.items())
 
 

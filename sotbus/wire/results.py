@@ -87,7 +87,7 @@ class PeerStatus(Result):
     ``allow`` lists what the peer may do on this node, and ``granted`` what this node may do on the peer.
 
     ``state`` is ``up`` or ``down``. ``detail`` says why it is down, or what else is wrong with the link.
-    ``hint`` is as in :class:`LinkStatus`.
+    ``hint``, ``cause`` and ``advice`` are as in :class:`LinkStatus`.
 
     ``clock_ahead_s`` is how far the peer's clock is ahead of this node's, negative if it is behind, or None if unknown.
 
@@ -115,6 +115,8 @@ class PeerStatus(Result):
     held: HeldSummary | None = None
     all_boxes: bool = False
     all_boxes_granted: bool | None = None
+    cause: str = ""
+    advice: str = ""
 
 
 class Peers(Result):
@@ -134,6 +136,13 @@ class MailboxStatus(Result):
     longest_wait_s: float = 0.0
 
 
+UNRESOLVED, UNREACHABLE, REFUSED = "unresolved", "unreachable", "refused"
+"""The causes of a failed dial: the name has no address, the host is silent or has no route, the port is closed."""
+
+KEY_REFUSED, WRONG_KEY = "key-refused", "wrong-key"
+"""The causes of a failed handshake: the peer does not trust this node's key, or has another than the trusted one."""
+
+
 class LinkStatus(Result):
     """The state of a link to another node.
 
@@ -142,7 +151,8 @@ class LinkStatus(Result):
     reports. ``misnamed`` says that the link is down because the nodes disagree on their names, and ``answers_as`` is
     the name that the other node gives itself, if that is not ``node``.
 
-    ``hint`` says what the user must do, if the transport knows that the link will not return by itself.
+    ``hint`` says what the user must do, if the link will not return by itself. ``cause`` is ``why`` for programs, such
+    as ``REFUSED``, if the transport names it. ``advice`` is what may help against that cause, even if waiting may do.
     """
 
     node: str
@@ -161,6 +171,8 @@ class LinkStatus(Result):
     answers_as: str = ""
     hint: str = ""
     held: HeldSummary | None = None
+    cause: str = ""
+    advice: str = ""
 
 
 class PluginFault(Result):

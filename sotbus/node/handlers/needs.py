@@ -11,6 +11,7 @@ from sotbus.node.handlers.overview_jobs import LISTED
 from sotbus.node.handlers.remedies import dismissal, remedy
 from sotbus.node.jobs.job import MAX_NAME, one_line
 from sotbus.node.peers.listing import address_on
+from sotbus.node.peers.status import diagnose
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.wire.boxes import (
@@ -30,7 +31,7 @@ from sotbus.wire.boxes import (
     command_on,
     is_plain_word,
 )
-from sotbus.wire.results import Need, Session, SessionJob
+from sotbus.wire.results import REFUSED, Need, Session, SessionJob
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -131,23 +132,33 @@ class NeedsService:
                 yield self._unchecked(BoxContact(node=hub.node, role=hub.role, outcome=WITHHELD, detail=detail))
 
     def _unchecked(self, contact: BoxContact) -> Need:
-        box, is_peer = self.box_name(contact.node), contact.node in self._router.links.peers
+        box = self.box_name(contact.node)
         cause, why, advice, command = WITHHELD, contact.detail, "", command_on(box, "top --once")
         if contact.outcome in (TOO_OLD, ANSWERED):
             cause, why, advice, command = TOO_OLD, "its sotbus is too old", "upgrade sotbus there", ""
         elif contact.outcome == DOWN:
             cause, why = DOWN, f"unreachable: {why}" if why and "unreachable" not in why else why or "unreachable"
-            command = "sotbus doctor --all"
-            advice = "after a sleep, give the link a minute"
-            hub = self._router.links.hub
-            linked_from = self.box_name(hub) if hub and not is_peer else ""
-            if is_plain_word(contact.node):
-                unlink = command_on(linked_from, f"unlink {contact.node} --local")
-                advice += f"; if it is gone for good, run '{unlink}'"
-            if is_peer and contact.hint:  # from this node's transport
-                advice, command = contact.hint, ""
+            advice, command = self._remedy_for_down(contact, box)
         text = _line(f"not checked: {why}")
         return Need(kind=UNCHECKED, node=contact.node, box=box, cause=cause, text=text, advice=advice, command=command)
+
+    def _remedy_for_down(self, contact: BoxContact, box: str) -> tuple[str, str]:
+        """Return the advice and the command for another of the user's boxes that does not answer."""
+        links = self._router.links
+        is_peer = contact.node in links.peers
+        if is_peer and contact.hint:  # from this node's transport
+            return contact.hint, ""
+        restart = command_on(box, "node restart")
+        if diagnose(links, contact.node).cause == REFUSED:
+            return "its node seems not to be running", restart
+        advice = "after a sleep, give the link a minute"
+        if contact.node == links.hub:
+            advice += f"; if only its node is down, run '{restart}'"
+        if is_plain_word(contact.node):
+            linked_from = self.box_name(links.hub) if links.hub and not is_peer else ""
+            unlink = command_on(linked_from, f"unlink {contact.node} --local")
+            advice += f"; if it is gone for good, run '{unlink}'"
+        return advice, "sotbus doctor --all"
 
     def _complete(self, found: Need, node: str) -> Need:
         """Copy the known fields of a need, and add its box and its remedy."""

@@ -302,7 +302,7 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
             remedy = (
                 "check its sotd and its ssh login" if link.role == LINK else f"start its node, or {DOCTOR_HINT} there"
             )
-            hint = link.hint or f"if that box is online, {remedy}"
+            hint = link.hint or link.advice or f"if that box is online, {remedy}"
             problem += f"; {ALSO_MISSING}" if link.node == hub else ""
         elif not problem and link.node in listed and (answer := listed[link.node].answer).status != OK:
             problem, hint = f"sessions not listed: {answer.detail}", "run 'sotbus peers' to see its state and rights"

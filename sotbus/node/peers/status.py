@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
 from sotbus.comm.settings import LINK
 from sotbus.config.peers import LIST, RIGHTS
 from sotbus.errors import SotbusError
+from sotbus.node.peers.advice import advise, needs_person
 from sotbus.plugin.protocols import Destination
 from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.nodes import KnownNode, select
@@ -29,6 +30,14 @@ DIALLED, DIALS_IN, DIALS_SOCKET = "is dialled", "dials in", "dials in over the s
 """Descriptions of which end opens a link."""
 
 
+class Diagnosis(NamedTuple):
+    """The fields of the same names in :class:`LinkStatus`. All are empty for a link that is up."""
+
+    cause: str = ""
+    advice: str = ""
+    hint: str = ""
+
+
 def link_statuses(links: Links) -> list[LinkStatus]:
     """Return the status of each peer's link, and then of each sot-comm box's.
 
@@ -45,6 +54,7 @@ def link_statuses(links: Links) -> list[LinkStatus]:
         why = misnamed or str(reported.get("why", ""))
         if not why and role != LINK:
             why = transport_fault(links, name)
+        diagnosis = _diagnose(links, name, reported)
         return LinkStatus(
             node=name,
             role=role,
@@ -53,7 +63,9 @@ def link_statuses(links: Links) -> list[LinkStatus]:
             up=since is not None,
             up_s=round(now - since, 1) if since is not None else None,
             why=why if since is None else "",
-            hint=str(reported.get("hint", "")) if since is None else "",
+            hint=diagnosis.hint,
+            cause=diagnosis.cause,
+            advice=diagnosis.advice,
             clash=links.clash(name) if role != LINK else "",
             fault=str(reported.get("fault", "")),
             round_trip_s=round(trip_s, 6) if isinstance(trip_s, float) else None,
@@ -113,6 +125,7 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
     except ValueError as error:
         detail = f"it sent an invalid response ({error})"
     granted = None if hello.allow is None else [right for right in RIGHTS if right in hello.allow]
+    diagnosis = diagnose(links, peer.name) if trip_s is None else Diagnosis()
     return PeerStatus(
         node=peer.name,
         nickname=peer.nickname or "",
@@ -120,7 +133,9 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
         address=peer.address or "",
         state="down" if trip_s is None else "up",
         detail=detail,
-        hint=str(_reports(links).get(peer.name, {}).get("hint", "")) if trip_s is None else "",
+        hint=diagnosis.hint,
+        cause=diagnosis.cause,
+        advice=diagnosis.advice,
         version=bounded(hello.version),
         round_trip_s=trip_s,
         allow=None if peer.allow is None else list(peer.allow),
@@ -181,7 +196,24 @@ def transport_fault(links: Links, peer: str) -> str:
 
 def link_remedy(links: Links, peer: str) -> str:
     """Return what the person must do for a peer's link to return, or ``""`` if it is up or may return by itself."""
-    return "" if links.up.get(peer) else str(_reports(links).get(peer, {}).get("hint", ""))
+    return diagnose(links, peer).hint
+
+
+def diagnose(links: Links, peer: str) -> Diagnosis:
+    """Return why a peer's link is down, and what to do about it."""
+    return _diagnose(links, peer, _reports(links).get(peer, {}))
+
+
+def _diagnose(links: Links, name: str, reported: Mapping[str, Any]) -> Diagnosis:
+    peer = links.peers.get(name)
+    if peer is None or links.up.get(name):  # a dial may fail while the peer's own connection works
+        return Diagnosis()
+    cause = str(reported.get("cause", ""))
+    advice = advise(peer, cause)
+    hint = str(reported.get("hint", ""))
+    if not hint and needs_person(peer, cause):
+        hint = advice
+    return Diagnosis(cause, advice, hint)
 
 
 def _per_s(rates: Mapping[str, Rate], name: str) -> float:

@@ -1,4 +1,4 @@
-"""The stalls of links: one needs a login, or is down, while something waits on it."""
+"""The stalls of links: one needs a login or a key, or is down, while something waits on it."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.address import parse
+from sotbus.comm.settings import HUB
 from sotbus.errors import SotbusError
 from sotbus.machine.network import is_online
+from sotbus.node.peers.advice import advise_without_cause, needs_person
 from sotbus.node.peers.status import link_statuses
 from sotbus.node.stalls.stall import DOWN_S, LOGIN_S, Stall
 from sotbus.node.stalls.wording import REPLY, list_counts
@@ -22,6 +24,7 @@ from sotbus.runtime.threads import run_in_thread
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
+    from sotbus.config.peers import Peer
     from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.notices import Notices
     from sotbus.node.send.held import HeldMail
@@ -62,6 +65,14 @@ def peer_for(router: Router, address: str) -> str:
         if far is not None:
             return far.node
     return ""
+
+
+def _should_stay_up(peer: Peer, pool: Collection[str]) -> bool:
+    """Check whether neither end of a link roams. A hub is outside the view only if this box does."""
+    if peer.host in pool and not peer.is_colleague:
+        return True
+    is_roaming_here = peer.role == HUB and not peer.view
+    return not (peer.roams or is_roaming_here)
 
 
 class LinkStalls:
@@ -113,19 +124,22 @@ class LinkStalls:
     def _stall(self, link: LinkStatus, waits: _Waits, pool: Collection[str], *, is_online: bool) -> Stall:
         """Describe a link that is down while work waits on it.
 
-        Unless the person must act, the stall is not reported while this box is offline, or for a peer that may roam.
+        Unless the person must act, the stall is not reported while this box is offline, or if either end may roam.
         """
         peer = self._router.links.peers.get(link.node)
-        should_stay_up = peer is not None and (peer.view or peer.host in pool)
+        if peer is None:
+            return Stall(link_subject(link.node))
         if link.hint:
             cause = LINK_LOGIN
             why = "stays down until you log in or act"
+            if needs_person(peer, link.cause):
+                why = "stays down, because a key is refused"
             remedy = link.hint
             patience_s = LOGIN_S
-        elif is_online and should_stay_up:
+        elif is_online and _should_stay_up(peer, pool):
             cause = LINK_DOWN
             why = "is down"
-            remedy = f"check that {link.node} and its node are running; 'sotbus peers' shows the link"
+            remedy = link.advice or advise_without_cause(peer)
             patience_s = DOWN_S
         else:
             return Stall(link_subject(link.node))

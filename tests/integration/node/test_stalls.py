@@ -23,6 +23,7 @@ from sotbus.node.stalls.schedulers import SchedulerStalls
 from sotbus.node.stalls.table import StallTable
 from sotbus.node.store.store import MIGRATIONS, Store
 from sotbus.plugin.protocols import JobOutcome, JobStatus
+from sotbus.top.needs import pasteable_text
 
 PERSON = {"kind": "service", "id": "human", "attested": True, "proof": "person"}
 
@@ -376,8 +377,8 @@ async def test_idle_and_ended_sessions_are_not_looked_at_again(night, mock_clock
     assert night.looks == before
 
 
-def break_links(night, hint):
-    peers = [{"name": peer.name, "why": "it is secret", "hint": hint} for peer in night.peers]
+def break_links(night, hint="", cause=""):
+    peers = [{"name": peer.name, "why": "it is secret", "hint": hint, "cause": cause} for peer in night.peers]
     night.links.deliveries = {"fake": SimpleNamespace(statistics=lambda: {"transport": {"peers": peers}})}
 
 
@@ -426,13 +427,76 @@ async def test_links_and_schedulers_that_are_down_are_reported_after_an_hour_onl
 
 
 async def test_a_host_of_the_pool_is_outside_the_view_but_does_not_roam(night, mock_clock):
-    night.peers = [Peer("u", host, allow=("send",), view=False) for host in ("login1", "laptop")]
+    night.peers = [Peer("u", host, allow=("send",), same_user=True, view=False) for host in ("login1", "laptop")]
+    night.peers.append(colleague("login1"))
     await night.start()
     (cards := night.nodes.config / "sotbus/pool").mkdir()
     (cards / "login1.toml").touch()
     night.links.awaits_peers = True
-    night.parts.bus.held.restore([(peer.name, peer.name, f"a@{peer.name}", 1, 9, time.time()) for peer in night.peers])
+    hold_mail(night)
     assert await night.wait(62 * MINUTE, 50) == [("the link to u.login1", "link-down")]
+
+
+def hold_mail(night):
+    night.parts.bus.held.restore([(peer.name, peer.name, f"a@{peer.name}", 1, 9, time.time()) for peer in night.peers])
+
+
+def colleague(host, **keys):
+    return Peer("bob", host, allow=("send",), view=False, **keys)
+
+
+async def test_a_colleagues_hub_is_reported_once_with_whom_to_ask(night, mock_clock):
+    night.peers = [colleague("fs", address="tcp://fs:7711")]
+    await night.start()
+    break_links(night, cause="refused")
+    assert await night.wait(2 * HOUR, 50) == []
+    hold_mail(night)
+    assert await night.wait(58 * MINUTE, 50) == []
+    assert await night.wait(2 * HOUR, 50) == [("the link to bob.fs", "link-down")]
+    [(text, _)] = night.reports()
+    assert "ask bob" in text
+    notice = SimpleNamespace(from_="sotbus@u.hub", text=text)
+    assert "'sotbus on bob.fs node restart'" in pasteable_text(notice, "human@u.desk")
+
+
+async def test_a_roaming_box_does_not_report_its_hub(night, mock_clock):
+    night.peers = [Peer("u", "gpu", role="hub", address="tcp://gpu:7710", allow=("send",), same_user=True, view=False)]
+    await night.start()
+    break_links(night, cause="unreachable")
+    hold_mail(night)
+    assert await night.wait(2 * HOUR, 50) == []
+
+
+@pytest.mark.parametrize("cause", ["key-refused", "wrong-key"])
+async def test_a_refused_key_is_reported_like_a_login_once_mail_waits(night, mock_clock, cause):
+    night.peers = [colleague("fs", address="tcp://fs:7711")]
+    await night.start()
+    break_links(night, cause=cause)
+    assert await night.wait(2 * HOUR, 50) == []  # as when an invitation has not been accepted yet
+    hold_mail(night)
+    assert await night.wait(2 * MINUTE) == [("the link to bob.fs", "link-login")]
+    assert await night.wait(2 * HOUR, 50) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("side", ["hub", "laptop"])
+async def test_a_week_in_which_a_colleagues_laptop_sleeps_each_night_gives_no_report(night, mock_clock, side):
+    """The laptop has invited with --no-listen. Mail waits at both ends, on all seven nights."""
+    night.peers = [peer] = [colleague("laptop") if side == "hub" else colleague("fs", address="tcp://fs:7711")]
+    await night.start()
+    for _ in range(7):
+        night.links.up[peer.name] = {"fake": 0.0}
+        night.parts.bus.held.queues.clear()
+        await night.wait(10 * HOUR, 50)
+        night.links.up.clear()
+        hold_mail(night)
+        await night.wait(MINUTE)
+        if side == "hub":
+            await night.wait(14 * HOUR, 50)
+        else:
+            night.slept_s += 14 * HOUR
+        await night.wait(2 * MINUTE)
+    assert (night.alerts, night.reports()) == ([], [])
 
 
 async def test_a_death_is_reported_before_the_parent_collects_the_process(night, mock_clock):
