@@ -109,6 +109,9 @@ def _control(action: str, box: Box) -> int:
                 output.report(SotbusError(why, hint="if they have changed, fix that and restart it again"), "warning: ")
         node.start()
         output.out(f"Started the node (pid {node.pid()}).")
+        if output.called_as and node_steps.stops_at_logout(node):  # the login of 'sotbus on' ends with this command
+            why = "linger is off, so the node stops again when this login ends"
+            output.report(SotbusError(why, hint=f"run 'loginctl enable-linger' on {box.declared_host}"), "warning: ")
     elif node.is_recorded:
         output.out("Idle agents are not woken, and jobs are not reported, until you run 'sotbus node restart'.")
     return 0

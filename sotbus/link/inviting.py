@@ -14,10 +14,11 @@ from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import endpoints, grants, invitation, invitation_list, list_planning, planning, probes, report
 from sotbus.link.facts import write_peers
 from sotbus.link.invitation_list import ListedNode
-from sotbus.link.local import LocalBox
+from sotbus.link.local import UNIT, LocalBox
 from sotbus.link.pairing import OTHERS_S, Confirm
 from sotbus.link.planning import Options
 from sotbus.link.side import Side
+from sotbus.link.waiting_links import explain
 from sotbus.text import quoted
 
 INVITED_UP_S = 3.0
@@ -25,6 +26,9 @@ INVITED_UP_S = 3.0
 
 LISTED_UP_S = 1.0
 """The same for all links of a list together: enough to connect to the nodes that already accept this one."""
+
+DIAL_S = 6.0
+"""How long to wait for the outcome of a first dial, in seconds. A silent name server takes five."""
 
 
 class ListenOffer(NamedTuple):
@@ -83,7 +87,8 @@ class Inviting:
         try:
             seconds = here.round_trip(other.name, INVITED_UP_S)
         except SotbusError:
-            self.say(f"This side is ready. The link comes up within a minute after {other.name} accepts your line.")
+            self.say("This side is ready.")
+            self._show(explain(self.local.await_dials([change.entry.name], DIAL_S), offer.address))
             self._show_invitation(offer.address)
             self.say("'sotbus peers' shows the link, or why it is down.")
         else:
@@ -110,7 +115,8 @@ class Inviting:
             return
         else:
             notes = self._apply(plan.new, plan.upgraded, offer)
-        notes += self._report_links([entry.name for entry in plan.linked], LISTED_UP_S if plan.changed else 0)
+        names = [entry.name for entry in plan.linked]
+        notes += self._report_links(names, LISTED_UP_S if plan.changed else 0, offer)
         self._show_notes(notes)
         is_unlisted = own is None or own.address != offer.address
         if plan.linked and is_unlisted and not box.hub_entry:  # a spoke's line would clash with its hub's
@@ -134,19 +140,23 @@ class Inviting:
         here.do("await_others", OTHERS_S)
         if failure := self.local.node.listen_failure():
             notes.append(f"Others cannot connect to this box: {failure}")
+        if (offer.listen or here.facts.listen) and self.local.starts_by() != UNIT:
+            notes.append(report.reboot_warning(here.facts.host))
         return notes
 
-    def _report_links(self, names: Sequence[str], wait_s: float) -> list[str]:
-        """Say which of these links are up. Return notes on those that do not cover all boxes."""
+    def _report_links(self, names: Sequence[str], wait_s: float, offer: ListenOffer) -> list[str]:
+        """Say which links are up, and why the others are not. Return notes on those that do not cover all boxes."""
         if names and not self.local.node.pid():
             return ["The node of this box is not running; start it with 'sotbus setup'."]
+        self.local.await_dials(names, DIAL_S)
         answers = self.local.contact(names, wait_s)
         up = [status.node for status in answers]
         if up:
             self.say(f"Linked with {', '.join(up)}.")
         if down := [name for name in names if name not in up]:
             self.say(f"Not connected yet: {', '.join(down)}.")
-            self.say("Each link comes up within a minute after its owner accepts the list; see 'sotbus peers'.")
+            self._show(explain(self.local.await_dials(down, 0), offer.address))
+            self.say("'sotbus peers' shows each link, or why it is down.")
         return [grants.why_one_sided(status) for status in answers]
 
     def _new_offer(self, options: Options) -> ListenOffer:

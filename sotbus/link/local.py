@@ -61,9 +61,6 @@ POLL_S = 0.1
 COPIED = "file"
 """The marker in :attr:`Memo.added` that means that a link created the box's config file by copying the shared file."""
 
-LINGER = "/var/lib/systemd/linger"
-"""The folder with a file for each user whose units keep running after logout (loginctl(1))."""
-
 UNIT, AUTOSTART = "unit", "autostart"
 
 
@@ -517,9 +514,7 @@ class LocalBox:
         self._restarted, self._were_up = True, self._links_up()
         if self._was_set_up:
             self._apply()
-            user = self.node.record.node["environ"].get("USER", "")
-            stops = self.node.record.unit and not os.path.isfile(f"{LINGER}/{user}")
-            return [node_steps.LINGER_NOTE] if stops else []
+            return [node_steps.LINGER_NOTE] if node_steps.stops_at_logout(self.node) else []
         plan = SetupPlan()
         libraries.install(plan)
         node_steps.install(plan, self.node, [], None)
@@ -553,7 +548,8 @@ class LocalBox:
             [peer] = autostart.make_node_client(self.node.client).call(PeersRequest(name)).peers
             if peer.state == "up":
                 return peer.round_trip_s or 0.0
-            if peer.hint or time.monotonic() >= deadline:
+            needs_login = bool(peer.hint) and not peer.cause  # a key is refused until the other node has reloaded
+            if needs_login or time.monotonic() >= deadline:
                 hint = peer.hint and f"{peer.hint.partition(THEN)[0]}{THEN}run this command again"
                 if not hint and (not peer.address or endpoints.can_dial(peer.address)):
                     hint = "check the address and the firewall, or use --address and --port"
@@ -568,6 +564,15 @@ class LocalBox:
             with suppress(SotbusError):
                 found += autostart.make_node_client(self.node.client).call(PeersRequest(name)).peers
         return [status for status in found if status.state == "up"]
+
+    def await_dials(self, names: Sequence[str], wait_s: float) -> list[LinkStatus]:
+        """Wait for the first dial to these peers, and return the links that are down. Only for local callers."""
+
+        def find_down() -> list[LinkStatus]:
+            return [link for link in self._links() if link.node in names and not link.up]
+
+        wait_until(lambda: all(link.why or not link.address for link in find_down()), wait_s)
+        return find_down()
 
     def await_others(self, wait_s: float) -> None:
         """Wait at most ``wait_s`` seconds for the links that were up before :meth:`restart` to reconnect."""

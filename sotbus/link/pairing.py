@@ -417,7 +417,4 @@ def _restart_warnings(halves: Sequence[tuple[Side, Change]], transport: LinkTran
         if of_spoke.entry.role != HUB or (starts_by := hub.starts_by()) in (None, UNIT):
             continue
         if not (starts_by == AUTOSTART and transport and transport.method.starts_node and of_spoke.entry.address):
-            yield (
-                f"- On {hub.facts.host}: nothing starts the node after a reboot, so the link stays down until you use "
-                "sotbus there. Run 'sotbus node restart' from an @reboot line in its crontab."
-            )
+            yield f"- {report.reboot_warning(hub.facts.host)}"

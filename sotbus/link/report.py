@@ -40,6 +40,13 @@ def round_trip(node: str, peer: str, seconds: float) -> str:
     return f"{node} -> {peer}: round trip {seconds * 1000:.1f} ms"
 
 
+def reboot_warning(host: str) -> str:
+    return (
+        f"On {host}: nothing starts the node after a reboot, so the link stays down until you use sotbus there. "
+        "Run 'sotbus node restart' from an @reboot line in its crontab."
+    )
+
+
 def _format(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
     return (f"  {topic:<8} {text}" for topic, text in rows)
 

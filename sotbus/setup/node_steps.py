@@ -34,6 +34,9 @@ USER_FOLDERS = ("/var/lib/sotbus", "/local", "/localhome", "/var/local")
 STATE_FALLBACK = "/var/tmp"
 """The last resort for the state folder. It survives a reboot (FHS 5.15), but some systems delete its old files."""
 
+LINGER = "/var/lib/systemd/linger"
+"""The folder with a file for each user whose units keep running after logout (loginctl(1))."""
+
 LINGER_NOTE = "To keep the node running while you are logged out: loginctl enable-linger"
 
 
@@ -177,6 +180,12 @@ def is_current(node: NodeControl) -> bool:
     environ, renewed = saved["environ"], plugin_variables(node.config)
     wanted = launch.describe(environ, node.config.path or "", environ["SOT_COMM_HOME"], saved["state"], renewed)
     return bool(pid and environ_at_start(pid).get(launch.FINGERPRINT) == wanted["environ"][launch.FINGERPRINT])
+
+
+def stops_at_logout(node: NodeControl) -> bool:
+    """Check whether a node that is set up runs as a unit which systemd stops at the user's last logout."""
+    user = node.record.node["environ"].get("USER", "")
+    return bool(node.record.unit) and not os.path.isfile(f"{LINGER}/{user}")
 
 
 def record_config(node: NodeControl) -> None:
