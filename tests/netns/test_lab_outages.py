@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import sys
 import uuid
 
 import pytest
@@ -157,6 +158,22 @@ def test_top_shows_a_host_of_the_pool_how_to_start_its_hub_and_starts_it_on_the_
     reboot(network, "fs", "server")
     network.shell("fs").run("sotbus top --once")
     await_link(client, "ann.fs")
+
+
+def test_top_says_that_a_hubs_port_was_taken_during_the_reboot(network):
+    network.box("fs", "server")
+    spoke = network.shell("gpu")
+    spoke.run("sotbus link fs --port 7710 --yes")
+    reboot(network, "fs", "server")
+    hub = network.shell("fs")
+    holder = f"{sys.executable} -c 'import signal, socket; held = socket.create_server((\"\", 7710)); signal.pause()'"
+    bob = network.shell("fs", "bob")
+    bob.run(f"{holder} &")
+    wait_until(hub.box.open_ports, "the other program's port")
+    wait_until(lambda: "7710" in hub.run("sotbus top --once"), "the port in top")
+    bob.run("kill $!")
+    await_link(spoke, "ann.fs")
+    wait_until(lambda: "7710" not in hub.run("sotbus top --once"), "the end of the fault")
 
 
 def test_a_remote_restart_warns_if_the_unit_will_stop_with_the_login(network):

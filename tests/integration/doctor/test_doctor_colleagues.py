@@ -23,7 +23,7 @@ def findings(site):
 
 @pytest.mark.slow
 @pytest.mark.real_timeouts
-def test_colleagues_who_are_down_frozen_or_yet_to_accept_are_no_fault(federation):
+def test_colleagues_who_are_down_frozen_or_yet_to_accept_are_no_fault_and_a_refused_key_is_a_warning(federation):
     hub, spoke, down, frozen, invited = map(federation.site, ("ann.fs", "ann.ws", "bob.fs", "cy.fs", "di.fs"))
     colleagues = (down, frozen, invited)
     federation.star(hub, spoke, hold="7d")
@@ -42,7 +42,9 @@ def test_colleagues_who_are_down_frozen_or_yet_to_accept_are_no_fault(federation
         for site in (hub, spoke):
             done = site.command("doctor", "--all", "--json")
             assert (done.returncode, [box["status"] for box in json.loads(done.stdout)]) == (0, ["ok", "ok"])
-            assert findings(site) == {}
+        assert findings(spoke) == {}
+        [(name, refusal)] = findings(hub).items()
+        assert (name, refusal["status"], invited.name in refusal["text"]) == ("node", "ok", True)
 
     frozen.process.tell(signal.SIGSTOP)
     check_both()
