@@ -87,7 +87,7 @@ class _Finder:
 
 def _shift(modules, seconds):
     """Add to the timeouts that these modules define, and to the copies that they made on import."""
-    namespaces = [vars(module) for name, module in list(modules.items()) if name.startswith("sotbus.")]
+    namespaces = [vars(module) for name, module in modules.copy().items() if name.startswith("sotbus.")]
     table = modules.get("sotbus.node.handlers.table")
     operations = [*table.OPERATIONS.values(), *table.PEER_OPERATIONS.values()] if table else []
     for module in TIMEOUTS.keys() & modules.keys():
