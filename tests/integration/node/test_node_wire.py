@@ -339,6 +339,8 @@ def test_a_box_that_dialled_in_over_the_socket_is_shown_among_the_links(nodes: N
             "misnamed": False,
             "answers_as": "",
             "hint": "",
+            "cause": "",
+            "advice": "",
         }
         until(lambda: nodes.state()["links"][0]["up_s"] > 0.1)
         shown = nodes.command("node")
