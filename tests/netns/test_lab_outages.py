@@ -156,7 +156,7 @@ def test_top_shows_a_host_of_the_pool_how_to_start_its_hub_and_starts_it_on_the_
     await_link(client, "ann.fs")
 
     reboot(network, "fs", "server")
-    network.shell("fs").run("sotbus top --once")
+    assert "after a sleep" not in network.shell("fs").run("sotbus top --once")
     await_link(client, "ann.fs")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.address import NODE
@@ -48,6 +49,9 @@ MAX_NEEDS, MAX_TEXT = 60, 600
 
 MAX_NUMBER = 10**9
 
+REDIAL_S = 60.0
+"""Seconds within which a box that is online connects to a node that has started."""
+
 
 class OtherBoxes(NamedTuple):
     """The answers of the user's other boxes.
@@ -66,6 +70,7 @@ class NeedsService:
         self._router = router
         self._own = own
         self._boxes = boxes
+        self._started_at = time.monotonic()
 
     async def here(self, deadline: float) -> list[Need]:
         """List what needs the person on this box."""
@@ -152,6 +157,8 @@ class NeedsService:
         if diagnose(links, contact.node).cause == REFUSED:
             return "its node seems not to be running", restart
         advice = "after a sleep, give the link a minute"
+        if time.monotonic() - self._started_at < REDIAL_S:  # as when this command has started it
+            advice = "this box's own node has only just started, so give the link a minute"
         if contact.node == links.hub:
             advice += f"; if only its node is down, run '{restart}'"
         if is_plain_word(contact.node):

@@ -23,7 +23,7 @@ from sotbus.node.messages.messages import PAGE_BYTES
 from sotbus.node.peers.listing import OK
 from sotbus.node.peers.spokes import ALSO_MISSING
 from sotbus.node.values import GRACE_S, in_thread
-from sotbus.resolve.errors import NotFound, UnknownNode
+from sotbus.resolve.errors import NotFound, Unavailable, UnknownNode
 from sotbus.resolve.local import HANDLE, SERVICE
 from sotbus.text import bounded
 from sotbus.wire import message
@@ -109,8 +109,11 @@ class Events:
         and the handle is not here. Or another node sends to a session that its cache lists as live here, but that is
         not live.
 
-        Of the node's own attempts to send a notice, only the first is recorded. Another user's typos are not.
+        Of the node's own attempts to send a notice, only the first is recorded. Another user's typos are not,
+        nor are the retries of mail that another node holds during an outage.
         """
+        if new.hop.peer and message.HELD_FOR in new.fields and error.code == Unavailable.code:
+            return
         is_foreign = new.sender.is_remote and not new.fields.get("same_user")
         if is_foreign and error.code in (NotFound.code, UnknownNode.code):
             return

@@ -24,6 +24,7 @@ from sotbus.comm.session.status import (
     UNJOINED,
     UNREAD,
 )
+from sotbus.node.stalls.links import LINK_DOWN, LINK_LOGIN
 from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, command_on, is_plain_word
 from sotbus.wire.results import TASK_FAILS, Need
 
@@ -84,4 +85,6 @@ def remedy(need: Need, inbox: str | None, *, is_local: bool) -> tuple[str, str]:
         return "it needs you at its terminal; its own box says more", command_on(box, "top --once")
     if need.cause in (*IN_TERMINAL, *BY_MAIL, *SERVICE_OBSTACLES):
         return OBSTACLES[need.cause].remedy, ""
+    if need.cause in (LINK_LOGIN, LINK_DOWN):
+        return "this shows the remedy", command_on(box, "peers")
     return "", command_on(box, "doctor")

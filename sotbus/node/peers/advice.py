@@ -17,8 +17,8 @@ FOR_COLLEAGUE = {
     UNRESOLVED: "check this box's DNS, or ask {user} for a new invitation with an --address that it can reach",
     UNREACHABLE: "ask {user} whether {host} is running; if it is, a firewall probably blocks {address}, and {user} "
     "must have that port opened, or invite you with another --address",
-    REFUSED: "ask {user} to start the node on {host} with '{restart}', or to accept your invitation if the link is "
-    "new; if that node runs, a firewall rejects {address}",
+    REFUSED: "ask {user} to run '{restart}'; if that does not help, {user} has not accepted your invitation, "
+    "or a firewall rejects {address}",
     KEY_REFUSED: "ask {user} to accept your invitation on {host}, with --replace if your key is new; "
     "'sotbus link --invite' prints it",
     WRONG_KEY: "ask {user} for a new invitation from {host}, and accept it with --replace",
@@ -42,7 +42,7 @@ def advise(peer: Peer, cause: str) -> str:
 def advise_without_cause(peer: Peer) -> str:
     """Return what may bring back a link whose transport names no cause."""
     if peer.is_colleague:
-        return f"ask {peer.user} to check that {peer.host} is running, and to start its node with '{_restart(peer)}'"
+        return f"ask {peer.user} to check that {peer.host} is running, and to run '{_restart(peer)}'"
     return f"check that {peer.name} and its node are running; 'sotbus peers' shows the link"
 
 

@@ -170,7 +170,7 @@ def test_an_older_node_gets_no_sessions(box, older):
         (
             "read",
             "from sotbus.node.send.deliveries import Deliveries\n"
-            "async def lose(_, new, sent):\n    return sent\nDeliveries.deliver = lose",
+            "async def lose(_, new, sent, quota):\n    return sent\nDeliveries.deliver = lose",
         ),
     ],
 )

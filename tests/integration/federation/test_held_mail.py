@@ -175,6 +175,10 @@ def test_a_hub_reports_the_link_for_which_a_spoke_holds_mail(federation, tmp_pat
     [stall] = until(lambda: hub.state()["stalls"])
     assert (stall["name"], stall["waits"]) == ("the link to ann.laptop", "mail that ann.desk holds")
     assert desk.state()["stalls"] == []
+    needs = json.loads(desk.command("top", "--json").stdout)["needs"]
+    assert [need["command"] for need in needs if need["kind"] == "stall"] == ["sotbus on hub peers"]
+    overview = json.loads(hub.command("top", "--json").stdout)
+    assert [event["count"] for event in overview["events"] if event["code"] == "unavailable"] == [1]
     start(laptop)
     until(lambda: hub.state()["stalls"] == [])
 
