@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 def require(peer: Peer, right: str) -> None:
     """Raise Refused with the code ``op_denied`` unless the peer has this right."""
     if not peer.may(right):
-        hint = f"ask its owner to add \"{right}\" to allow for {peer.name}"
+        hint = f'ask its owner to add "{right}" to allow for {peer.name}'
         if not peer.is_colleague:
             hint += ", or link the two boxes again"
         if right == RELAYED and peer.is_colleague:
