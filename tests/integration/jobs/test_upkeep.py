@@ -111,7 +111,7 @@ def test_a_retry_that_cannot_be_filed_is_not_logged_again():
     logged, events, error = [], Events(), Refused("disk full", "file_failed")
     counters = Counters(lambda event, **_: logged.append(event))
     for has_failed in (False, True, True):
-        sender, hop = SimpleNamespace(label="sotbus", is_remote=False), SimpleNamespace(offer=False)
+        sender, hop = SimpleNamespace(label="sotbus", is_remote=False), SimpleNamespace(offer=False, peer="")
         new = SimpleNamespace(to="@far", sender=sender, hop=hop, has_failed=has_failed)
         counters.failed(new, error)
         events.failed(new, error)
