@@ -315,6 +315,7 @@ class Node:
             "links": [self.parts.bus.held.add_to(link) for link in link_statuses(self.links)],
             "inbound": dict(self.inbound.counts),
             "deliveries": {name: link_statistics(delivery) for name, delivery in self.links.deliveries.items()},
+            "unused_deliveries": self.parts.bus.pipeline.deliveries.find_unused(self.heartbeat.held),
             "restarts": dict(self.restarts),
             "plugin_faults": self.setup.faults.statuses(),  # after the calls of statistics()
             "reloaded_at": self.reloading.applied_at,

@@ -218,6 +218,7 @@ class NodeStatus(Result):
     """The fields of ``sotbus node --json`` that sotbus itself reads; docs/operations.md has all of them.
 
     ``deliveries`` holds the statistics of each plugin that delivers mail. The plugin chooses their keys and values.
+    ``unused_deliveries`` maps each plugin that gets no mail to the earlier plugin that takes it.
     """
 
     node: str
@@ -240,6 +241,7 @@ class NodeStatus(Result):
     links: list[LinkStatus]
     inbound: dict[str, int]
     deliveries: dict[str, dict[str, "Any"]]
+    unused_deliveries: dict[str, str] = {}
     restarts: dict[str, int]
     reloaded_at: float | None = None
     plugin_faults: list[PluginFault] | None = None

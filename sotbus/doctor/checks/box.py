@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 from contextlib import suppress
@@ -14,6 +15,7 @@ from sotbus.doctor.checks.locks import machine_id_remedy
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.machine.box import host_problem
+from sotbus.package import BUNDLED_PLUGINS
 from sotbus.plugin.error_text import flattening, one_line
 from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.manager import Plugins
@@ -22,6 +24,8 @@ from sotbus.text import duration
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from sotbus.config.loader import Config
     from sotbus.config.table import Problem
 
@@ -52,8 +56,35 @@ def _ignored(config: Config) -> list[Problem]:
 
 
 def plugins(place: Place) -> Check:
-    """Check that the configured plugins load. *Errors*: the SotbusError of a plugin that fails."""
-    return ok(place.plugins())
+    """Check that the configured plugins load, and that the running node uses their deliveries.
+
+    *Errors*: the SotbusError of a plugin that fails.
+    """
+    loaded = place.plugins()
+    unused = _unused_deliveries(place)
+    if not unused:
+        return ok(loaded)
+    name, earlier = next(iter(unused.items()))
+    order = list(dict.fromkeys([name, *_plugins_without_supplement(place.config)]))
+    path = place.config.path or configuration.host_file(place.environ, place.box.declared_host)
+    return warning(
+        f"{loaded}; the delivery of {name!r} gets no mail, because {earlier!r} comes first",
+        f"to use it instead, set plugins = {json.dumps(order)} at the top of {path}, and run 'sotbus node restart'",
+    )
+
+
+def _unused_deliveries(place: Place) -> dict[str, str]:
+    """Return the running node's unused deliveries, each with the plugin that takes its mail."""
+    if BUNDLED_PLUGINS.keys() >= set(place.plugin_names or ()):
+        return {}
+    status = place.node.status
+    return status.unused_deliveries if status else {}
+
+
+def _plugins_without_supplement(config: Config) -> Sequence[str]:
+    """Return the plugins that the config file names, or else the default ones."""
+    alone, _ = configuration.read(config.path)
+    return alone.plugins
 
 
 def loadable(config: Config, faults: PluginFaults | None = None) -> str:

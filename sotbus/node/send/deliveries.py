@@ -9,7 +9,8 @@ import hashlib
 import json
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from itertools import product
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import trio
 
@@ -48,6 +49,22 @@ LOOK_S = 0.5
 LOST = "deliver loses mail"
 """The topic of that check's faults."""
 
+SAMPLE_HANDLE = "anybody"
+"""A handle with which to ask a plugin whether it delivers on this node."""
+
+
+class FolderPlugin(NamedTuple):
+    """A delivery plugin that may write to the inboxes of the node's comm folder.
+
+    :param plain: its :class:`FolderDelivery`, if that overrides neither ``reaches`` nor ``deliver``. The node then
+        writes the message itself. It must call any other plugin and wait for it, because that may have more to do after
+        the message is on disk.
+    """
+
+    name: str
+    delivery: Delivery
+    plain: FolderDelivery | None
+
 
 class Deliveries:
     """The pipeline's delivery stage, which passes a message to the right writer, plugin or link.
@@ -68,7 +85,37 @@ class Deliveries:
         self._threads = trio.CapacityLimiter(THREADS)
         self._looks = trio.CapacityLimiter(THREADS)  # not shared, since the comm folder may hang
         self._root = writers[HANDLE].target.folder.root
-        self._plugins = list(_for_folder(links.deliveries.values(), self._root, node))
+        self._plugins = list(_for_folder(links.deliveries, self._root, node))
+
+    def find_unused(self, handles: Iterable[str]) -> dict[str, str]:
+        """Find the plugins that would deliver mail for handles, but get none because an earlier plugin takes it.
+
+        Return the earlier plugin's name by the name of each. A plugin that also reaches a peer is in use.
+
+        :param handles: handles of this node, since a plugin may deliver only for some.
+        """
+        mailboxes = [SAMPLE_HANDLE, *handles]
+        unused = {}
+        for plugin in self._plugins[1:]:
+            if plugin.plain is not None or self._reaches_a_peer(plugin.delivery, mailboxes):
+                continue
+            offered = [Destination(self._node, mailbox) for mailbox in mailboxes]
+            wanted = filter(plugin.delivery.reaches, offered)
+            takers = [self._choose(destination) for destination in wanted]
+            if takers and takers[0] is not None and plugin not in takers:
+                unused[plugin.name] = takers[0].name
+        return unused
+
+    def _reaches_a_peer(self, delivery: Delivery, mailboxes: list[str]) -> bool:
+        destinations = product(self._links.peers, mailboxes)
+        return any(delivery.reaches(Destination(peer, mailbox)) for peer, mailbox in destinations)
+
+    def _choose(self, destination: Destination) -> FolderPlugin | None:
+        """Return the first plugin that delivers to a handle of this node, if any does."""
+        for plugin in self._plugins:
+            if plugin.plain is not None or plugin.delivery.reaches(destination):
+                return plugin
+        return None
 
     async def deliver(self, new: Outgoing, sent: Dispatch, quota: Quota) -> Dispatch:
         """Deliver a message. Once it is on disk, return ``sent`` with what the delivery has found out.
@@ -123,12 +170,12 @@ class Deliveries:
         If no plugin can, the node's own writer is used.
         """
         writer = self._writers[HANDLE]
-        for delivery, plain in self._plugins:
-            if plain is not None:
-                return writer.write(filing, bound_s, plain.manager, quota=quota)
-            if delivery.reaches(Destination(self._node, filing.to, live)):
-                return self._lending(writer, delivery, filing, bound_s, quota)
-        return writer.write(filing, bound_s, quota=quota)  # a plugin may provide only the lock manager
+        plugin = self._choose(Destination(self._node, filing.to, live))
+        if plugin is None:  # a plugin may provide only the lock manager
+            return writer.write(filing, bound_s, quota=quota)
+        if plugin.plain is not None:
+            return writer.write(filing, bound_s, plugin.plain.manager, quota=quota)
+        return self._lending(writer, plugin.delivery, filing, bound_s, quota)
 
     async def _lending(
         self, writer: FolderWriter, delivery: Delivery, filing: Filing, bound_s: float, quota: Quota
@@ -178,24 +225,17 @@ class Deliveries:
         return await run_in_thread(keep, self._threads)
 
 
-def _for_folder(
-    deliveries: Iterable[Delivery], root: str, node: str
-) -> Iterable[tuple[Delivery, FolderDelivery | None]]:
-    """Yield a pair ``(plugin, plain)`` for each delivery plugin that may write to the mailbox folder ``root``.
-
-    Plugins for links or for other folders are skipped.
-
-    If the plugin is a :class:`FolderDelivery` that overrides neither ``reaches`` nor ``deliver``, ``plain`` is that
-    object, and the node can bypass it and write the message itself. Otherwise ``plain`` is None. The node must then
-    call the plugin and wait for it, because it may have more to do after the message is on disk.
-    """
-    for delivery in deliveries:
+def _for_folder(deliveries: Mapping[str, Delivery], root: str, node: str) -> Iterable[FolderPlugin]:
+    """Yield each delivery plugin that may write to the comm folder ``root``; skip those for links or other folders."""
+    for name, delivery in deliveries.items():
         inner = getattr(delivery, "inner", delivery)
         folder = getattr(inner, "folder", None)
         if not hasattr(delivery, "ask") and not (isinstance(folder, Folder) and folder.root != root):
             is_plain = isinstance(inner, FolderDelivery) and inner.node == node
-            is_plain &= all(_function(inner, name) is vars(FolderDelivery)[name] for name in ("reaches", "deliver"))
-            yield delivery, cast("FolderDelivery", inner) if is_plain else None
+            is_plain &= all(
+                _function(inner, method) is vars(FolderDelivery)[method] for method in ("reaches", "deliver")
+            )
+            yield FolderPlugin(name, delivery, cast("FolderDelivery", inner) if is_plain else None)
 
 
 def _function(delivery: object, method: str) -> object:
