@@ -14,8 +14,8 @@ API, DESIGN, REVIEW = (
     "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f",
 )
 
-VARYING = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ|\b(\d+[dhm] \d+[hms]|[\d.]+(s| ms))\b")
-"""A time stamp or a duration."""
+VARYING = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ|\b(\d\d:\d\d|\d+[dhm] \d+[hms]|[\d.]+(s| ms))\b")
+"""A time stamp, a time of day or a duration."""
 
 OMISSION = re.compile(r"(?:\b01[A-Z]{2}|\b[0-9a-f]{8}-)?\.\.\.")
 """Three dots, with the start of the message ID or session ID that they may shorten."""
