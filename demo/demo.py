@@ -210,7 +210,7 @@ def new_box(base: Path) -> Path:
     return base
 
 
-def link_on_loopback(dialling: Path, listening: Path) -> None:
+def link_on_loopback(dialling: Path, listening: Path, *trust_options: str) -> None:
     """Pair two boxes by hand, because ``sotbus link`` would install a service and listen on every interface."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
@@ -223,7 +223,7 @@ def link_on_loopback(dialling: Path, listening: Path) -> None:
         keys[box] = json.loads(sotbus(box, "keys", "show", "--json"))
     for box, other, more in ((dialling, listening, ("--address", address)), (listening, dialling, ())):
         entry = (keys[other]["node"], keys[other]["public_key"], "--user", keys[other]["user"])
-        sotbus(box, "keys", "trust", *entry, "--allow", "send,reply,list", *more)
+        sotbus(box, "keys", "trust", *entry, "--allow", "send,reply,list", *more, *trust_options)
 
 
 def second_node(web: Shell, desk: Path, gpu: Path) -> None:

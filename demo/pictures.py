@@ -1,4 +1,4 @@
-"""``make pictures``: run ``sotbus top`` in an 80 x 24 tmux window, and save the screen as an SVG file.
+"""``make pictures``: run ``sotbus top`` in an 80 x 29 tmux window, and save the screen as an SVG file.
 
 Two nodes, their link, the hooks and the mail are real. As in ``demo.py``, shells stand in for the agents.
 """
@@ -9,6 +9,7 @@ import io
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -24,10 +25,12 @@ from rich.text import Text
 
 from demo import TIMEOUT_S, Shell, environment, link_on_loopback, new_box, node, proving_folder, sotbus
 
-COLUMNS, ROWS = 80, 24
+COLUMNS, ROWS = 80, 29
 
 BURSTS = (1, 0, 2, 4, 1, 0, 0, 3, 6, 2, 1, 0, 2, 1, 0, 5, 3, 1, 0, 1, 2, 4, 2, 0, 1, 3, 1, 2)
 """Messages to send in a row."""
+
+LAST_MESSAGE = "may I restart the database?"
 
 
 def start(stack: ExitStack, box: Path, name: str, harness: str, *events: str, status: str = "") -> Shell:
@@ -40,40 +43,57 @@ def start(stack: ExitStack, box: Path, name: str, harness: str, *events: str, st
     return shell
 
 
-def capture(base: Path, stack: ExitStack) -> str:
+def start_boxes(base: Path, stack: ExitStack) -> tuple[Path, Path]:
+    """Start the linked nodes of one person, whose inbox is on the first."""
     desk, gpu = (new_box(base / host) for host in ("desk", "gpu"))
-    for box in (desk, gpu):
+    for box, more in ((desk, '[human]\ninbox = "human"\n'), (gpu, "")):
         config = box / "config" / "sotbus" / f"{box.name}.toml"
-        config.write_text(config.read_text().replace("[node]\n", "", 1) + '\n[node]\nuser = "lab"\n')
-    link_on_loopback(desk, gpu)
+        config.write_text(config.read_text().replace("[node]\n", "", 1) + f'\n[node]\nuser = "lab"\n{more}')
+    link_on_loopback(desk, gpu, "--same-user")
     for box in (desk, gpu):
         stack.enter_context(node(box))
     while json.loads(sotbus(desk, "peers", "--json"))["state"] != "up":
         time.sleep(0.1)
-    api = start(stack, desk, "api", "claude", "prompt", status="working 'migrating the orders table'")
-    start(stack, desk, "infra", "claude", "prompt", status="blocked 'may I restart the database?'")
-    web = start(stack, desk, "web", "codex", "prompt", status="working 'fixing the checkout tests'")
-    docs = start(stack, desk, "docs", "pi", status="done 'release notes are drafted'")
-    start(stack, gpu, "train", "claude", "prompt")
-    start(stack, gpu, "eval", "codex")
-    docs.run(f"sotbus run --name 'link check' -- tail --pid {os.getpid()} -f /dev/null")
-    docs.run("sotbus service register builds")
-    for text in ("'is staging up again?'", "'the tests need it'"):
-        web.run(f"sotbus send @infra {text}")
-    api.run("sotbus send @web 'orders.total is now in cents'")
+    return desk, gpu
+
+
+def converse(asker: Shell, responder: Shell, address: str, question: str, answer: str) -> None:
+    sent = json.loads(asker.run(f"sotbus send --json {address} {shlex.quote(question)} 2>/dev/null"))
+    responder.run("sotbus poll")
+    responder.run(f"sotbus reply {sent['id']} {shlex.quote(answer)}")
+    asker.run("sotbus poll")
+
+
+def open_top(base: Path, box: Path, stack: ExitStack) -> list[str]:
+    """Start ``top`` in a tmux window, and return the command that prints its screen."""
     tmux = ["tmux", "-u", "-S", str(base / "tmux"), "-f", "/dev/null"]
-    environ = {key: value for key, value in environment(desk).items() if key != "NO_COLOR"}
+    environ = {key: value for key, value in environment(box).items() if key != "NO_COLOR"}
     window = ["new-session", "-d", "-x", str(COLUMNS), "-y", str(ROWS), "sotbus top --every 1s"]
     subprocess.run([*tmux, *window], env=environ, check=True)
     stack.callback(subprocess.run, [*tmux, "kill-server"], check=False)
+    return [*tmux, "capture-pane", "-p", "-e", "-N"]
+
+
+def capture(base: Path, stack: ExitStack) -> str:
+    desk, gpu = start_boxes(base, stack)
+    api = start(stack, desk, "api", "claude", "prompt", status="working 'migrating the orders table'")
+    web = start(stack, desk, "web", "codex", "prompt", status="working 'fixing the checkout tests'")
+    docs = start(stack, desk, "docs", "claude", status="done 'release notes are drafted'")
+    train = start(stack, gpu, "train", "claude", "prompt")
+    start(stack, gpu, "eval", "codex", "prompt")
+    docs.run(f"sotbus run --name 'link check' -- tail --pid {os.getpid()} -f /dev/null")
+    print_screen = open_top(base, desk, stack)
     for count in 2 * BURSTS:
         api.run(f"sleep 0.5 && seq {count} | xargs -r -n1 sotbus send train@gpu shard")
-    web.run("sotbus send reviewer 'please look at the diff' || true")
+    train.run("sotbus poll")
+    converse(docs, web, "web", "is the new checkout in this release?", "yes, behind a flag")
+    docs.begin("sotbus hook wait --harness claude")
+    converse(web, api, "api", "which port does the service listen on?", "8080; see docs/ports.md")
+    converse(api, train, "train@gpu", "which checkpoint is the best?", "step 4200, with a loss of 0.12")
+    api.run(f"sotbus send human {shlex.quote(LAST_MESSAGE)}")
     while True:
-        screen = subprocess.run(
-            [*tmux, "capture-pane", "-p", "-e", "-N"], capture_output=True, text=True, check=True
-        ).stdout
-        if "reviewer" in screen:
+        screen = subprocess.run(print_screen, capture_output=True, text=True, check=True).stdout
+        if LAST_MESSAGE in screen and "Needs you" in screen:
             return screen
         time.sleep(0.1)
 
