@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 import tomli
+from support.doc_examples import page_section
 from support.paths import ROOT
 from support.plugin_settings import settings_of
 
-from sotbus import api
+from sotbus import api, testing
 from sotbus.api import (
     BoxFacts,
     Harness,
@@ -27,6 +28,7 @@ from sotbus.api import (
 )
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.machine import mounts
+from sotbus.package import bundled_plugins
 from sotbus.plugin import hookspecs
 from sotbus.plugin import protocols as contracts
 from sotbus.plugin.manager import Plugins
@@ -138,6 +140,18 @@ def test_every_further_member_of_the_base_harness_is_documented() -> None:
 def test_every_name_of_the_api_is_on_the_page() -> None:
     words = set(re.findall(r"\w+", PAGE))
     assert [name for name in api.__all__ if name not in words] == []
+
+
+def test_the_table_of_hooks_names_the_bundled_plugins_and_the_suite_of_each() -> None:
+    table = page_section("architecture.md", "Hooks")
+    rows = [line.split(" | ") for line in table.splitlines() if line.startswith("| [")]
+    plugins: dict[str, set[str]] = {}
+    for cells in rows:
+        [hook], [protocol], names, [suite] = (re.findall(r"`(\w+)`", cell) for cell in cells)
+        assert suite == f"{protocol}Contract"
+        plugins.setdefault(hook.removeprefix("sotbus_"), set()).update(names)
+    assert plugins == {hook: set(bundled_plugins(hook)) for hook in plugins}
+    assert len(rows) == sum(name.endswith("Contract") for name in testing.__all__)
 
 
 def example(hook: str) -> types.ModuleType:
