@@ -28,6 +28,24 @@ See [command-line conventions](command-line.md) for message text, durations and 
 
 COMMON_OPTIONS = {"-h", "--config", "-V"}
 
+MODELS = {
+    "ask": "send",
+    "reply": "send",
+    "human": "send",
+    "track": "run",
+    "inbox": "poll",
+    "log": "poll",
+    "watch": "poll",
+    "thread": "poll",
+    "unlink": "link",
+}
+"""For a command, the one whose section explains the options that both have with the same help text."""
+
+EXIT_STATUS = "exit status: "
+
+USUAL_STATUSES = {"0 success", "1 failure", "2 usage error", "75 try again"}
+"""The exit statuses that only the top of the page lists."""
+
 
 def page() -> str:
     root, parsers = whole_tree()
@@ -35,30 +53,62 @@ def page() -> str:
     for name, command in COMMANDS.items():
         groups.setdefault(command.group, []).append(name)
     index = [(group, ", ".join(f"[`{name}`](#{name})" for name in names)) for group, names in groups.items()]
-    blocks = [INTRODUCTION, table(("group", "commands"), index), prose(str(root.epilog).splitlines()[-1])]
+    statuses = str(root.epilog).splitlines()[-1] + ". A command's section lists only those that have a special meaning"
+    blocks = [INTRODUCTION, table(("group", "commands"), index), prose(statuses)]
     for group, names in groups.items():
         blocks.append(f"## {group.capitalize().replace('Sot-', 'sot-')}")
         for name in names:
-            blocks += [f"### {name}", *(menu if name == "comm" else section)(parsers[name])]
+            blocks.append(f"### {name}")
+            if name == "comm":
+                blocks += menu(parsers[name])
+            else:
+                blocks += section(parsers[name], model=parsers.get(MODELS.get(name, "")))
     return "\n\n".join(blocks) + "\n"
 
 
-def section(parser: Parser, summary: str = "") -> Iterator[str]:
+def section(parser: Parser, summary: str = "", model: Parser | None = None) -> Iterator[str]:
     """The blocks for one command, followed by those for each of its subcommands."""
     shown = [one for one in parser._actions if one.help != argparse.SUPPRESS]
     arguments = [one for one in shown if one.help and COMMON_OPTIONS.isdisjoint(one.option_strings)]
     yield code(synopsis(parser, arguments))
     yield from map(prose, (parser.description or summary).split("\n\n"))
     if arguments:
-        yield table(("argument", "meaning"), [(f"`{spelling(one)}`", marked_up(str(one.help))) for one in arguments])
+        yield table(("argument", "meaning"), argument_rows(arguments, model))
     if parser.epilog:
         _examples, *notes = parser.epilog.split("\n\n")
-        yield from (prose(line) for note in notes for line in note.splitlines())
+        lines = "\n".join(notes).replace(",\n", ", ").splitlines()
+        yield from (prose(line) for line in map(drop_usual_statuses, lines) if line)
     for branches in subcommands(parser):
         for choice in branches._choices_actions:
             branch = branches.choices[choice.dest]
             yield f"#### {branch.prog.rpartition('sotbus ')[2]}"
             yield from section(branch, str(choice.help))
+
+
+def argument_rows(arguments: list[argparse.Action], model: Parser | None) -> list[tuple[str, str]]:
+    """Return a row for each argument. Options that the command ``model`` explains share one row."""
+    explained = set()
+    if model:
+        explained = {(spelling(option), option.help) for option in model._actions if option.option_strings}
+    rows = []
+    shared = []
+    for argument in arguments:
+        if (spelling(argument), argument.help) in explained:
+            shared.append(f"`{argument.option_strings[0]}`")
+        else:
+            rows.append((f"`{spelling(argument)}`", marked_up(str(argument.help))))
+    if model and shared:
+        name = model.prog.split()[-1]
+        rows.append((", ".join(shared), f"as for [`{name}`](#{name})"))
+    return rows
+
+
+def drop_usual_statuses(line: str) -> str:
+    """Remove the usual statuses from a line of exit statuses. Return "" if it has no others."""
+    if not line.startswith(EXIT_STATUS):
+        return line
+    special = [status for status in line.removeprefix(EXIT_STATUS).split(", ") if status not in USUAL_STATUSES]
+    return EXIT_STATUS + ", ".join(special) if special else ""
 
 
 def menu(parser: Parser) -> Iterator[str]:
