@@ -18,7 +18,7 @@ apt_install() {
 
 install_debian_tools() {
     apt-get update -qq || return
-    apt_install python3 python3-venv git make jq tmux fuse3 sshfs strace e2fsprogs util-linux coreutils procps mount \
+    apt_install python3 python3-venv git make jq tmux screen fuse3 sshfs strace e2fsprogs util-linux coreutils procps mount \
         bubblewrap user-mode-linux gcc libc6-dev kmod iproute2 nftables fish zsh tcsh curl nginx-light nodejs \
         openssh-server openssh-client openssh-client-ssh1 socat openssl nats-server redis-server \
         slurmctld slurmd slurm-client munge systemd xfsprogs

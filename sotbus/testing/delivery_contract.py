@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ import trio
 from sotbus.comm.folder import Folder
 from sotbus.errors import SotbusError
 from sotbus.plugin.protocols import BoxFacts, Delivery, Destination, Filing, Receipt
+from sotbus.testing.blocking import REMEDY, watch_blocking
 from sotbus.testing.failures import in_time, trio_test
 from sotbus.testing.fakes import FakeInbound
 from sotbus.testing.io_watch import record_io
@@ -29,6 +30,11 @@ BAD_HANDLES = ("", "-a", "a b", "a/b", "..", "x" * 65, "a\nb", "é")
 """Names that break the handle rule (sot-comm v1, Handles)."""
 
 STORED_FIRST = "store the whole message, unchanged and once, before deliver returns"
+
+MORE = {"thread": "01ARZ3NDEKTSV4RRFFQ69G5FAV", "re": "01ARZ3NDEKTSV4RRFFQ69G5FAW", "error": True}
+"""The further fields of a reply. Without them, its asker would not recognise it."""
+
+KEEP_MORE = "store every field of filing.more with the message"
 
 TEXTS = (
     "plain",
@@ -51,12 +57,15 @@ class Mailbox:
         peer does not respond.
     :param box: the ``BoxFacts`` with which the delivery was created, with a temporary folder as ``comm_home``. Without
         it, the test that the node's own mail reaches that folder is skipped.
+    :param read_more: returns the stored ``Filing.more`` of each message, oldest first. It is not needed if
+        ``read_back`` returns whole inbox lines, which have those fields under the key ``sotbus``.
     """
 
     destination: Destination
     read_back: Callable[[], Sequence[Mapping[str, Any]]]
     blocked: Callable[[], AbstractContextManager[object]]
     box: BoxFacts | None = None
+    read_more: Callable[[], Sequence[Mapping[str, Any]]] | None = None
 
     def texts(self) -> list[str]:
         """Return the text of each message."""
@@ -114,12 +123,31 @@ class DeliveryContract:
         own = replace(mailbox.destination, node=box.name)
         if not delivery.reaches(own):
             return  # the node files its own mail
-        await _deliver(delivery, replace(_filing(mailbox, "for poll"), node=own.node))
+        filing = replace(_filing(mailbox, "for poll"), node=own.node, via="contract.peer", more=MORE)
+        await _deliver(delivery, filing)
         inbox = Path(Folder(box.comm_home).inbox(own.mailbox))
-        assert _texts_in(inbox) == ["for poll"], (
+        lines = _lines_in(inbox)
+        assert [line["msg"] for line in lines] == ["for poll"], (
             f"mail for this node, {box.name}, must reach {inbox}, where 'sotbus poll' reads it; "
             "pass it on to a FolderDelivery, or make reaches false for box.name"
         )
+        fields = lines[0].get("sotbus", {})
+        assert {key: fields.get(key) for key in MORE} == MORE, KEEP_MORE
+        assert fields.get("via") == filing.via, "store filing.via, or mail from another node passes for local mail"
+        assert lines[0].get("repo") == filing.repo, "store filing.repo"
+
+    @trio_test
+    async def test_a_message_keeps_its_further_fields(self, delivery: Delivery, mailbox: Mailbox) -> None:
+        # With an ID, an inbox line has the key "sotbus" even if the fields were dropped.
+        await _deliver(delivery, replace(_filing(mailbox), message_id="contract-1", more=MORE))
+        [message] = mailbox.read_back()
+        if mailbox.read_more is not None:
+            [fields] = mailbox.read_more()
+        elif "sotbus" in message:
+            fields = message["sotbus"]
+        else:
+            pytest.skip("needs Mailbox.read_more, which returns the stored Filing.more of each message")
+        assert {key: fields.get(key) for key in MORE} == MORE, KEEP_MORE
 
     @trio_test
     async def test_a_message_names_its_sender_and_its_recipient(self, delivery: Delivery, mailbox: Mailbox) -> None:
@@ -145,6 +173,12 @@ class DeliveryContract:
         assert refused, "raise a SotbusError if the message_id belongs to another message"
 
     @trio_test
+    async def test_a_repeated_message_gets_the_first_receipt(self, delivery: Delivery, mailbox: Mailbox) -> None:
+        filing = replace(_filing(mailbox), message_id="contract-1")
+        first = await _deliver(delivery, filing)
+        assert await _deliver(delivery, filing) == first, "return the first receipt for a repeated message_id"
+
+    @trio_test
     async def test_messages_side_by_side_are_each_filed_once(self, delivery: Delivery, mailbox: Mailbox) -> None:
         texts = [f"message {number}" for number in range(20)]
         async with trio.open_nursery() as nursery:
@@ -168,6 +202,16 @@ class DeliveryContract:
             await delivery.deliver(_filing(mailbox, "too late"), QUICK_S)
         await _deliver(delivery, _filing(mailbox, "in time"))
         assert mailbox.texts() == ["in time"]
+
+    @trio_test
+    async def test_it_does_not_block_trio_while_it_waits(self, delivery: Delivery, mailbox: Mailbox) -> None:
+        for _ in range(3):  # a busy machine or a first import may delay one attempt
+            with mailbox.blocked(), trio.move_on_after(QUICK_S), watch_blocking() as watch, suppress(SotbusError):
+                await delivery.deliver(_filing(mailbox), QUICK_S)
+            assert not watch.waits, f"deliver blocks trio's thread in {watch.waits[0]}; {REMEDY}"
+            if watch.longest_step_s < QUICK_S * 0.8:
+                return
+        pytest.fail(f"deliver blocks trio's thread while it waits for the mailbox; {REMEDY}")
 
     @trio_test
     async def test_a_cancelled_filing_is_whole_or_not_there(self, delivery: Delivery, mailbox: Mailbox) -> None:
@@ -198,8 +242,8 @@ def _filing(mailbox: Mailbox, text: str = "hello") -> Filing:
     return Filing("contract-sender", to.mailbox, "/contract/project", text, node=to.node)
 
 
-def _texts_in(inbox: Path) -> list[str]:
-    return [json.loads(line)["msg"] for line in inbox.read_bytes().splitlines()] if inbox.exists() else []
+def _lines_in(inbox: Path) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in inbox.read_bytes().splitlines()] if inbox.exists() else []
 
 
 async def _is_refused(delivery: Delivery, filing: Filing) -> bool:

@@ -6,7 +6,7 @@ import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 
@@ -42,14 +42,14 @@ class FakeDelivery:
     :param outcome: the outcome in each receipt, ``delivered`` or ``queued``.
 
     ``mailboxes`` holds the filed messages by mailbox, each with the keys of an inbox line except the timestamp.
-    ``delay_s`` delays each delivery.
+    Only a message with a ``Filing.more`` has the key ``sotbus``, which holds it. ``delay_s`` delays each delivery.
     """
 
     def __init__(self, node: str = "fake", *, outcome: str = DELIVERED, delay_s: float = 0.0) -> None:
         self.node = node
         self.outcome = outcome
         self.delay_s = delay_s
-        self.mailboxes: dict[str, list[dict[str, str]]] = {}
+        self.mailboxes: dict[str, list[dict[str, Any]]] = {}
         self.inbound: Inbound | None = None
         self._filed: dict[tuple[str, str], dict[str, str]] = {}
         self._failures: list[Exception] = []
@@ -98,7 +98,8 @@ class FakeDelivery:
                 raise Conflict.of(filing.message_id)
             if before is not message:
                 return Receipt(self.outcome, f"fake:{self.node}/{filing.to}")
-        self.mailboxes.setdefault(filing.to, []).append(message)
+        fields = {"sotbus": dict(filing.more)} if filing.more else {}
+        self.mailboxes.setdefault(filing.to, []).append({**message, **fields})
         return Receipt(self.outcome, f"fake:{self.node}/{filing.to}")
 
     async def arrive(self, peer: str, request: bytes) -> bytes:

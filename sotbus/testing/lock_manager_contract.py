@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -18,6 +19,7 @@ import pytest
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.plugin.protocols import LockManager
 from sotbus.testing.forks import Fork, JsonChannel
+from sotbus.testing.other_box import pose_as_another_box
 
 LONG_S = 30.0
 """A lock timeout, in seconds, that only a faulty lock manager reaches."""
@@ -36,6 +38,8 @@ This is far longer than acquiring the lock takes, so with a broken lock their ho
 
 TRIES, TRY_EVERY_S = 20, 0.01
 """Number of attempts, and seconds between them, to check that a lock stays free."""
+
+MACHINE_ID = re.compile("[0-9a-f]{32}")
 
 Interval = tuple[int, int]
 """The times at which a lock was acquired and released.
@@ -57,6 +61,9 @@ class LockManagerContract:
     dead_holder_s = 10.0
     """How long the lock of a killed holder may remain held, in seconds."""
 
+    lease_s = 0.0
+    """The length of the manager's lease, in seconds. The suite finds it, unless a killed holder's lock ends sooner."""
+
     @pytest.fixture
     def manager(self) -> LockManager:
         """The lock manager under test."""
@@ -67,10 +74,23 @@ class LockManagerContract:
         """The path of a lock file that does not exist yet, in an existing folder."""
         return str(tmp_path / "contract.lock")
 
+    @pytest.fixture
+    def other_lock_path(self, lock_path: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+        """The path of ``lock_path`` on a box that mounts its folder elsewhere; by default, one through a symlink.
+
+        A symlink does not expose a key that is made of the resolved path or the inode number. To test for those, return
+        a path on a second mount or, if the locks are on a server, the same last two parts under another folder.
+        """
+        link = tmp_path_factory.mktemp("other-box") / "mount"
+        link.symlink_to("/")
+        yield f"{link}{os.path.abspath(lock_path)}"
+        link.unlink()
+
     def manager_elsewhere(self, manager: LockManager) -> LockManager:
         """Return the lock manager that a second process should use; by default, ``manager`` itself.
 
-        This is called in a forked child of the test process.
+        This is called in a forked child of the test process, which may pose as another box. Return a new manager if
+        its constructor reads anything about the box, such as the host name.
         """
         return manager
 
@@ -159,6 +179,61 @@ class LockManagerContract:
     def test_the_lock_of_another_file_is_another_lock(self, manager: LockManager, lock_path: str) -> None:
         with self._held(manager, lock_path, True):
             assert _is_free(manager, f"{lock_path}.other", True)
+
+    def test_a_reader_that_leaves_does_not_release_another_reader(self, manager: LockManager, lock_path: str) -> None:
+        def work(line: JsonChannel) -> None:
+            own = self.manager_elsewhere(manager)
+            with own.hold(lock_path, False, LONG_S):
+                line.send(_is_free(own, lock_path, False))
+                line.receive(4 * LONG_S)
+
+        rule = "each shared hold must count separately, even within one process"
+        with Fork(work) as readers:
+            assert readers.receive() is True, rule
+            assert not _is_free(manager, lock_path, True), rule
+
+    def test_a_waiter_that_gives_up_does_not_release_the_holder(self, manager: LockManager, lock_path: str) -> None:
+        with self._held(manager, lock_path, True):
+            assert not _is_free(manager, lock_path, True)
+            assert not _is_free(manager, lock_path, True), "a hold that timed out must not release another's lock"
+
+    @pytest.mark.parametrize("exclusive", [True, False], ids=["exclusive", "shared"])
+    def test_a_living_holder_keeps_the_lock(self, manager: LockManager, lock_path: str, exclusive: bool) -> None:
+        with self._held(manager, lock_path, exclusive) as other:
+            began = time.monotonic()
+            other.kill()
+            assert _is_free(manager, lock_path, True, self.dead_holder_s), "the lock must end with its process"
+            lease_s = max(self.lease_s, time.monotonic() - began)
+        with self._held(manager, lock_path, exclusive):
+            is_lost = _is_free(manager, lock_path, True, 2 * lease_s)
+        assert not is_lost, "the lock was lost while its holder lived; renew its lease until the block ends"
+
+    def test_it_is_the_same_lock_under_another_mount_point(
+        self, manager: LockManager, lock_path: str, other_lock_path: str
+    ) -> None:
+        with self._held(manager, lock_path, True):
+            assert not _is_free(manager, other_lock_path, True), (
+                f"{other_lock_path} must have the lock of {lock_path}; make the key of the path's last two parts"
+            )
+
+    def test_it_excludes_another_box_with_the_same_identity(self, manager: LockManager, lock_path: str) -> None:
+        def work(line: JsonChannel) -> None:
+            pose_as_another_box()
+            own = self.manager_elsewhere(manager)
+            line.receive()
+            line.send([own.identity, _is_free(own, lock_path, True)])
+
+        if _is_for_one_box(manager, lock_path):
+            return
+        with Fork(work) as other, manager.hold(lock_path, True, LONG_S):
+            other.send("ask")
+            answer = other.receive()
+        if isinstance(answer, dict):
+            pytest.skip(f"needs a manager that works with a false host name and st_dev: {answer['raised']}")
+        assert answer != [manager.identity, True], (
+            "two boxes held the lock at once; its key must not depend on the host name or on st_dev. "
+            "If it is meant for one box, put the machine ID into its identity"
+        )
 
     def test_two_processes_never_hold_it_at_once(self, manager: LockManager, lock_path: str) -> None:
         def work(line: JsonChannel) -> None:
@@ -295,7 +370,7 @@ class LockManagerContract:
         def work(line: JsonChannel) -> None:
             with self.manager_elsewhere(manager).hold(path, exclusive, LONG_S):
                 line.send("held")
-                line.receive(4 * LONG_S)
+                line.receive(4 * max(LONG_S, self.dead_holder_s, self.lease_s))
             line.send("released")
             line.receive(4 * LONG_S)
 
@@ -311,6 +386,14 @@ def _is_free(manager: LockManager, path: str, exclusive: bool, bound_s: float = 
             return True
     except LockTimeoutError:
         return False
+
+
+def _is_for_one_box(manager: LockManager, path: str) -> bool:
+    """Return whether a manager's identity names a machine, or its lock cannot be lost, as one over a network can."""
+    if MACHINE_ID.search(manager.identity):
+        return True
+    with manager.hold(path, True, LONG_S), open(f"{path}.data", "ab+") as file:
+        return manager.fences_data and not manager.fence(file.fileno(), LONG_S)
 
 
 def _holds(manager: LockManager, path: str) -> Iterator[Interval]:

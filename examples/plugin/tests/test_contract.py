@@ -1,4 +1,5 @@
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -17,8 +18,7 @@ class TestFlag(WakerContract):
         (tmp_path / "flag").touch()
         return {"MAIL_FLAG": str(tmp_path / "flag")}
 
-    @pytest.mark.trio
-    async def test_the_flag_is_touched(self, waker: Flag, environ: dict[str, str]) -> None:
+    @pytest.fixture
+    def was_woken(self, environ: dict[str, str]) -> Callable[[], bool]:
         os.utime(environ["MAIL_FLAG"], (0, 0))
-        await waker.wake(waker.facts(environ), 1)
-        assert os.stat(environ["MAIL_FLAG"]).st_mtime > 0
+        return lambda: os.stat(environ["MAIL_FLAG"]).st_mtime > 0

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import os
+import socket
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from typing import Any
 
@@ -15,12 +18,15 @@ import pytest
 import trio
 from support.memory_broker import Brokered, BrokeredContract
 from support.plugins.fake_scheduler import FakeSchedulerContract
+from support.plugins.leases import Leases
 
 from sotbus.api import (
     BoxFacts,
     Destination,
     Filing,
     FlockManager,
+    Folder,
+    FolderDelivery,
     HarnessSession,
     Inbound,
     JobOutcome,
@@ -56,7 +62,10 @@ FLOCK = FlockManager("broken")
 
 BROKEN: dict[str, list[tuple[Callable[[], Any], str, str]]] = {
     "Lock": [],
+    "Lease": [],
+    "LeaseOnTwoMounts": [],
     "Delivery": [],
+    "Folder": [],
     "Link": [],
     "Broker": [],
     "OwnMail": [],
@@ -265,6 +274,71 @@ class _Lock(LockManagerContract):
         return type(self).kind()
 
 
+KEEPS = "test_a_living_holder_keeps_the_lock"
+OTHER_BOX = "test_it_excludes_another_box_with_the_same_identity"
+OTHER_MOUNT = "test_it_is_the_same_lock_under_another_mount_point"
+
+
+@found_by("Lease", f"{KEEPS}[exclusive]", f"{KEEPS}[shared]", says="renew its lease")
+class NeverRenews(Leases):
+    def renew(self, key, token, done):
+        pass
+
+
+@found_by("Lease", OTHER_BOX, says="two boxes held the lock")
+class KeyedByDevice(Leases):
+    def key(self, path):
+        status = os.stat(path)
+        return f"{status.st_dev}:{status.st_ino}"
+
+
+@found_by("Lease", OTHER_BOX, says="two boxes held the lock")
+class KeyedByHost(Leases):
+    def key(self, path):
+        return f"{socket.gethostname()}:{super().key(path)}"
+
+
+@found_by("Lease", OTHER_MOUNT, says="last two parts")
+class KeyedByPath(Leases):
+    def key(self, path):
+        return path
+
+
+@found_by("LeaseOnTwoMounts", OTHER_MOUNT, says="last two parts")
+class KeyedByResolvedPath(Leases):
+    def key(self, path):
+        return os.path.realpath(path)
+
+
+@found_by("Lease", "test_a_reader_that_leaves_does_not_release_another_reader", says="count separately")
+class HasOneTokenPerProcess(Leases):
+    def new_token(self):
+        return str(os.getpid())
+
+
+@found_by("Lease", "test_a_waiter_that_gives_up_does_not_release_the_holder", says="another's lock")
+class ReleasesEverybody(Leases):
+    def release(self, key, token):
+        with self.holders(key) as holders:
+            holders.clear()
+
+
+class _Lease(LockManagerContract):
+    kind: Any
+
+    @pytest.fixture
+    def manager(self, tmp_path):
+        return self.kind(tmp_path / "server", lease_s=1.0)
+
+
+class _LeaseOnTwoMounts(_Lease):
+    @pytest.fixture
+    def other_lock_path(self, tmp_path):
+        folder = tmp_path / "mount" / tmp_path.name
+        folder.mkdir(parents=True)
+        return str(folder / "contract.lock")
+
+
 @found_by("Delivery", "test_it_says_without_io_whether_it_reaches_a_mailbox", says="do no I/O")
 class LooksWhetherItReaches(FakeDelivery):
     def reaches(self, destination: Destination) -> bool:
@@ -330,6 +404,28 @@ class FilesByHalves(FakeDelivery):
         return receipt
 
 
+@found_by("Delivery", "test_a_message_keeps_its_further_fields", says="filing.more")
+class StoresNoFields(FakeDelivery):
+    async def deliver(self, filing, deadline_s):
+        return await super().deliver(replace(filing, more={}), deadline_s)
+
+
+@found_by("Delivery", "test_a_repeated_message_gets_the_first_receipt", says="first receipt")
+class NumbersItsReceipts(FakeDelivery):
+    calls = 0
+
+    async def deliver(self, filing, deadline_s):
+        self.calls += 1
+        return replace(await super().deliver(filing, deadline_s), where=f"row {self.calls}")
+
+
+@found_by("Delivery", "test_it_does_not_block_trio_while_it_waits", says="blocks trio's thread")
+class WaitsOnTriosThread(FakeDelivery):
+    async def deliver(self, filing, deadline_s):
+        threading.Event().wait(deadline_s)
+        return await super().deliver(filing, 0.0)
+
+
 class _Delivery(DeliveryContract):
     late_s = 0.2
     kind: Callable[[], Any]
@@ -340,10 +436,47 @@ class _Delivery(DeliveryContract):
 
     @pytest.fixture
     def mailbox(self, delivery: FakeDelivery) -> Mailbox:
-        return Mailbox(Destination("fake", "reader"), lambda: delivery.mailboxes.get("reader", []), delivery.blocked)
+        def read_back():
+            return delivery.mailboxes.get("reader", [])
+
+        def read_more():
+            return [message.get("sotbus", {}) for message in read_back()]
+
+        return Mailbox(Destination("fake", "reader"), read_back, delivery.blocked, read_more=read_more)
 
 
-@found_by("OwnMail", "test_mail_for_its_own_node_reaches_the_comm_folder", says="pass it on to a FolderDelivery")
+OWN_MAIL = "test_mail_for_its_own_node_reaches_the_comm_folder"
+
+
+@found_by("Folder", OWN_MAIL, "test_a_message_keeps_its_further_fields", says="filing.more")
+class DropsMore(FolderDelivery):
+    async def deliver(self, filing, deadline_s):
+        return await super().deliver(replace(filing, more={}), deadline_s)
+
+
+@found_by("Folder", OWN_MAIL, says="filing.via")
+class DropsVia(FolderDelivery):
+    async def deliver(self, filing, deadline_s):
+        return await super().deliver(replace(filing, via=""), deadline_s)
+
+
+class _Folder(DeliveryContract):
+    kind: Any
+
+    @pytest.fixture
+    def delivery(self, tmp_path):
+        return self.kind(Folder(str(tmp_path)), "ann.vm", lambda: FLOCK)
+
+    @pytest.fixture
+    def mailbox(self, tmp_path):
+        def read_back():
+            return [json.loads(line) for line in (tmp_path / "inbox/reader.jsonl").read_text().splitlines()]
+
+        box = BoxFacts("vm", "ann", None, str(tmp_path))
+        return Mailbox(Destination(box.name, "reader"), read_back, nullcontext, box)
+
+
+@found_by("OwnMail", OWN_MAIL, says="pass it on to a FolderDelivery")
 class KeepsOwnMailInItsDatabase(FakeDelivery):
     pass
 
@@ -673,8 +806,71 @@ class StaysBusy(OneAtATime):
     pass
 
 
+@found_by("Waker", "test_a_woken_session_has_been_told", says="was not told")
+class TypesNothing(FakeWaker):
+    async def wake(self, recipient, unread):
+        return WakeOutcome.WOKEN if self.FACT in recipient else WakeOutcome.REFUSED
+
+
+@found_by("Waker", "test_a_woken_session_has_been_told", says="only wake may notify")
+class ChecksByWaking(FakeWaker):
+    async def check(self, recipient):
+        return await self.wake(recipient, 0) is WakeOutcome.WOKEN
+
+
+@found_by("Waker", "test_its_check_agrees_with_its_wake", says="check must be true for exactly")
+class ClaimsEverySession(FakeWaker):
+    async def check(self, recipient):
+        return True
+
+
+@found_by("Waker", "test_a_session_without_a_handle_a_harness_or_a_pid_has_an_outcome", says="ValueError")
+class NeedsAPid(FakeWaker):
+    async def wake(self, recipient, unread):
+        return await super().wake(recipient, int(recipient["pid"]))
+
+
+class Blocks(FakeWaker):
+    async def wake(self, recipient, unread):
+        self.block()
+        return await super().wake(recipient, unread)
+
+
+@found_by("Waker", "test_it_does_not_block_trio", says="thread in subprocess.Popen")
+class RunsAProgramOnTriosThread(Blocks):
+    def block(self):
+        subprocess.run(["true"], check=True)
+
+
+@found_by("Waker", "test_it_does_not_block_trio", says="thread in sleep")
+class SleepsOnTriosThread(Blocks):
+    def block(self):
+        time.sleep(0.001)
+
+
+@found_by("Waker", "test_it_does_not_block_trio", says="thread in socket.recv")
+class ReceivesOnTriosThread(Blocks):
+    def block(self):
+        near, far = socket.socketpair()
+        with near, far:
+            far.send(b"ok")
+            near.recv(2)
+
+
+@found_by("Waker", "test_it_does_not_block_trio", says="for too long")
+class KeepsTriosThread(Blocks):
+    def block(self):
+        threading.Event().wait(0.3)
+
+
 class _Waker(WakerContract):
+    told_s = 0.2
+    blocked_s = 0.2
     kind: Callable[[], Any]
+
+    @pytest.fixture
+    def was_woken(self, waker):
+        return lambda: bool(waker.woken)
 
     @pytest.fixture
     def waker(self) -> Any:
@@ -786,7 +982,8 @@ class _Batch(FakeSchedulerContract):
 
 
 _SUITES = {"Lock": _Lock, "Delivery": _Delivery, "Link": _Link, "Waker": _Waker, "Kind": _Kind, "Batch": _Batch}
-_SUITES |= {"Broker": BrokeredContract, "OwnMail": _OwnMail}
+_SUITES |= {"Broker": BrokeredContract, "OwnMail": _OwnMail, "Folder": _Folder}
+_SUITES |= {"Lease": _Lease, "LeaseOnTwoMounts": _LeaseOnTwoMounts}
 NODES = {}
 """What pytest is to run, each with a part of the message with which it must fail."""
 for _suite, _pairs in BROKEN.items():

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
 from sotbus_filesystem import lock_manager as make_filesystem
 from sotbus_nfs import lock_manager as make_nfs
+from support.plugins.leases import Leases
 
 from sotbus.api import FlockManager, LockManager, LockTimeoutError, Mount
 from sotbus.comm.lock.managers import choose
@@ -56,6 +58,28 @@ class TestGuarded(LockManagerContract):
     @pytest.fixture
     def manager(self) -> LockManager:
         return GuardedLockManager("plugin 'fake'", FakeLockManager())
+
+
+@pytest.mark.slow
+class TestLeases(LockManagerContract):
+    """The sound original of the broken managers with leases."""
+
+    @pytest.fixture
+    def manager(self, tmp_path: Path) -> LockManager:
+        return Leases(tmp_path / "server", lease_s=2.0)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("identity", [f"leases@{MACHINE}", None], ids=["names a machine", "cannot be lost"])
+def test_a_manager_for_one_box_may_have_a_local_key(tmp_path: Path, identity: str | None) -> None:
+    manager = Leases(tmp_path / "server", lease_s=60.0)
+    manager.key = lambda path: str(os.stat(path).st_dev)
+    if identity:
+        manager.identity = identity
+    else:
+        manager.fences_data = True
+        manager.fence = lambda *_: False
+    LockManagerContract().test_it_excludes_another_box_with_the_same_identity(manager, f"{tmp_path}/a.lock")
 
 
 def test_the_fake_lock_manager_records_past_and_active_holds(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ WITHOUT_OPTIONAL_FIELDS = """
 import pytest
 from sotbus.api import Destination
 from sotbus.testing import DeliveryContract, Ends, FakeDelivery, FakeTransport, Mailbox, TransportContract
+from sotbus.testing import FakeWaker, WakerContract
 
 class TestTransport(TransportContract):
     @pytest.fixture
@@ -29,7 +30,19 @@ class TestDelivery(DeliveryContract):
 
     @pytest.fixture
     def mailbox(self, delivery):
-        return Mailbox(Destination("ann.vm", "reader"), lambda: delivery.mailboxes.get("reader", []), delivery.blocked)
+        def read_back():
+            return [{key: line[key] for key in ("from", "to", "msg")} for line in delivery.mailboxes.get("reader", [])]
+
+        return Mailbox(Destination("ann.vm", "reader"), read_back, delivery.blocked)
+
+class TestWaker(WakerContract):
+    @pytest.fixture
+    def waker(self):
+        return FakeWaker()
+
+    @pytest.fixture
+    def environ(self):
+        return {"FAKE_SESSION": "7"}
 """
 
 
@@ -39,7 +52,8 @@ def test_a_suite_passes_without_the_optional_fields_and_names_them_in_its_skips(
     done = run(tmp_path, "-m", "pytest", "-q", "-rs", cwd=tmp_path)
     assert done.returncode == 0, done.stdout
     skips = re.findall(r"^SKIPPED \[(\d+)\] .+?: needs (\S+),", done.stdout, re.MULTILINE)
-    assert sorted(skips) == [("1", "Mailbox.box"), ("9", "Ends.outage")], done.stdout
+    expected = [("1", "Mailbox.box"), ("1", "Mailbox.read_more"), ("1", "was_woken"), ("9", "Ends.outage")]
+    assert sorted(skips) == expected, done.stdout
 
 
 def modules_after(code: str) -> set[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 import re
+import select
 import types
 from collections.abc import Iterator
 from pathlib import Path
@@ -235,11 +236,19 @@ class TestTheExampleOfAWaker(WakerContract):
         return waker
 
     @pytest.fixture
-    def environ(self) -> Iterator[dict[str, str]]:
+    def pty(self) -> Iterator[tuple[int, int]]:
         terminal, tty = os.openpty()
-        yield {"SSH_TTY": os.ttyname(tty)}
+        yield terminal, tty
         os.close(terminal)
         os.close(tty)
+
+    @pytest.fixture
+    def environ(self, pty: tuple[int, int]) -> dict[str, str]:
+        return {"SSH_TTY": os.ttyname(pty[1])}
+
+    @pytest.fixture
+    def was_woken(self, pty: tuple[int, int]):
+        return lambda: bool(select.select([pty[0]], [], [], 0)[0])
 
 
 def test_the_example_of_a_scheduler_follows_a_job(tmp_path: Path) -> None:

@@ -65,11 +65,10 @@ def test_the_page_has_as_many_files_as_it_says(tmp_path: Path) -> None:
         "sotbus_flag/__init__.py",
         "tests/test_contract.py",
         "sotbus_flag/unix.py",
-        "tests/test_unix.py",
     ]
     assert len((tmp_path / "sotbus_flag/unix.py").read_text().splitlines()) < 80
     assert "Three files" in PAGE
-    assert PAGE.count("```") == 2 * 6
+    assert PAGE.count("```") == 2 * 5
 
 
 @pytest.mark.quick
@@ -91,7 +90,7 @@ def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, t
 def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error", cwd=source)
     assert done.returncode == 0, done.stdout
-    assert re.search(r"\b59 passed in", done.stdout), done.stdout
+    assert re.search(r"\b65 passed in", done.stdout), done.stdout
 
 
 @pytest.mark.slow

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Iterator
+import select
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -54,12 +55,19 @@ class TestBell(WakerContract):
         return Bell()
 
     @pytest.fixture
-    def environ(self, tmp_path: Path) -> Iterator[dict[str, str]]:
-        pipe = str(tmp_path / "bell")
-        os.mkfifo(pipe)
-        reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
-        yield {VARIABLE: pipe}
+    def reader(self, tmp_path: Path) -> Iterator[int]:
+        os.mkfifo(tmp_path / "bell")
+        reader = os.open(tmp_path / "bell", os.O_RDWR | os.O_NONBLOCK)  # as a writer too, it sees no end of file
+        yield reader
         os.close(reader)
+
+    @pytest.fixture
+    def environ(self, tmp_path: Path, reader: int) -> dict[str, str]:
+        return {VARIABLE: str(tmp_path / "bell")}
+
+    @pytest.fixture
+    def was_woken(self, reader: int) -> Callable[[], bool]:
+        return lambda: bool(select.select([reader], [], [], 0)[0])
 
     @pytest.fixture
     def foreign_environ(self) -> dict[str, str]:

@@ -11,8 +11,16 @@ from sotbus.testing import FakeHarness, FakeWaker, HarnessCall, HarnessContract,
 
 class TestFakeWaker(WakerContract):
     @pytest.fixture
-    def waker(self) -> Waker:
+    def fake(self) -> FakeWaker:
         return FakeWaker()
+
+    @pytest.fixture
+    def waker(self, fake: FakeWaker) -> Waker:
+        return fake
+
+    @pytest.fixture
+    def was_woken(self, fake: FakeWaker):
+        return lambda: bool(fake.woken)
 
     @pytest.fixture
     def environ(self) -> dict[str, str]:
@@ -25,8 +33,8 @@ class TestFakeWaker(WakerContract):
 
 class TestGuardedWaker(TestFakeWaker):
     @pytest.fixture
-    def waker(self) -> Waker:
-        return GuardedWaker("plugin 'fake'", FakeWaker(), print)
+    def waker(self, fake: FakeWaker) -> Waker:
+        return GuardedWaker("plugin 'fake'", fake, print)
 
 
 LIVE = [HarnessSession("a", 7, "100", "design", busy=True, pane="%3")]
