@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.cli import layout, output
+from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.mailbox.state_folder import find_state_folder
@@ -13,6 +13,7 @@ from sotbus.comm.session.mail import SERVICE_VARIABLE, read_claim
 from sotbus.comm.session.record import OwnRecordEditor
 from sotbus.comm.session.status import CLOSED, ENDED
 from sotbus.config.key import NAME_CHARACTERS
+from sotbus.display import layout
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.lean_json import dumps
 from sotbus.machine.processes import start_ticks

@@ -7,7 +7,7 @@ import os
 import re
 from dataclasses import dataclass
 
-from sotbus.cli import layout, output
+from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.comm.folder import Folder
 from sotbus.comm.settings import ENDPOINT, WAIT_VARIABLES, Topology, seconds
@@ -16,6 +16,7 @@ from sotbus.config.key import OWN
 from sotbus.config.key_file import key_path
 from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
+from sotbus.display import layout
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
 from sotbus.machine import harnesses, installation, system
 from sotbus.plugin.entry_points import skipped_among

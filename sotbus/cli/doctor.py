@@ -9,12 +9,13 @@ from argparse import Namespace
 from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
 
-from sotbus.cli import layout, output
+from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Topology
 from sotbus.config import loader as configuration
+from sotbus.display import layout
 from sotbus.doctor import checkup, signals
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check
 from sotbus.doctor.checks.box import loadable

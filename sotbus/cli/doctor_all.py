@@ -8,10 +8,11 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from sotbus.cli import layout, output
+from sotbus.cli import output
 from sotbus.client.connection import RESTART_HINT
 from sotbus.comm.session.autostart import start_hint
 from sotbus.config.loader import setup_record
+from sotbus.display import layout
 from sotbus.doctor.boxes import ABSENT, THROUGH_HUB, UNCHECKED, WARNING, BoxVerdict, judge
 from sotbus.doctor.check import FAULT, OK, NotChecked
 from sotbus.errors import EX_FAILED, SotbusError

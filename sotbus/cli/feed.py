@@ -6,7 +6,7 @@ import time
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
-from sotbus.cli import layout, output
+from sotbus.cli import output
 from sotbus.cli.message_filter import MessageFilter
 from sotbus.cli.messages import CONTINUATION, as_json
 from sotbus.cli.watchdog import watchdog
@@ -16,6 +16,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mailboxes import HANDLE
 from sotbus.comm.session.node_presence import is_contained
 from sotbus.config.nicknames import Nicknames
+from sotbus.display import layout
 from sotbus.errors import EX_FAILED, Refused, SotbusError
 from sotbus.feed.naming import Naming, format_route, format_time
 from sotbus.feed.reader import FeedReader

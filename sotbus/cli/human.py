@@ -13,6 +13,7 @@ from sotbus.cli.send import format_result, read_text
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.inbox import InboxClient
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.display import caller
 from sotbus.errors import SotbusError
 from sotbus.label import ANONYMOUS
 from sotbus.lean_json import dumps
@@ -89,7 +90,7 @@ def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
     if not (shown or given.json):
         output.out(output.shown(f"No new messages for {page.address}."))
     elif answerable and not given.json:
-        command = command_on(output.called_as, f"human reply {answerable[-1]} TEXT")
+        command = command_on(caller.called_as, f"human reply {answerable[-1]} TEXT")
         output.err(f"hint: to answer #{answerable[-1]}, run '{command}'")
     if not given.json and any(message.notice and message.notice.get("kind") == "stalled" for message in shown):
         output.err("note: a stall may be over by now; 'sotbus top' shows what still needs you")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.cli import context, layout, other_boxes, output, sandbox
+from sotbus.cli import context, other_boxes, output, sandbox
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.registry.entry import age_s
@@ -14,6 +14,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.job_identity import job_environment
 from sotbus.comm.session.other_hosts import list_other_hosts
 from sotbus.comm.session.record import load_own_record
+from sotbus.display import layout
 from sotbus.errors import SotbusError, UsageError
 from sotbus.jobs import cancellation, control, submission
 from sotbus.lean_json import dumps

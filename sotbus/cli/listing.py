@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 
-from sotbus.cli import layout, output
+from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.session.mail import own_mailboxes
 from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.selection import select
+from sotbus.display import layout
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.text import ago

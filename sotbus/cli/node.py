@@ -14,6 +14,7 @@ from sotbus.client.served_folder import OtherFolderError
 from sotbus.comm.session.autostart import caller_refusal, start_hint, uses_host_node
 from sotbus.comm.session.node_presence import why_out_of_reach
 from sotbus.config.loader import load_own, setup_record
+from sotbus.display import caller
 from sotbus.errors import EX_FAILED, NeedsNode, SotbusError, UsageError
 from sotbus.files import error_reason
 from sotbus.machine import NO_NODE, system
@@ -109,7 +110,7 @@ def _control(action: str, box: Box) -> int:
                 output.report(SotbusError(why, hint="if they have changed, fix that and restart it again"), "warning: ")
         node.start()
         output.out(f"Started the node (pid {node.pid()}).")
-        if output.called_as and node_steps.stops_at_logout(node):  # the login of 'sotbus on' ends with this command
+        if caller.called_as and node_steps.stops_at_logout(node):  # the login of 'sotbus on' ends with this command
             why = "linger is off, so the node stops again when this login ends"
             output.report(SotbusError(why, hint=f"run 'loginctl enable-linger' on {box.declared_host}"), "warning: ")
     elif node.is_recorded:

@@ -7,11 +7,12 @@ import signal
 from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
-from sotbus.cli import context, output
+from sotbus.cli import context
 from sotbus.cli.bridge import own_node
 from sotbus.cli.main import main
 from sotbus.cli.watchdog import watchdog
 from sotbus.config.loader import setup_record
+from sotbus.display import caller
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.link.own_boxes import OwnBoxes
 from sotbus.link.remote_command import Call, Route, decode, ssh_line
@@ -43,7 +44,7 @@ def _answer(box: Box, host: str, call: Call) -> int:
         _become_ssh(Route(call.name, host, host, call.program), call.words, may_hop=False)
     with suppress(ConfigError):  # the command may be the one that repairs the record
         _take_setup_environment(box)
-    output.called_as = call.name
+    caller.called_as = call.name
     return _run_here(call.words)
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli import output
 from sotbus.client.connection import NoResponse
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.display import caller
 from sotbus.errors import SotbusError
 from sotbus.text import counted
 from sotbus.top.needs import listing
@@ -48,7 +49,7 @@ def note_jobs(client: Client) -> None:
 def _ask(client: Client) -> Needs:
     """Ask the node. An agent is told nothing, since ``sotbus on`` would stop it at a dialog."""
     try:
-        if not (client.session.harness or output.called_as) and client.settings.peer_roles():
+        if not (client.session.harness or caller.called_as) and client.settings.peer_roles():
             output.flush()
             return make_node_client(client).call(NeedsRequest(ASK_S), WAIT_S)
     except NoResponse:

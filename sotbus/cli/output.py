@@ -17,9 +17,6 @@ if TYPE_CHECKING:
 
 GREEN, YELLOW, RED, DIM, BOLD = "32", "33", "31", "2", "1"
 
-called_as = ""
-"""The name that ``sotbus on`` was given for this box, if it runs this command."""
-
 
 def out(text: str) -> None:
     """Print a line on standard output. A file name that is not UTF-8 keeps its bytes. *Errors*: OSError."""
@@ -123,7 +120,7 @@ def fitted(text: str, stream: int) -> str:
     width = terminal_width(stream)
     if not width or len(text) * 2 <= width:
         return text
-    from sotbus.cli.layout import wrapped
+    from sotbus.display.layout import wrapped
 
     return wrapped(text, width)
 
@@ -134,21 +131,12 @@ def describe_os_error(error: OSError) -> str:
     return f"{why}: {os.fsdecode(error.filename)}" if isinstance(error.filename, (str, bytes)) else why
 
 
-def for_caller(remedy: str) -> str:
-    """Adapt a command, or those that a hint quotes, to the box at which the person sits."""
-    if not called_as:
-        return remedy
-    import re
-
-    from sotbus.wire.boxes import command_on
-
-    return re.sub(r"(^|(?<='))sotbus (?!on )", command_on(called_as, ""), remedy)
-
-
 def report(error: SotbusError, prefix: str = "") -> int:
     """Print an error and its hint on standard error, and return its exit status."""
     err(prefix + shown(str(error).removeprefix("FAILED: ") if prefix else str(error)))
     if error.hint:
+        from sotbus.display.caller import for_caller
+
         err(f"hint: {shown(for_caller(error.hint))}")
     return error.exit_status
 

@@ -22,7 +22,7 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
         super().__init__(prog, width=((columns.isdecimal() and int(columns)) or output.terminal_width(1) or 120) - 2)
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
-        from sotbus.cli.layout import wrapped
+        from sotbus.display.layout import wrapped
 
         return wrapped(super()._fill_text(text, width, indent), width)
 

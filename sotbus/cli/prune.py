@@ -16,7 +16,7 @@ from collections import Counter
 from contextlib import ExitStack, suppress
 
 from sotbus.bus.values import parse_message
-from sotbus.cli import layout, messages, output
+from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
@@ -29,6 +29,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailbox, own_mailboxes
 from sotbus.comm.session.session import describe_row, is_foreign_row
 from sotbus.comm.session.subagent_mail import subagent_mailboxes
+from sotbus.display import layout
 from sotbus.errors import (
     EX_FAILED,
     FolderError,

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from textual.app import App
 from textual.binding import Binding
 
-from sotbus.cli import output
+from sotbus.display import caller
 from sotbus.errors import SotbusError
 from sotbus.top import needs, pages, tables
 from sotbus.top.driver import Driver
@@ -471,7 +471,7 @@ class Top(App[int]):
         if need.kind == STALL and need.dismiss_by:
             self.run_worker(self._ask_to_dismiss(need.dismiss_by))
         elif need.dismiss:
-            self._status = [StyledLine(shown(f"To dismiss this entry, run '{output.for_caller(need.dismiss)}'."))]
+            self._status = [StyledLine(shown(f"To dismiss this entry, run '{caller.for_caller(need.dismiss)}'."))]
         else:
             self._status = [StyledLine("This entry cannot be dismissed. It leaves when its cause is gone.")]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from sotbus.cli import layout, output
 from sotbus.client.connection import RESTART_HINT
+from sotbus.display import caller, layout
 from sotbus.text import counted
 from sotbus.top.tables import StyledLine, age
 from sotbus.wire.boxes import MAIL, UNCHECKED, command_on
@@ -56,8 +56,8 @@ def entries(needs: Sequence[Need], width: int | None = None) -> list[list[Styled
     found, box_width = [], max((layout.cells(shown(need.box)) for need in needs), default=0)
     for need in needs:
         head = f"{layout.padded(shown(need.box), box_width)} {'' if need.age_s is None else age(need.age_s):>4}  "
-        advice, command = (shown(output.for_caller(remedy)) for remedy in (need.advice, need.command))
-        dismiss = shown(output.for_caller(need.dismiss))
+        advice, command = (shown(caller.for_caller(remedy)) for remedy in (need.advice, need.command))
+        dismiss = shown(caller.for_caller(need.dismiss))
         text = shown(need.text)
         if advice and command and f"'{dismiss}'" not in advice:
             text += f"; {advice}"
@@ -103,7 +103,7 @@ def pasteable_text(message: Message, inbox: str) -> str:
     Only a known command with valid arguments is rebuilt; all else stays the sender's text.
     """
     sender, _, node = message.from_.partition("@")
-    box = output.called_as if node == inbox.partition("@")[2] else node
+    box = caller.called_as if node == inbox.partition("@")[2] else node
     if sender != NOTICE_SENDER:
         return message.text
     return IN_NOTICES.sub(lambda found: command_on(box, found[1]), message.text)

@@ -9,8 +9,8 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.cli.layout import cells, padded
-from sotbus.cli.output import for_caller
+from sotbus.display.caller import for_caller
+from sotbus.display.layout import cells, padded
 from sotbus.text import counted
 from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES

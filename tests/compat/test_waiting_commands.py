@@ -6,6 +6,7 @@ test. Each release is upgraded to the working tree, and the working tree to a st
 
 import os
 import signal
+import termios
 import uuid
 from types import SimpleNamespace
 
@@ -36,6 +37,7 @@ COMMANDS = {
     "ask-agent": ("3c96f41", "claude", "ask peer-vm ask-agent"),
     "ask-long": ("3c96f41", "claude", "ask peer-vm ask-long"),
     "ask-late": ("3c96f41", "terminal", "ask --wait 8s peer-vm ask-late"),
+    "ask-narrow-late": ("3c96f41", "terminal", "ask --wait 8s peer-vm ask-narrow-late 2>narrow"),
     "message": ("3c96f41", "terminal", "message --wait acked $(cat id)"),
     "poll": ("3c96f41", "terminal", "poll --wait 600"),
     "poll-agent": ("3c96f41", "claude", "poll --wait 600"),
@@ -47,7 +49,7 @@ COMMANDS = {
 }
 """The release since which each command survives an upgrade, the program that runs it, and its arguments.
 
-``gate`` is a FIFO.
+``gate`` is a FIFO, and ``narrow`` is a terminal on which an error must be wrapped.
 """
 
 
@@ -60,6 +62,12 @@ class Waiter(Session):
         self("join")
         os.mkfifo(self.folder / "gate")
         self.gate = machine.enter_context(open(self.folder / "gate", "r+b", buffering=0))  # noqa: SIM115
+        if "2>narrow" in arguments:
+            screen, terminal = os.openpty()
+            machine.callback(os.close, screen)
+            machine.callback(os.close, terminal)
+            termios.tcsetwinsize(terminal, (24, 30))
+            (self.folder / "narrow").symlink_to(os.ttyname(terminal))
         if "$(cat id)" in arguments:
             (self.folder / "id").write_text(self.json("send", "peer-vm", name)[0]["id"])
         self.background(f">printed 2>&1 sotbus {arguments}; echo $? >status")
@@ -138,7 +146,7 @@ def test_poll_reports_an_error(upgraded):
 
 
 @since("3c96f41")
-@pytest.mark.parametrize("name", ["ask-late", "poll-late"])
+@pytest.mark.parametrize("name", ["ask-late", "ask-narrow-late", "poll-late"])
 def test_a_wait_times_out(upgraded, name):
     upgraded.waiters[name].command.resume()
     upgraded.waiters[name].check_end(75)

@@ -55,6 +55,13 @@ def test_imports_follow_the_documented_order(imports):
     assert upward == []
 
 
+def test_no_two_packages_import_each_other(imports):
+    """The documented order does not decide between packages that share a row."""
+    pairs = {(package_of(module), package_of(name)) for module in imports for name in imports[module]}
+    between_packages = {(a, b) for a, b in pairs if a and b and a != b}
+    assert {(a, b) for a, b in between_packages if (b, a) in between_packages} == set()
+
+
 COMPATIBILITY_PATHS = {name for name, path in SOURCES.items() if "kept for compatibility" in path.read_text()[:100]}
 
 

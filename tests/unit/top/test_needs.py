@@ -2,9 +2,9 @@
 
 import pytest
 
-from sotbus.cli import output
 from sotbus.comm.session import budget
 from sotbus.comm.session.status import OBSTACLES
+from sotbus.display import caller
 from sotbus.node.handlers.remedies import dismissal
 from sotbus.node.jobs.wording import left_running
 from sotbus.top.needs import listing, pasteable_text, summary
@@ -25,7 +25,7 @@ TEXT = "run '{0} spawn --resume train', or cancel: {0} jobs cancel 7. sotbus job
     ],
 )
 def test_commands_run_on_the_box_that_sent_the_notice(monkeypatch, sender, called_as, prefix):
-    monkeypatch.setattr(output, "called_as", called_as)
+    monkeypatch.setattr(caller, "called_as", called_as)
     message = Message({"from": sender, "text": TEXT.format("sotbus")})
     assert pasteable_text(message, "human@ann.vm") == TEXT.format(prefix)
 

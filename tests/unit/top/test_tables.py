@@ -3,7 +3,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from rich.cells import cell_len
 
-from sotbus.cli.layout import cells
+from sotbus.display.layout import cells
 from sotbus.node.handlers.overview_remote import with_remote
 from sotbus.top.prompt import LineEditor
 from sotbus.top.tables import StyledLine, age, clipped, display_name, headline, in_order, in_threads, traffic_line

@@ -1,0 +1,17 @@
+"""Commands as the person must type them, who sits at another box if ``sotbus on`` runs this process."""
+
+from __future__ import annotations
+
+called_as = ""
+"""The name that ``sotbus on`` was given for this box, if it runs this command."""
+
+
+def for_caller(remedy: str) -> str:
+    """Adapt a command, or those that a hint quotes, to the box at which the person sits."""
+    if not called_as:
+        return remedy
+    import re
+
+    from sotbus.wire.boxes import command_on
+
+    return re.sub(r"(^|(?<='))sotbus (?!on )", command_on(called_as, ""), remedy)
