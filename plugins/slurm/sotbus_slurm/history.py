@@ -5,14 +5,12 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from sotbus.api import JobOutcome
 from sotbus_slurm.ids import format_tasks, parse_tasks
-from sotbus_slurm.records import SlurmRecord
-
-REQUEUE_GAP_S = 3600
-"""The longest time from the end of a run to its requeue. Job IDs take far longer to come round again."""
+from sotbus_slurm.records import OUTCOMES, SlurmRecord
 
 
 class Submission(NamedTuple):
@@ -28,11 +26,11 @@ class Submission(NamedTuple):
 
     def includes(self, record: SlurmRecord) -> bool:
         """Return whether a record may be of this submission. A requeue gives a job a new submit time."""
-        return (
-            record.uid == self.uid
-            and record.submitted >= int(self.began - self.slack_s)
-            and (record.submitted <= self.ended + self.slack_s or record.restarts > 0)
-        )
+        is_too_early = record.submitted < int(self.began - self.slack_s)
+        if record.uid != self.uid or is_too_early:
+            return False
+        is_in_period = record.submitted <= self.ended + self.slack_s
+        return is_in_period or record.restarts > 0
 
 
 @dataclass
@@ -62,69 +60,82 @@ class JobHistory:
 
     @classmethod
     def load(cls, memo: str) -> JobHistory:
+        """Read a ``JobStatus.memo``, which is empty for a job that has no history."""
         saved = json.loads(memo or "{}")
-        tasks = {task: state for state, text in saved.pop("tasks", {}).items() for task in parse_tasks(text)}
-        return cls(**saved, tasks=tasks)
+        ranges_by_state = saved.pop("tasks", {})
+        history = cls(**saved)
+        for state, ranges in ranges_by_state.items():
+            for task in parse_tasks(ranges):
+                history.tasks[task] = state
+        return history
 
     def dump(self) -> str:
-        return json.dumps(vars(self) | {"tasks": {state: format_tasks(own) for state, own in self.by_state().items()}})
+        """Return the history as a ``JobStatus.memo``. To keep it short, it lists each state's tasks as ranges."""
+        tasks_by_state = defaultdict(list)
+        for task, state in sorted(self.tasks.items()):
+            tasks_by_state[state].append(task)
+        ranges_by_state = {state: format_tasks(tasks) for state, tasks in tasks_by_state.items()}
+        return json.dumps(vars(self) | {"tasks": ranges_by_state})
 
-    def by_state(self) -> dict[str, list[int]]:
-        groups = defaultdict(list)
-        for task in sorted(self.tasks):
-            groups[self.tasks[task]].append(task)
-        return groups
+    @property
+    def is_identified(self) -> bool:
+        """Whether the controller or accounting has shown the job, now or earlier."""
+        return self.uid is not None
+
+    @property
+    def finished_tasks(self) -> dict[int, str]:
+        """A copy of the states of those tasks that have been seen to end."""
+        return {task: state for task, state in self.tasks.items() if state in OUTCOMES}
+
+    @property
+    def failed_tasks(self) -> list[int]:
+        """The tasks that have been seen to fail. A cancelled task has not failed."""
+        return [task for task, state in self.tasks.items() if OUTCOMES.get(state) is JobOutcome.FAILED]
+
+    @property
+    def has_unfinished_tasks(self) -> bool:
+        """Whether the end of any task has not been seen."""
+        return any(state not in OUTCOMES for state in self.tasks.values())
+
+    @property
+    def duration_s(self) -> int | None:
+        """The time from the first task's start to the last task's end, or None if either is unknown."""
+        if not self.started or not self.ended:
+            return None
+        return self.ended - self.started
 
     def identify(self, records: Sequence[SlurmRecord]) -> None:
         """Take these records as the job's own from now on."""
-        self.uid, self.folder = records[0].uid, records[0].folder
+        self.uid = records[0].uid
+        self.folder = records[0].folder
         self.first_submitted = min(record.submitted for record in records)
         self.last_submitted = max(record.submitted for record in records)
 
     def owns(self, record: SlurmRecord) -> bool:
         """Return whether a record of ``squeue`` is of this job. A requeue gives a job a new submit time."""
-        if self.uid is None:
+        if not self.is_identified:
             return True
+        if record.uid != self.uid:
+            return False
         is_requeued = record.restarts > 0 and record.folder == self.folder
-        return record.uid == self.uid and (record.submitted <= self.last_submitted or is_requeued)
-
-    def last_runs(self, records: Sequence[SlurmRecord], submission: Submission | None) -> list[SlurmRecord]:
-        """Select this job's records from those of ``sacct``: the last run of each task or component, oldest first.
-
-        If the job has not been seen yet, it is taken to be the latest that had the ID and fits the submission.
-        """
-        jobs = (job for job in reversed(_split_by_job(records)) if self._matches(job, submission))
-        runs: dict[object, SlurmRecord] = {}
-        for record in next(jobs, []):
-            key = (record.tasks, record.component)
-            earlier = runs.pop(key, None)
-            restarts = earlier.restarts + (earlier.state != "RESIZING") if earlier else 0
-            runs[key] = replace(record, restarts=restarts)
-        return list(runs.values())
-
-    def _matches(self, job: Sequence[SlurmRecord], submission: Submission | None) -> bool:
-        if self.uid is None:
-            return submission is None or any(map(submission.includes, job))
-        return any(
-            record.uid == self.uid and self.first_submitted <= record.submitted <= self.last_submitted for record in job
-        )
+        return record.submitted <= self.last_submitted or is_requeued
 
     def note_tasks(self, records: Iterable[SlurmRecord]) -> None:
+        """Save the state of each task in these records, and the period in which they ran."""
         for record in records:
-            self.tasks.update(dict.fromkeys(record.tasks, record.state))
-            if record.nodes and record.started and record.state != "PENDING":
-                self.started = min(record.started, self.started or record.started)
-                if record.outcome and record.ended:
-                    self.ended = max(record.ended, self.ended or 0)
+            for task in record.tasks:
+                self.tasks[task] = record.state
+            self._extend_period(record)
 
+    def _extend_period(self, record: SlurmRecord) -> None:
+        """Widen the period from ``started`` to ``ended`` to include a record's run. Ignore times that are estimates."""
+        is_placed = bool(record.nodes) and record.state != "PENDING"
+        if not is_placed or not record.started:
+            return
+        if not self.started or record.started < self.started:
+            self.started = record.started
 
-def _split_by_job(records: Iterable[SlurmRecord]) -> list[list[SlurmRecord]]:
-    """Split the records of ``sacct`` for one ID into the jobs that had it, oldest first."""
-    jobs: list[list[SlurmRecord]] = []
-    last_active = 0
-    for record in sorted(records, key=lambda record: (record.submitted, record.started or 0)):
-        if not jobs or record.uid != jobs[-1][0].uid or record.submitted > last_active + REQUEUE_GAP_S:
-            jobs.append([])
-        jobs[-1].append(record)
-        last_active = max(last_active, record.submitted, record.ended or 0)
-    return jobs
+        if record.outcome is None or not record.ended:
+            return
+        if not self.ended or record.ended > self.ended:
+            self.ended = record.ended

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from sotbus.api import DialError, JobStatus, SotbusError
-from sotbus_slurm import search
+from sotbus_slurm.accounting import add_accounting, needs_accounting
 from sotbus_slurm.history import JobHistory, Submission
 from sotbus_slurm.ids import SlurmId
 from sotbus_slurm.obstacles import find_obstacles
 from sotbus_slurm.programs import SlurmPrograms
-from sotbus_slurm.records import Listing, SlurmRecord
-from sotbus_slurm.tracking import SlurmJobUpdate
+from sotbus_slurm.records import Listing
+from sotbus_slurm.search import GRACE_S, is_quietly_done, may_be_ending, related_jobs, session_jobs
+from sotbus_slurm.status import ClusterFacts, build_status, needs_release
+from sotbus_slurm.tracking import TrackedJob
 
 VERSION_S = 5.0
 """The time limit of ``squeue --version``, which asks no server."""
@@ -32,16 +34,38 @@ class Search(NamedTuple):
     session: int
     suggested: Mapping[int, SlurmId]
 
+    @property
+    def has_clues(self) -> bool:
+        """Whether there is anything to search by: a session, or a suggested job."""
+        return bool(self.session or self.suggested)
 
-class Findings(NamedTuple):
-    """The status of each job, and the jobs of each search.
 
-    :param settles_at: the time at which another look may find that a job has ended, or 0.
+class SearchCandidates(NamedTuple):
+    """The jobs that the command of one search may have submitted.
+
+    :param submission: the user and the period of that command, by the cluster's clock.
+    """
+
+    search: Search
+    submission: Submission
+    jobs: list[TrackedJob]
+
+
+class SearchResult(NamedTuple):
+    """The statuses of the jobs that one search has found.
+
+    :param settles_at: this machine's time at which one of them may turn out to have ended with its command, or 0.
     """
 
     statuses: list[JobStatus]
-    found: list[list[JobStatus]]
-    settles_at: float
+    settles_at: float = 0.0
+
+
+class Findings(NamedTuple):
+    """The new status of each job and the result of each search, in the order in which they were given."""
+
+    statuses: list[JobStatus]
+    search_results: list[SearchResult]
 
 
 class SlurmInquiry:
@@ -51,131 +75,216 @@ class SlurmInquiry:
     """
 
     def __init__(self, programs: SlurmPrograms, log_prefix: str) -> None:
-        self._programs, self._host, self._log_prefix = programs, programs.host, log_prefix
+        self._programs = programs
+        self._host = programs.host
+        self._log_prefix = log_prefix
 
     def find(self, wanted: SlurmId, timeout_s: float) -> JobStatus | None:
+        """Return the first status of a job, or None if neither the controller nor accounting has it."""
         deadline = time.monotonic() + timeout_s
-        queue, past = Listing(self._programs.queue([wanted.job], timeout_s)), None
-        if not (listed := queue.resolve(wanted)):
-            past = Listing(self._programs.accounting([wanted.job], max(1, int(deadline - time.monotonic()))) or ())
-            if not (listed := past.resolve(wanted)):
-                return None
-        if _is_whole_array(listed, (past or queue)[listed.job]):
-            listed = listed._replace(tasks=frozenset())
-        update = SlurmJobUpdate(JobStatus(str(listed)), JobHistory(), queue, self._now())
-        if past:
-            update.add_accounting(past)
-        elif update.needs_accounting:
-            update.await_accounting("the next query will ask it")
-        return self._statuses([update], queue)[0]
+        queue = Listing(self._programs.queue([wanted.job], timeout_s))
+        job_id = _resolve_id(wanted, queue)
+        if job_id is None:
+            left_s = max(1, int(deadline - time.monotonic()))
+            return self._find_in_accounting(wanted, queue, left_s)
 
-    def survey(self, jobs: Sequence[JobStatus], searches: Sequence[Search], timeout_s: float) -> Findings:
-        """Query jobs and search for others, and look a second time if a job may be about to end."""
-        findings = self._look(jobs, searches, timeout_s)
-        if (left_s := findings.settles_at - time.time()) > 0:
-            time.sleep(min(left_s, search.GRACE_S))
-            with suppress(SotbusError):
-                return self._look(jobs, searches, timeout_s)
-        return findings
+        job = TrackedJob.unseen(job_id)
+        job.add_queue(queue, self._cluster_time())
+        if needs_accounting(job):
+            job.accounting_problem = "the next query will ask it"
+        return build_status(job, self._gather_facts([job], queue))
 
-    def cancel(self, job: JobStatus, timeout_s: float) -> None:
-        queue = Listing(self._programs.queue([SlurmId.parse(job.id).job], timeout_s))
-        update = self._update(job, JobHistory.load(job.memo), queue)
-        if not all(record.outcome for record in update.records):
-            self._programs.cancel(update.id, timeout_s)
+    def survey(self, statuses: Sequence[JobStatus], searches: Sequence[Search], timeout_s: float) -> Findings:
+        """Query jobs and search for others, and do so again if a job that was found may be about to end."""
+        findings = self._survey_once(statuses, searches, timeout_s)
+        settles_at = max((result.settles_at for result in findings.search_results), default=0.0)
+        left_s = settles_at - time.time()
+        if left_s <= 0:
+            return findings
 
-    def _look(self, jobs: Sequence[JobStatus], searches: Sequence[Search], timeout_s: float) -> Findings:
-        histories = [JobHistory.load(job.memo) for job in jobs]
-        mine: set[int] = set()
-        others: set[int] = set()
-        for job, history in zip(jobs, histories, strict=True):
-            is_mine = history.uid == self._host.uid or self._assumed(history)
-            (mine if is_mine else others).add(SlurmId.parse(job.id).job)
-        is_searching = any(each.session or each.suggested for each in searches)
-        queue = self._queue(mine, others, timeout_s, needs_all_mine=is_searching)
-        updates = [self._update(job, history, queue) for job, history in zip(jobs, histories, strict=True)]
-        candidates = [self._candidates(each, queue) for each in searches]
-        everything = [*updates, *(update for group in candidates for update in group)]
-        self._ask_accounting([update for update in everything if update.needs_accounting], timeout_s)
-        statuses = dict(zip(everything, self._statuses(everything, queue), strict=True))
-        found, settles_at = [], 0.0
-        for each, group in zip(searches, candidates, strict=True):
-            submission = self._submission(each.began, each.ended)
-            own = [update for update in group if _is_reported(update, statuses[update], each, submission)]
-            found.append([statuses[update] for update in own])
-            if any(search.may_be_ending(update.records, submission) for update in own):
-                settles_at = max(settles_at, each.ended + search.GRACE_S)
-        return Findings([statuses[update] for update in updates], found, settles_at)
-
-    def _queue(self, mine: set[int], others: set[int], timeout_s: float, *, needs_all_mine: bool) -> Listing:
-        """List the jobs that are known to be this user's, and the others."""
-        if not needs_all_mine:
-            return Listing(self._programs.queue(mine | others, timeout_s, all_mine=not others))
-        queue = Listing(self._programs.queue((), timeout_s, all_mine=True))
-        if missing := {number for number in others if not queue[number]}:
-            return Listing([*queue.records, *self._programs.queue(missing, timeout_s)])
-        return queue
-
-    def _candidates(self, wanted: Search, queue: Listing) -> list[SlurmJobUpdate]:
-        """Return an update for each job that a command may have submitted. It finds only a job that is ours and new."""
-        submission, now = self._submission(wanted.began, wanted.ended), self._now()
-        numbers = search.session_jobs(wanted.session, submission, queue.records) if wanted.session else set()
-        for number in wanted.suggested:
-            records = queue[number]  # sbatch never prints the own number of a task or a component
-            if not records or any(record.job == number and submission.includes(record) for record in records):
-                numbers.add(number)
-        if not wanted.session:
-            numbers = search.related_jobs(numbers, submission, queue.records)
-        cluster = self._programs.cluster
-        ids = (wanted.suggested.get(number, SlurmId(number, cluster=cluster)) for number in sorted(numbers))
-        return [SlurmJobUpdate(JobStatus(str(job)), JobHistory(), queue, now, submission) for job in ids]
-
-    def _update(self, job: JobStatus, history: JobHistory, queue: Listing) -> SlurmJobUpdate:
-        return SlurmJobUpdate(job, history, queue, self._now(), self._assumed(history))
-
-    def _assumed(self, history: JobHistory) -> Submission | None:
-        if history.uid is not None or not history.last_submitted:
-            return None
-        return self._submission(history.first_submitted, history.last_submitted)
-
-    def _submission(self, began: float, ended: float) -> Submission:
-        host = self._host
-        return Submission(host.uid, began + host.clock_offset_s, ended + host.clock_offset_s, host.clock_slack_s)
-
-    def _now(self) -> float:
-        return time.time() + self._host.clock_offset_s
-
-    def _ask_accounting(self, updates: Collection[SlurmJobUpdate], timeout_s: float) -> None:
-        if not updates:
-            return
+        time.sleep(min(left_s, GRACE_S))
         try:
-            records = self._programs.accounting({update.id.job for update in updates}, timeout_s)
+            return self._survey_once(statuses, searches, timeout_s)
+        except SotbusError:
+            return findings
+
+    def cancel(self, status: JobStatus, timeout_s: float) -> None:
+        """Cancel a job, unless it has ended or its ID now belongs to another job."""
+        job = self._load_job(status)
+        queue = Listing(self._programs.queue([job.id.job], timeout_s))
+        job.add_queue(queue, self._cluster_time())
+        if job.active_records:
+            self._programs.cancel(job.id, timeout_s)
+
+    def _find_in_accounting(self, wanted: SlurmId, queue: Listing, timeout_s: float) -> JobStatus | None:
+        """Return the first status of a job that the queue lacks, or None if accounting lacks it too."""
+        records = self._programs.accounting([wanted.job], timeout_s)
+        database = Listing(records or ())
+        job_id = _resolve_id(wanted, database)
+        if job_id is None:
+            return None
+
+        job = TrackedJob.unseen(job_id)
+        job.add_queue(queue, self._cluster_time())
+        add_accounting(job, database)
+        return build_status(job, self._gather_facts([job], queue))
+
+    def _survey_once(self, statuses: Sequence[JobStatus], searches: Sequence[Search], timeout_s: float) -> Findings:
+        """Update the jobs that have these statuses, and run the searches. They all share each call of a program."""
+        known_jobs = [self._load_job(status) for status in statuses]
+        queue = self._read_queue(known_jobs, searches, timeout_s)
+        for job in known_jobs:
+            job.add_queue(queue, self._cluster_time())
+        candidates_by_search = [self._find_candidates(search, queue) for search in searches]
+
+        all_jobs = list(known_jobs)
+        for candidates in candidates_by_search:
+            all_jobs.extend(candidates.jobs)
+        self._complete_from_accounting(all_jobs, timeout_s)
+        cluster = self._gather_facts(all_jobs, queue)
+
+        return Findings(
+            statuses=[build_status(job, cluster) for job in known_jobs],
+            search_results=[_conclude_search(candidates, cluster) for candidates in candidates_by_search],
+        )
+
+    def _load_job(self, status: JobStatus) -> TrackedJob:
+        """Create a job's record from the status that the node has stored."""
+        history = JobHistory.load(status.memo)
+        job = TrackedJob(id=SlurmId.parse(status.id), last_status=status, history=history)
+        # Until a job is seen, the history's times are those of the command that submitted it, if there was one.
+        if history.last_submitted and not history.is_identified:
+            job.submission = self._make_submission(history.first_submitted, history.last_submitted)
+        return job
+
+    def _read_queue(self, jobs: Sequence[TrackedJob], searches: Sequence[Search], timeout_s: float) -> Listing:
+        """Ask the controller for the records of these jobs. For a search, add those of all this user's jobs."""
+        numbers_of_others = {job.id.job for job in jobs if not self._is_mine(job)}
+        is_searching = any(search.has_clues for search in searches)
+        if not is_searching:
+            numbers = {job.id.job for job in jobs}
+            return Listing(self._programs.queue(numbers, timeout_s, all_mine=not numbers_of_others))
+
+        own_queue = Listing(self._programs.queue((), timeout_s, all_mine=True))
+        missing_numbers = {number for number in numbers_of_others if not own_queue[number]}
+        if not missing_numbers:
+            return own_queue
+        other_records = self._programs.queue(missing_numbers, timeout_s)
+        return Listing([*own_queue.records, *other_records])
+
+    def _is_mine(self, job: TrackedJob) -> bool:
+        """Return whether this user is known to own a job, or to have submitted it."""
+        return job.history.uid == self._host.uid or job.submission is not None
+
+    def _find_candidates(self, search: Search, queue: Listing) -> SearchCandidates:
+        """Return the jobs that the command of a search may have submitted, each with its records from the queue."""
+        submission = self._make_submission(search.began, search.ended)
+        now = self._cluster_time()
+        jobs = []
+        for number in sorted(_find_candidate_numbers(search, submission, queue)):
+            job_id = search.suggested.get(number, SlurmId(number, cluster=self._programs.cluster))
+            job = TrackedJob.unseen(job_id, submission)
+            job.add_queue(queue, now)
+            jobs.append(job)
+        return SearchCandidates(search=search, submission=submission, jobs=jobs)
+
+    def _complete_from_accounting(self, jobs: Sequence[TrackedJob], timeout_s: float) -> None:
+        """Run one ``sacct`` for those jobs whose results the controller lacks. If it fails, they wait for it.
+
+        *Errors*: DialError if the connection to the cluster is lost.
+        """
+        incomplete = [job for job in jobs if needs_accounting(job)]
+        if not incomplete:
+            return
+        numbers = {job.id.job for job in incomplete}
+        try:
+            records = self._programs.accounting(numbers, timeout_s)
         except DialError:
             raise
         except SotbusError as error:  # the other jobs' results are still good
-            for update in updates:
-                update.await_accounting(str(error))
+            for job in incomplete:
+                job.accounting_problem = str(error)
             return
-        if records is not None:
-            past = Listing(records)
-            for update in updates:
-                update.add_accounting(past)
+        if records is None:  # the cluster has no accounting
+            return
 
-    def _statuses(self, updates: Sequence[SlurmJobUpdate], queue: Listing) -> list[JobStatus]:
+        database = Listing(records)
+        for job in incomplete:
+            add_accounting(job, database)
+
+    def _gather_facts(self, jobs: Sequence[TrackedJob], queue: Listing) -> ClusterFacts:
+        """Collect what these jobs' statuses need to know of the cluster. Ask for its release only if one needs it."""
         release = None
-        if any(update.needs_release for update in updates):
+        if any(needs_release(job) for job in jobs):
             with suppress(SotbusError):
                 release = self._programs.release(VERSION_S)
-        obstacles = find_obstacles(queue)
-        return [update.status(obstacles, release, self._log_prefix) for update in updates]
+        return ClusterFacts(obstacles=find_obstacles(queue), release=release, log_prefix=self._log_prefix)
+
+    def _make_submission(self, began: float, ended: float) -> Submission:
+        """Describe a submission by this user, converting its period from this machine's clock to the cluster's."""
+        return Submission(
+            uid=self._host.uid,
+            began=began + self._host.clock_offset_s,
+            ended=ended + self._host.clock_offset_s,
+            slack_s=self._host.clock_slack_s,
+        )
+
+    def _cluster_time(self) -> float:
+        """Return the time by the cluster's clock, in seconds since the epoch."""
+        return time.time() + self._host.clock_offset_s
 
 
-def _is_whole_array(wanted: SlurmId, records: Sequence[SlurmRecord]) -> bool:
-    """Return whether an ID lists every task of its array. A list that starts later may lack tasks that are purged."""
-    return min(wanted.tasks, default=2) <= 1 and all(record.tasks <= wanted.tasks for record in records)
+def _resolve_id(wanted: SlurmId, listing: Listing) -> SlurmId | None:
+    """Return the ID under which to track a job, or None if it is not listed. A list of all tasks becomes the array."""
+    listed = listing.resolve(wanted)
+    if listed is None or not listed.tasks:
+        return listed
+    # If the list starts later, the array may have had earlier tasks that Slurm has purged.
+    starts_at_first_task = min(listed.tasks) <= 1
+    has_every_task = all(record.tasks <= listed.tasks for record in listing[listed.job])
+    if starts_at_first_task and has_every_task:
+        return listed._replace(tasks=frozenset())
+    return listed
 
 
-def _is_reported(update: SlurmJobUpdate, status: JobStatus, wanted: Search, submission: Submission) -> bool:
-    if not update.is_found or update.id.task is not None or update.id.component is not None:
-        return False  # a suggested ID that is somebody else's, old, or the alias of a part of a purged job
-    return update.id.job in wanted.suggested or not search.is_quietly_done(update.records, status.outcome, submission)
+def _find_candidate_numbers(search: Search, submission: Submission, queue: Listing) -> set[int]:
+    """Return the numbers of the jobs that a command's output and its Unix session point to."""
+    suggested = {number for number in search.suggested if _may_be_submitted_job(number, submission, queue)}
+    if search.session:
+        return suggested | session_jobs(search.session, submission, queue.records)
+    return related_jobs(suggested, submission, queue.records)
+
+
+def _may_be_submitted_job(number: int, submission: Submission, queue: Listing) -> bool:
+    """Return whether a number in a command's output may be that of a job which the command has submitted."""
+    records = queue[number]
+    if not records:
+        return True  # the controller may have purged the job, so accounting decides
+    # sbatch prints the number of a whole job, and never the own number of a task or a component.
+    return any(record.job == number and submission.includes(record) for record in records)
+
+
+def _conclude_search(candidates: SearchCandidates, cluster: ClusterFacts) -> SearchResult:
+    """Keep the candidates that the command did submit, except those that it has silently seen to succeed."""
+    statuses = []
+    settles_at = 0.0
+    for job in candidates.jobs:
+        if not _is_confirmed_candidate(job):
+            continue
+        status = build_status(job, cluster)
+        was_printed = job.id.job in candidates.search.suggested
+        if not was_printed and is_quietly_done(job.records, status.outcome, candidates.submission):
+            continue
+        statuses.append(status)
+        if may_be_ending(job.records, candidates.submission):
+            settles_at = candidates.search.ended + GRACE_S
+    return SearchResult(statuses=statuses, settles_at=settles_at)
+
+
+def _is_confirmed_candidate(job: TrackedJob) -> bool:
+    """Return whether Slurm has shown a search's candidate to be a whole job that fits the command's submission.
+
+    A suggested number may instead be somebody else's job, an old one, or the alias of a part of a purged job.
+    """
+    is_whole_job = job.id.task is None and job.id.component is None
+    return job.history.is_identified and is_whole_job

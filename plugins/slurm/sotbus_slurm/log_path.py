@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from typing import NamedTuple
 
 from sotbus_slurm.records import SlurmRecord
 
@@ -19,8 +20,21 @@ _SYMBOL = re.compile(r"%([0-9]*)(.)")
 _ESCAPE = re.compile(r"\\(\\?)")
 
 
-def log_paths(record: SlurmRecord, task: int | None, release: tuple[int, int] | None) -> tuple[str, str]:
-    """Return the output file, and the error file if it is another. A path is ``""`` if it is unknown.
+class LogFiles(NamedTuple):
+    """A job's output file, and its error file if that is another. A path is ``""`` if it is unknown."""
+
+    output: str = ""
+    errors: str = ""
+
+    def with_prefix(self, prefix: str) -> LogFiles:
+        """Put a text, such as the name of the files' host, before each path that is known."""
+        output = prefix + self.output if self.output else ""
+        errors = prefix + self.errors if self.errors else ""
+        return LogFiles(output=output, errors=errors)
+
+
+def expand_log_files(record: SlurmRecord, task: int | None, release: tuple[int, int] | None) -> LogFiles:
+    """Return the files that a record's patterns name.
 
     A symbol whose value is not known stays in the path.
 
@@ -28,19 +42,22 @@ def log_paths(record: SlurmRecord, task: int | None, release: tuple[int, int] | 
     :param release: Slurm's release, if :func:`depends_on_release`.
     """
     if record.output is None:
-        return "", ""
+        return LogFiles()
     output = _expand(record.output, record, task, release)
     errors = _expand(record.errors, record, task, release) if record.errors else output
-    return output, "" if errors == output else errors
+    if errors == output:
+        return LogFiles(output=output)
+    return LogFiles(output=output, errors=errors)
 
 
 def depends_on_release(record: SlurmRecord) -> bool:
+    """Check whether a record's patterns have ``%b``, which only some releases expand."""
     return any(symbol == "b" for _, symbol in _SYMBOL.findall(f"{record.output} {record.errors}"))
 
 
-def needs_task_record(pattern: str) -> bool:
-    """Check whether an array's pattern has a symbol that a task's index does not give: its job ID or its node."""
-    return any(symbol in "jJN" for _, symbol in _SYMBOL.findall(pattern))
+def needs_task_record(patterns: LogFiles) -> bool:
+    """Check whether an array's patterns have a symbol that a task's index does not give: its job ID or its node."""
+    return any(symbol in "jJN" for _, symbol in _SYMBOL.findall(f"{patterns.output} {patterns.errors}"))
 
 
 def _expand(pattern: str, record: SlurmRecord, task: int | None, release: tuple[int, int] | None) -> str:

@@ -7,7 +7,7 @@ each release.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from sotbus.api import JobOutcome
@@ -37,7 +37,7 @@ ACCOUNTING_FIELDS = (
 )
 
 _ABSENT = ("", "N/A", "n/a", "(null)", "None", "None assigned")
-_ACCOUNTING_ID = re.compile(r"([0-9]+)(?:_\[?([^\]]*)\]?|\+([0-9]+))?")
+_ACCOUNTING_ID = re.compile(r"(?P<job>[0-9]+)(?:_\[?(?P<tasks>[^\]]*)\]?|\+(?P<component>[0-9]+))?")
 _DURATION = re.compile(r"(?:(?:([0-9]+)-)?([0-9]+):)?([0-9]+):([0-9]+)")
 
 
@@ -169,32 +169,43 @@ def parse_queue(output: str, delimiter: str) -> list[SlurmRecord]:
 
 def parse_accounting(output: str, delimiter: str) -> list[SlurmRecord]:
     """Parse the output of ``sacct`` for ``ACCOUNTING_FIELDS``. *Errors*: ValueError."""
-    records = []
-    for row in _rows(output, delimiter, ACCOUNTING_FIELDS):
-        if "..." in row["JobID"] or row["JobID"].count("[") != row["JobID"].count("]"):
-            continue  # sacct has cut a long list of tasks short, so their fate stays unknown
-        if not (found := _ACCOUNTING_ID.fullmatch(row["JobID"])):
-            raise ValueError(f"invalid job ID {row['JobID'][:40]!r}")
-        exit_status, signal = _exit_code(row["ExitCode"])
-        record = SlurmRecord(
-            raw_id=int(row["JobIDRaw"].partition("_")[0]),
-            job=int(found[1]),
-            tasks=parse_tasks(found[2]) if found[2] else frozenset(),
-            component=int(found[3]) if found[3] else None,
-            state=row["State"].partition(" ")[0],  # "CANCELLED by 1000"
-            exit_status=exit_status,
-            signal=signal,
-            submitted=int(row["Submit"]),
-            started=_number(row["Start"]),
-            ended=_number(row["End"]),
-            duration_s=_duration(row["Elapsed"]),
-            uid=int(row["UID"]),
-            nodes=_text(row["NodeList"]),
-            name=row["JobName"],
-            is_accounted=True,
-        )
-        records.append(record)
-    return records
+    rows = _rows(output, delimiter, ACCOUNTING_FIELDS)
+    return [_parse_accounting_row(row) for row in rows if not _is_cut_short(row["JobID"])]
+
+
+def _is_cut_short(job_id: str) -> bool:
+    """Return whether ``sacct`` has cut off the long list of tasks in an ID. The fate of those tasks stays unknown."""
+    has_open_bracket = job_id.count("[") != job_id.count("]")
+    return "..." in job_id or has_open_bracket
+
+
+def _parse_accounting_row(row: Mapping[str, str]) -> SlurmRecord:
+    """Parse one row of ``sacct``, given by the names in ``ACCOUNTING_FIELDS``. *Errors*: ValueError."""
+    job_id = _ACCOUNTING_ID.fullmatch(row["JobID"])
+    if job_id is None:
+        raise ValueError(f"invalid job ID {row['JobID'][:40]!r}")
+    tasks = parse_tasks(job_id["tasks"]) if job_id["tasks"] else frozenset()
+    component = int(job_id["component"]) if job_id["component"] else None
+    raw_id, _, _ = row["JobIDRaw"].partition("_")
+    state, _, _ = row["State"].partition(" ")  # "CANCELLED by 1000"
+    exit_status, signal = _exit_code(row["ExitCode"])
+    return SlurmRecord(
+        raw_id=int(raw_id),
+        job=int(job_id["job"]),
+        tasks=tasks,
+        component=component,
+        state=state,
+        exit_status=exit_status,
+        signal=signal,
+        submitted=int(row["Submit"]),
+        started=_number(row["Start"]),
+        ended=_number(row["End"]),
+        duration_s=_duration(row["Elapsed"]),
+        uid=int(row["UID"]),
+        nodes=_text(row["NodeList"]),
+        name=row["JobName"],
+        is_accounted=True,
+    )
 
 
 def _rows(output: str, delimiter: str, fields: Sequence[str]) -> Iterator[dict[str, str]]:

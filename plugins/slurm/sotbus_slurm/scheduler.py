@@ -72,7 +72,9 @@ class _Scheduler(ABC):
             with self._connect(PROGRAM_S) as host:
                 foreign = {name: self._foreign(host, name, PROGRAM_S) for name in survey.clusters}
                 survey.run(foreign, partial(self._inquiry, host), PROGRAM_S)
-        return survey.statuses, survey.found
+        statuses = [job.status for job in survey.jobs]
+        found = [command.found for command in survey.commands]
+        return statuses, found
 
     def cancel(self, job: JobStatus) -> None:
         self.cancel_all([job])
