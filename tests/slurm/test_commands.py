@@ -24,7 +24,7 @@ sbatch --job-name=evaluate --dependency=afterok:$train x.sh
 scontrol release $prepare
 """,
     "one.py": SUBMITIT + 'executor.submit(subprocess.check_call, ["./x.sh"])',
-    "array.py": SUBMITIT + 'executor.map_array(subprocess.check_call, [["./x.sh"], ["true"], ["./x.sh"]])',
+    "sweep.py": SUBMITIT + 'executor.map_array(subprocess.check_call, [["./x.sh"], ["true"], ["./x.sh"]])',
     "waits.py": SUBMITIT + "print('result:', executor.submit(pow, 2, 3).result())",
 }
 
@@ -35,7 +35,7 @@ COMMANDS = {
     "bash -c 'job=$(sbatch --parsable x.sh)'": "FAILED, exit status 3",
     "sh -c 'echo $(sbatch x.sh) on cluster lab'": '/lab "x.sh" failed',
     "python one.py": "_0_log.err",
-    "python array.py": "3 tasks: 2 FAILED (0,2), 1 COMPLETED",
+    "python sweep.py": "3 tasks: 2 FAILED (0,2), 1 COMPLETED",
 }
 """The commands that leave one job behind, and a part of each summary. Only with slurmdbd does sbatch name a cluster."""
 
