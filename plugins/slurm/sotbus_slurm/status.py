@@ -22,7 +22,7 @@ SACCT_STATUS_OFFSET = 128
 """``sacct`` subtracts this from an exit status that is at least as high, so it shows 137 as 9."""
 
 SACCT_EXACT_SINCE = (25, 11)
-"""The first release whose ``sacct`` does not."""
+"""The first release whose ``sacct`` shows every exit status unchanged."""
 
 SIGNALLED_STATES = ("FAILED", "CANCELLED", "TIMEOUT", "PREEMPTED")
 """The states in which the exit code is that of the job's command. In the others, Slurm makes one up."""
@@ -103,7 +103,11 @@ def _is_lasting(obstacle: str, last_status: JobStatus) -> bool:
 
 
 def _describe_progress(job: TrackedJob, obstacle: str, release: tuple[int, int] | None) -> JobStatus:
-    """Return a status with the state, the outcome and the detail of any kind of job."""
+    """Return a status with the state, the outcome and the detail of any kind of job.
+
+    :param obstacle: the reason that the job will not go on unless somebody acts, or ``""``.
+    :param release: Slurm's release, if it is known.
+    """
     if job.is_waiting_for_accounting:
         detail = f"waiting for Slurm's accounting: {job.accounting_problem}"
         return replace(job.last_status, outcome=None, detail=detail)
@@ -118,7 +122,11 @@ def _describe_progress(job: TrackedJob, obstacle: str, release: tuple[int, int] 
 
 
 def _describe_single_job(job: TrackedJob, obstacle: str, release: tuple[int, int] | None) -> JobStatus:
-    """Return the status of a plain job, a single task or a heterogeneous job, of which Slurm has records."""
+    """Return the status of a plain job, a single task or a heterogeneous job, of which Slurm has records.
+
+    :param obstacle: the reason that the job will not go on unless somebody acts, or ``""``.
+    :param release: Slurm's release, if it is known.
+    """
     record = job.deciding_record
     status = JobStatus(
         id=job.last_status.id,
@@ -134,7 +142,11 @@ def _describe_single_job(job: TrackedJob, obstacle: str, release: tuple[int, int
 
 
 def _explain_single_job(job: TrackedJob, obstacle: str, release: tuple[int, int] | None) -> str:
-    """Return the detail of a job that is not an array: the facts that its state and its exit status do not give."""
+    """Return the detail of a job that is not an array: the facts that its state and its exit status do not give.
+
+    :param obstacle: the reason that the job will not go on unless somebody acts, or ``""``.
+    :param release: Slurm's release, if it is known.
+    """
     record = job.deciding_record
     notes = []
     if job.has_never_started:

@@ -491,6 +491,23 @@ def test_a_memo_has_only_the_fields_that_earlier_releases_accept(slurm):
         assert json.loads(status.memo).keys() == {*released, "is_partial", "waiting_since"}
 
 
+def test_a_status_that_a_release_has_stored_keeps_its_tasks_reason_and_error_file(slurm):
+    memo = (
+        '{"uid": 1000, "folder": "/w", "first_submitted": 1800000000, "last_submitted": 1800000000, '
+        '"tasks": {"FAILED": "1", "PENDING": "2-3"}, "started": 1800000005, "ended": 1800000065, '
+        '"is_partial": false, "waiting_since": null}'
+    )
+    detail = "3 tasks: 1 FAILED (1), 2 PENDING; reason: JobHeldUser; error file: /w/%a.err"
+    stored = JobStatus("7", "PENDING", name="train", log="/w/slurm-7_%a.out", detail=detail, memo=memo)
+
+    held = slurm.update(stored, queued("PENDING", "2-3", Reason="JobHeldUser", STDERR="%a.err"))
+    assert (held.stuck, held.detail, held.memo) == ("JobHeldUser", detail, memo)
+
+    purged = slurm.update(stored)
+    assert (purged.outcome, purged.log, purged.duration_s) == (FAILED, stored.log, 60)
+    assert purged.detail.endswith("/w/%a.err")
+
+
 @pytest.mark.parametrize(
     ("typed", "canonical"),
     [
