@@ -37,13 +37,13 @@ COMMANDS = {
     "ask-agent": ("3c96f41", "claude", "ask peer-vm ask-agent"),
     "ask-long": ("3c96f41", "claude", "ask peer-vm ask-long"),
     "ask-late": ("3c96f41", "terminal", "ask --wait 8s peer-vm ask-late"),
-    "ask-narrow-late": ("3c96f41", "terminal", "ask --wait 8s peer-vm ask-narrow-late 2>narrow"),
     "message": ("3c96f41", "terminal", "message --wait acked $(cat id)"),
     "poll": ("3c96f41", "terminal", "poll --wait 600"),
     "poll-agent": ("3c96f41", "claude", "poll --wait 600"),
     "poll-long": ("3c96f41", "claude", "poll --wait 600"),
     "poll-ack": ("ebf5243", "terminal", "poll --ack --wait 600"),
     "poll-late": ("3c96f41", "terminal", "poll --wait 8"),
+    "poll-narrow-late": ("3c96f41", "terminal", "poll --wait 8 2>narrow"),
     "poll-left": ("3c96f41", "terminal", "poll --wait 600"),
     "sbatch": ("ebf5243", "terminal", "run -- sbatch job.sh"),
 }
@@ -66,7 +66,7 @@ class Waiter(Session):
             screen, terminal = os.openpty()
             machine.callback(os.close, screen)
             machine.callback(os.close, terminal)
-            termios.tcsetwinsize(terminal, (24, 30))
+            termios.tcsetwinsize(terminal, (24, 20))
             (self.folder / "narrow").symlink_to(os.ttyname(terminal))
         if "$(cat id)" in arguments:
             (self.folder / "id").write_text(self.json("send", "peer-vm", name)[0]["id"])
@@ -146,7 +146,7 @@ def test_poll_reports_an_error(upgraded):
 
 
 @since("3c96f41")
-@pytest.mark.parametrize("name", ["ask-late", "ask-narrow-late", "poll-late"])
+@pytest.mark.parametrize("name", ["ask-late", "poll-late", "poll-narrow-late"])
 def test_a_wait_times_out(upgraded, name):
     upgraded.waiters[name].command.resume()
     upgraded.waiters[name].check_end(75)
