@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from sotbus_slurm.records import Listing, SlurmRecord
-from sotbus_slurm.tracking import FRESH_S, JUST_NOW_S, TrackedJob
+from sotbus_slurm.tracking import FRESH_S, JUST_NOW_S, SlurmJob
 
 REQUEUE_GAP_S = 3600
 """The longest time from the end of a run to its requeue. Job IDs take far longer to come round again."""
@@ -23,7 +23,7 @@ class JobPart(NamedTuple):
     component: int | None
 
 
-def needs_accounting(job: TrackedJob) -> bool:
+def needs_accounting(job: SlurmJob) -> bool:
     """Return whether a job is over for the controller, but a part of its result is missing."""
     if job.active_records:
         return False
@@ -35,7 +35,7 @@ def needs_accounting(job: TrackedJob) -> bool:
     return not job.was_submitted_within(JUST_NOW_S)
 
 
-def add_accounting(job: TrackedJob, database: Listing) -> None:
+def add_accounting(job: SlurmJob, database: Listing) -> None:
     """Complete a job with the records of ``sacct``. If its result may still come, set its ``accounting_problem``."""
     job.id = database.resolve(job.id) or job.id
     runs = _select_last_runs(job, database)
@@ -50,7 +50,7 @@ def add_accounting(job: TrackedJob, database: Listing) -> None:
         job.accounting_problem = "it has no result yet"
 
 
-def _should_have_a_record(job: TrackedJob) -> bool:
+def _should_have_a_record(job: SlurmJob) -> bool:
     """Return whether a job that the database lacks may yet appear there.
 
     After an outage, the database answers before the controller has sent it the backlog.
@@ -61,7 +61,7 @@ def _should_have_a_record(job: TrackedJob) -> bool:
     return job.submission is not None and may_have_been_purged
 
 
-def _update_history(job: TrackedJob, runs: Sequence[SlurmRecord]) -> None:
+def _update_history(job: SlurmJob, runs: Sequence[SlurmRecord]) -> None:
     """Save the database's runs in a job's history. Known results stay, since the database may be behind."""
     known_results = job.history.finished_tasks
     job.remember(runs)
@@ -69,14 +69,14 @@ def _update_history(job: TrackedJob, runs: Sequence[SlurmRecord]) -> None:
     job.history.is_partial = False  # the database also has the tasks that the controller has purged
 
 
-def _lacks_result(job: TrackedJob) -> bool:
+def _lacks_result(job: SlurmJob) -> bool:
     """Return whether a part of a job has no final state, even with the records from accounting."""
     if job.is_array:
         return job.history.has_unfinished_tasks
     return any(run.outcome is None for run in job.accounting_records)
 
 
-def _select_last_runs(job: TrackedJob, database: Listing) -> list[SlurmRecord]:
+def _select_last_runs(job: SlurmJob, database: Listing) -> list[SlurmRecord]:
     """Return the last run of each task or component that a job's ID means, oldest first."""
     runs_of_whole_job = _keep_last_runs(_find_own_runs(job, database))
     runs = job.select_by_id(runs_of_whole_job)
@@ -90,7 +90,7 @@ def _select_last_runs(job: TrackedJob, database: Listing) -> list[SlurmRecord]:
     return runs
 
 
-def _find_own_runs(job: TrackedJob, database: Listing) -> list[SlurmRecord]:
+def _find_own_runs(job: SlurmJob, database: Listing) -> list[SlurmRecord]:
     """Return all runs of a job, oldest first. Of the jobs that have had its number, take the latest that fits."""
     number = job.id.job
     with_same_number = [run for run in database[number] if run.job == number]
@@ -100,7 +100,7 @@ def _find_own_runs(job: TrackedJob, database: Listing) -> list[SlurmRecord]:
     return []
 
 
-def _may_be_own_run(job: TrackedJob, run: SlurmRecord) -> bool:
+def _may_be_own_run(job: SlurmJob, run: SlurmRecord) -> bool:
     """Return whether a run has the owner and the submit time of a job, as far as those are known."""
     history = job.history
     if history.is_identified:
@@ -145,7 +145,7 @@ def _count_restarts_after(previous: SlurmRecord | None) -> int:
     return previous.restarts + 1
 
 
-def _infer_cancelled_tasks(job: TrackedJob, array_runs: Sequence[SlurmRecord]) -> SlurmRecord | None:
+def _infer_cancelled_tasks(job: SlurmJob, array_runs: Sequence[SlurmRecord]) -> SlurmRecord | None:
     """Make up a record for a job's pending tasks that are in none of its array's runs, or return None.
 
     If only some of the pending tasks are cancelled, Slurm removes them from the array and records nothing.
@@ -168,7 +168,7 @@ def _infer_cancelled_tasks(job: TrackedJob, array_runs: Sequence[SlurmRecord]) -
     return None
 
 
-def _find_tasks_last_seen_pending(job: TrackedJob) -> set[int]:
+def _find_tasks_last_seen_pending(job: SlurmJob) -> set[int]:
     """Return those of a job's array tasks that were pending when they were last seen."""
     if job.id.task is None:
         return {task for task, state in job.history.tasks.items() if state == "PENDING"}

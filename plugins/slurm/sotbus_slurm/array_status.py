@@ -11,7 +11,7 @@ from sotbus.api import JobOutcome, JobStatus
 from sotbus_slurm.detail import format_reason, join_notes
 from sotbus_slurm.ids import format_tasks
 from sotbus_slurm.records import OUTCOMES, SlurmRecord
-from sotbus_slurm.tracking import TrackedJob
+from sotbus_slurm.tracking import SlurmJob
 
 MAX_LIST = 100
 """The maximum length of one state's list of tasks in a summary, in characters."""
@@ -34,7 +34,7 @@ class TaskGroup(NamedTuple):
         return OUTCOMES.get(self.state, JobOutcome.UNKNOWN)
 
 
-def describe_active_array(job: TrackedJob, obstacle: str) -> JobStatus:
+def describe_active_array(job: SlurmJob, obstacle: str) -> JobStatus:
     """Return the status of an array that has unfinished tasks.
 
     :param obstacle: the reason that none of them will start unless somebody acts, or ``""``.
@@ -47,7 +47,7 @@ def describe_active_array(job: TrackedJob, obstacle: str) -> JobStatus:
     return replace(job.last_status, state=record.state, outcome=None, name=_find_name(job), detail=join_notes(notes))
 
 
-def describe_ended_array(job: TrackedJob) -> JobStatus:
+def describe_ended_array(job: SlurmJob) -> JobStatus:
     """Return the final status of an array, which has the state and the outcome of its worst tasks."""
     groups = _group_tasks(job)
     notes = _summarise_tasks(job, groups)
@@ -71,7 +71,7 @@ def describe_ended_array(job: TrackedJob) -> JobStatus:
     return status
 
 
-def _find_name(job: TrackedJob) -> str:
+def _find_name(job: SlurmJob) -> str:
     """Return an array's name, which is that of its last status once Slurm has no record of it."""
     if job.records:
         return job.records[0].name
@@ -89,7 +89,7 @@ def _choose_most_advanced(active: Sequence[SlurmRecord]) -> SlurmRecord:
     return active[0]
 
 
-def _group_tasks(job: TrackedJob) -> list[TaskGroup]:
+def _group_tasks(job: SlurmJob) -> list[TaskGroup]:
     """Group an array's tasks by state. The worst outcome comes first, and among equal outcomes the largest group."""
     active_tasks: set[int] = set()
     for record in job.active_records:
@@ -107,7 +107,7 @@ def _group_tasks(job: TrackedJob) -> list[TaskGroup]:
     return sorted(groups, key=lambda group: (WORST_FIRST.index(group.outcome), -len(group.tasks), group.state))
 
 
-def _summarise_tasks(job: TrackedJob, groups: Sequence[TaskGroup]) -> list[str]:
+def _summarise_tasks(job: SlurmJob, groups: Sequence[TaskGroup]) -> list[str]:
     """Return the notes that begin an array's detail, such as ``3 tasks: 1 FAILED (2), 2 COMPLETED``."""
     total = len(job.history.tasks)
     noun = "task" if total == 1 else "tasks"

@@ -16,7 +16,7 @@ from sotbus_slurm.programs import SlurmPrograms
 from sotbus_slurm.records import Listing
 from sotbus_slurm.search import GRACE_S, is_quietly_done, may_be_ending, related_jobs, session_jobs
 from sotbus_slurm.status import ClusterFacts, build_status, needs_release
-from sotbus_slurm.tracking import TrackedJob
+from sotbus_slurm.tracking import SlurmJob
 
 VERSION_S = 5.0
 """The time limit of ``squeue --version``, which asks no server."""
@@ -48,7 +48,7 @@ class SearchCandidates(NamedTuple):
 
     search: Search
     submission: Submission
-    jobs: list[TrackedJob]
+    jobs: list[SlurmJob]
 
 
 class SearchResult(NamedTuple):
@@ -88,7 +88,7 @@ class SlurmInquiry:
             left_s = max(1, int(deadline - time.monotonic()))
             return self._find_in_accounting(wanted, queue, left_s)
 
-        job = TrackedJob.unseen(job_id)
+        job = SlurmJob.unseen(job_id)
         job.add_queue(queue, self._cluster_time())
         if needs_accounting(job):
             job.accounting_problem = "the next query will ask it"
@@ -124,7 +124,7 @@ class SlurmInquiry:
         if job_id is None:
             return None
 
-        job = TrackedJob.unseen(job_id)
+        job = SlurmJob.unseen(job_id)
         job.add_queue(queue, self._cluster_time())
         add_accounting(job, database)
         return build_status(job, self._gather_facts([job], queue))
@@ -148,16 +148,16 @@ class SlurmInquiry:
             search_results=[_conclude_search(candidates, cluster) for candidates in candidates_by_search],
         )
 
-    def _load_job(self, status: JobStatus) -> TrackedJob:
+    def _load_job(self, status: JobStatus) -> SlurmJob:
         """Create a job's record from the status that the node has stored."""
         history = JobHistory.load(status.memo)
-        job = TrackedJob(id=SlurmId.parse(status.id), last_status=status, history=history)
+        job = SlurmJob(id=SlurmId.parse(status.id), last_status=status, history=history)
         # Until a job is seen, the history's times are those of the command that submitted it, if there was one.
         if history.last_submitted and not history.is_identified:
             job.submission = self._make_submission(history.first_submitted, history.last_submitted)
         return job
 
-    def _read_queue(self, jobs: Sequence[TrackedJob], searches: Sequence[Search], timeout_s: float) -> Listing:
+    def _read_queue(self, jobs: Sequence[SlurmJob], searches: Sequence[Search], timeout_s: float) -> Listing:
         """Ask the controller for the records of these jobs. For a search, add those of all this user's jobs."""
         numbers_of_others = {job.id.job for job in jobs if not self._is_mine(job)}
         is_searching = any(search.has_clues for search in searches)
@@ -172,7 +172,7 @@ class SlurmInquiry:
         other_records = self._programs.queue(missing_numbers, timeout_s)
         return Listing([*own_queue.records, *other_records])
 
-    def _is_mine(self, job: TrackedJob) -> bool:
+    def _is_mine(self, job: SlurmJob) -> bool:
         """Return whether this user is known to own a job, or to have submitted it."""
         return job.history.uid == self._host.uid or job.submission is not None
 
@@ -183,12 +183,12 @@ class SlurmInquiry:
         jobs = []
         for number in sorted(_find_candidate_numbers(search, submission, queue)):
             job_id = search.suggested.get(number, SlurmId(number, cluster=self._programs.cluster))
-            job = TrackedJob.unseen(job_id, submission)
+            job = SlurmJob.unseen(job_id, submission)
             job.add_queue(queue, now)
             jobs.append(job)
         return SearchCandidates(search=search, submission=submission, jobs=jobs)
 
-    def _complete_from_accounting(self, jobs: Sequence[TrackedJob], timeout_s: float) -> None:
+    def _complete_from_accounting(self, jobs: Sequence[SlurmJob], timeout_s: float) -> None:
         """Run one ``sacct`` for those jobs whose results the controller lacks. If it fails, they wait for it.
 
         *Errors*: DialError if the connection to the cluster is lost.
@@ -212,7 +212,7 @@ class SlurmInquiry:
         for job in incomplete:
             add_accounting(job, database)
 
-    def _gather_facts(self, jobs: Sequence[TrackedJob], queue: Listing) -> ClusterFacts:
+    def _gather_facts(self, jobs: Sequence[SlurmJob], queue: Listing) -> ClusterFacts:
         """Collect what these jobs' statuses need to know of the cluster. Ask for its release only if one needs it."""
         release = None
         if any(needs_release(job) for job in jobs):
@@ -281,7 +281,7 @@ def _conclude_search(candidates: SearchCandidates, cluster: ClusterFacts) -> Sea
     return SearchResult(statuses=statuses, settles_at=settles_at)
 
 
-def _is_confirmed_candidate(job: TrackedJob) -> bool:
+def _is_confirmed_candidate(job: SlurmJob) -> bool:
     """Return whether Slurm has shown a search's candidate to be a whole job that fits the command's submission.
 
     A suggested number may instead be somebody else's job, an old one, or the alias of a part of a purged job.

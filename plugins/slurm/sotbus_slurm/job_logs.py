@@ -7,10 +7,10 @@ from dataclasses import replace
 from sotbus_slurm.detail import read_error_file
 from sotbus_slurm.log_path import LogFiles, expand_log_files, needs_task_record
 from sotbus_slurm.records import SlurmRecord
-from sotbus_slurm.tracking import TrackedJob
+from sotbus_slurm.tracking import SlurmJob
 
 
-def choose_log_files(job: TrackedJob, release: tuple[int, int] | None, prefix: str) -> LogFiles:
+def choose_log_files(job: SlurmJob, release: tuple[int, int] | None, prefix: str) -> LogFiles:
     """Return a job's output and error files.
 
     For an array these are patterns, or the files of its first failed task if a reader could not work those out.
@@ -32,12 +32,12 @@ def choose_log_files(job: TrackedJob, release: tuple[int, int] | None, prefix: s
     return files
 
 
-def _read_last_files(job: TrackedJob) -> LogFiles:
+def _read_last_files(job: SlurmJob) -> LogFiles:
     """Return the output and error files that a job's last status named."""
     return LogFiles(output=job.last_status.log, errors=read_error_file(job.last_status.detail))
 
 
-def _expand_for_first_failed_task(job: TrackedJob, patterns: LogFiles, release: tuple[int, int] | None) -> LogFiles:
+def _expand_for_first_failed_task(job: SlurmJob, patterns: LogFiles, release: tuple[int, int] | None) -> LogFiles:
     """Fill an array's patterns with the job ID and the node of its first failed task.
 
     If Slurm has purged that task or it never started, return the files that the last status named, or the patterns.
@@ -55,7 +55,7 @@ def _expand_for_first_failed_task(job: TrackedJob, patterns: LogFiles, release: 
     return patterns
 
 
-def _find_started_task(job: TrackedJob, task: int) -> SlurmRecord | None:
+def _find_started_task(job: SlurmJob, task: int) -> SlurmRecord | None:
     """Return the record of an array's task, or None if Slurm has none or the task never started."""
     for record in (*job.queue_records, *job.accounting_records):
         if record.tasks == {task} and record.nodes:

@@ -13,7 +13,7 @@ from sotbus_slurm.job_logs import choose_log_files
 from sotbus_slurm.log_path import depends_on_release
 from sotbus_slurm.obstacles import BUDGET, NEVER_SATISFIED
 from sotbus_slurm.records import SlurmRecord
-from sotbus_slurm.tracking import FRESH_S, JUST_NOW_S, TrackedJob
+from sotbus_slurm.tracking import FRESH_S, JUST_NOW_S, SlurmJob
 
 MAX_SIGNAL = 31
 """Slurm reports its own errors as higher signals: 53 if it cannot open the output file, 125 for out of memory."""
@@ -51,12 +51,12 @@ class CommandResult(NamedTuple):
     signal: int | None = None
 
 
-def needs_release(job: TrackedJob) -> bool:
+def needs_release(job: SlurmJob) -> bool:
     """Return whether a job's log paths or its exit status depend on Slurm's release."""
     return any(depends_on_release(record) or _may_have_reduced_exit_status(record) for record in job.records)
 
 
-def build_status(job: TrackedJob, cluster: ClusterFacts) -> JobStatus:
+def build_status(job: SlurmJob, cluster: ClusterFacts) -> JobStatus:
     """Return a job's new status, with its log files and the memo for the next query."""
     obstacle = _find_obstacle(job, cluster.obstacles)
     status = _describe_progress(job, obstacle, cluster.release)
@@ -78,7 +78,7 @@ def build_unanswered_status(last_status: JobStatus, why: str) -> JobStatus:
     return replace(last_status, detail=detail)
 
 
-def _find_obstacle(job: TrackedJob, obstacles: Mapping[int, str]) -> str:
+def _find_obstacle(job: SlurmJob, obstacles: Mapping[int, str]) -> str:
     """Return the reason that a job will not go on unless somebody acts, or ``""``.
 
     An array goes on if any task can start, whereas the components of a heterogeneous job only start together.
@@ -102,7 +102,7 @@ def _is_lasting(obstacle: str, last_status: JobStatus) -> bool:
     return NEVER_SATISFIED in obstacle or has_reason(last_status.detail, obstacle)
 
 
-def _describe_progress(job: TrackedJob, obstacle: str, release: tuple[int, int] | None) -> JobStatus:
+def _describe_progress(job: SlurmJob, obstacle: str, release: tuple[int, int] | None) -> JobStatus:
     """Return a status with the state, the outcome and the detail of any kind of job.
 
     :param obstacle: the reason that the job will not go on unless somebody acts, or ``""``.
@@ -121,7 +121,7 @@ def _describe_progress(job: TrackedJob, obstacle: str, release: tuple[int, int] 
     return _describe_single_job(job, obstacle, release)
 
 
-def _describe_single_job(job: TrackedJob, obstacle: str, release: tuple[int, int] | None) -> JobStatus:
+def _describe_single_job(job: SlurmJob, obstacle: str, release: tuple[int, int] | None) -> JobStatus:
     """Return the status of a plain job, a single task or a heterogeneous job, of which Slurm has records.
 
     :param obstacle: the reason that the job will not go on unless somebody acts, or ``""``.
@@ -141,7 +141,7 @@ def _describe_single_job(job: TrackedJob, obstacle: str, release: tuple[int, int
     return replace(status, exit_status=result.exit_status, signal=result.signal, duration_s=record.duration_s)
 
 
-def _explain_single_job(job: TrackedJob, obstacle: str, release: tuple[int, int] | None) -> str:
+def _explain_single_job(job: SlurmJob, obstacle: str, release: tuple[int, int] | None) -> str:
     """Return the detail of a job that is not an array: the facts that its state and its exit status do not give.
 
     :param obstacle: the reason that the job will not go on unless somebody acts, or ``""``.
@@ -198,7 +198,7 @@ def _may_have_reduced_exit_status(record: SlurmRecord) -> bool:
     return record.is_accounted and 0 < record.exit_status < SACCT_STATUS_OFFSET
 
 
-def _explain_loss(job: TrackedJob) -> str:
+def _explain_loss(job: SlurmJob) -> str:
     """Tell the user why neither the controller nor accounting has a job's result."""
     if job.was_submitted_within(FRESH_S):
         return _explain_missing_new_job(job)
@@ -208,7 +208,7 @@ def _explain_loss(job: TrackedJob) -> str:
     return "Slurm has no such job: the ID is wrong, or the job was purged and has no accounting record"
 
 
-def _explain_missing_new_job(job: TrackedJob) -> str:
+def _explain_missing_new_job(job: SlurmJob) -> str:
     """Tell the user why the cluster may lack a job that was submitted at most ``FRESH_S`` seconds ago."""
     assert job.submission is not None
     text = f"this cluster has no new job {job.id} of yours; it probably went to another cluster"
@@ -220,7 +220,7 @@ def _explain_missing_new_job(job: TrackedJob) -> str:
     return f"{text}, unless it has ended and been purged already"
 
 
-def _explain_purged_job(job: TrackedJob) -> str:
+def _explain_purged_job(job: SlurmJob) -> str:
     """Tell the user what the controller and accounting say about a job that is gone, and its last known state."""
     last_state = job.last_status.state
     was_pending_task = job.id.task is not None and last_state == "PENDING"

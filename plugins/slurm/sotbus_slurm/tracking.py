@@ -1,6 +1,6 @@
 """The record of one job during one query: its last status, and what Slurm says about it now. No I/O.
 
-A query loads a :class:`TrackedJob`, and adds the controller's queue to it. :mod:`sotbus_slurm.accounting` then fills
+A query loads a :class:`SlurmJob`, and adds the controller's queue to it. :mod:`sotbus_slurm.accounting` then fills
 the gaps, and :mod:`sotbus_slurm.status` turns the record into the new status.
 """
 
@@ -25,7 +25,7 @@ JUST_NOW_S = 10
 
 
 @dataclass
-class TrackedJob:
+class SlurmJob:
     """Everything that one query knows about one job.
 
     :param id: the ID under which Slurm lists the job.
@@ -50,7 +50,7 @@ class TrackedJob:
     accounting_problem: str = ""
 
     @classmethod
-    def unseen(cls, job_id: SlurmId, submission: Submission | None = None) -> TrackedJob:
+    def unseen(cls, job_id: SlurmId, submission: Submission | None = None) -> SlurmJob:
         """Create the record of a job that no query has asked about yet."""
         return cls(id=job_id, last_status=JobStatus(str(job_id)), history=JobHistory(), submission=submission)
 
