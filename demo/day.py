@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from demo import environment  # type: ignore[attr-defined]  # demo.py beside this file, which mypy takes for the folder
+from sotbus.machine import system
 
 X = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 OTHER = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
@@ -82,6 +83,7 @@ class Day:
         self.base = base
         (base / "config" / "sotbus").mkdir(parents=True)
         (base / "config" / "sotbus" / "config.toml").write_text(config)
+        system.allow_node(True, home=str(base))
         self.environ = environment(base)
         self.script = base / "harness.py"
         self.script.write_text(HARNESS)

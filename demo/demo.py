@@ -22,6 +22,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from sotbus.comm.lock.identity import fresh_read_doubt
+from sotbus.machine import system
 from sotbus.machine.box import Box
 
 END = "__demo_end__"
@@ -206,6 +207,7 @@ def sotbus(base: Path, *words: str) -> str:
 
 def new_box(base: Path) -> Path:
     base.mkdir(mode=0o700)
+    system.allow_node(True, home=str(base))
     sotbus(base, "init")  # a container may have no machine ID until init creates one
     return base
 

@@ -18,6 +18,8 @@ from support.node_world import nodes
 from support.push_server import push_server
 from support.world import World
 
+from sotbus.machine import system
+
 __all__ = ["bench", "federation", "nodes", "one", "push_server", "two"]
 
 pytest_plugins = ["support.reports", "support.suites", "support.timeouts"]
@@ -59,6 +61,7 @@ def private_home_and_socket():
         for name in [name for name in os.environ if name.startswith("XDG_")]:
             patch.delenv(name)
         patch.setenv("HOME", folder)
+        system.allow_node(True)
         patch.setattr("sotbus.machine.runtime_folder.RUN_USER", folder)
         patch.setattr("sotbus.machine.runtime_folder.TMP", folder)
         yield

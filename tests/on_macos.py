@@ -73,7 +73,7 @@ def main(words):
         words += [f"{FOLDER}/{name}" for name in chosen]
     words += [f"--deselect={FOLDER}/{name}" for names in NOT_ON_A_MAC.values() for name in names]
     with tempfile.TemporaryDirectory(prefix="mac-") as folder:
-        python = MacPython(Path(folder), has_passed=True).python
+        python = MacPython(Path(folder)).python
         return subprocess.call([python, "-m", "pytest", *words], cwd=ROOT)
 
 

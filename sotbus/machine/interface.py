@@ -75,8 +75,13 @@ class System(Protocol):
     def may_run_node(self) -> bool:
         """Return whether this user may run a node here."""
 
-    def allow_node(self, is_allowed: bool) -> None:
-        """Record the result of the self-test, for :meth:`may_run_node`. *Errors*: OSError."""
+    def allow_node(self, is_allowed: bool, home: str = "~") -> None:
+        """Record the result of the self-test, for :meth:`may_run_node` in processes with this home folder.
+
+        The self-test protects the user's mail, so a scratch home may be allowed without it.
+
+        *Errors*: OSError.
+        """
 
     # The machine
 

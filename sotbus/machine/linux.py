@@ -64,7 +64,7 @@ def may_run_node() -> bool:
     return True
 
 
-def allow_node(is_allowed: bool) -> None:
+def allow_node(is_allowed: bool, home: str = "~") -> None:
     pass
 
 

@@ -70,17 +70,16 @@ PASSED, HOST_NAME = "self-test-passed", "host-name"
 _terminals_listed_s = 0.0
 
 
-def _own_file(name: str) -> str:
+def _own_file(name: str, home: str = "~") -> str:
     """Return the path of a file that setup writes about this Mac.
 
     It is named by the host UUID, since a Mac's host name changes with the network, and a home moves to the next Mac.
     """
-    return os.path.expanduser(f"~/Library/Application Support/sotbus/{name}.{machine_id()}")
+    return os.path.expanduser(f"{home}/Library/Application Support/sotbus/{name}.{machine_id()}")
 
 
-def _write_own_file(name: str, text: str | None) -> None:
+def _write_own_file(path: str, text: str | None) -> None:
     """Replace such a file atomically, or remove it if ``text`` is None."""
-    path = _own_file(name)
     if text is None:
         with suppress(FileNotFoundError):
             os.unlink(path)
@@ -98,8 +97,8 @@ def may_run_node() -> bool:
     return os.path.exists(_own_file(PASSED))
 
 
-def allow_node(is_allowed: bool) -> None:
-    _write_own_file(PASSED, "" if is_allowed else None)
+def allow_node(is_allowed: bool, home: str = "~") -> None:
+    _write_own_file(_own_file(PASSED, home), "" if is_allowed else None)
 
 
 def kept_host_name() -> str:
@@ -111,7 +110,7 @@ def kept_host_name() -> str:
 
 
 def keep_host_name(name: str) -> None:
-    _write_own_file(HOST_NAME, f"{name}\n" if name else None)
+    _write_own_file(_own_file(HOST_NAME), f"{name}\n" if name else None)
 
 
 @cache

@@ -19,6 +19,7 @@ from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import NodeClient
 from sotbus.config import loader
 from sotbus.errors import ConfigError, NeedsNode
+from sotbus.machine import system
 from sotbus.machine.box import Box, host_problem
 from sotbus.package import bundled_plugins
 from sotbus.testing.fork_servers import ForkServers
@@ -149,6 +150,7 @@ def _start_node(bus: PrivateBus) -> subprocess.Popen[bytes]:
     environ = {name: value for name, value in os.environ.items() if not name.startswith(NOT_FOR_NODE)}
     environ |= _variables(bus)
     environ["HOME"] = bus.root
+    system.allow_node(True, home=bus.root)
     environ["PYTHONUSERBASE"] = site.getuserbase()  # sotbus may be installed in the real home folder
     command = [sys.executable, "-P", "-m", "sotbus.testing.private_node", str(os.getpid()), bus.root]
     with open(bus.log, "wb") as log:

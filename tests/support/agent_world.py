@@ -5,8 +5,8 @@ import os
 import signal
 from contextlib import suppress
 from itertools import count
-from pathlib import Path
 
+import psutil
 import pytest
 from sotbus_claude.session_files import _pid_domain
 
@@ -149,13 +149,9 @@ class Codex(Session):
 
 
 def children(agent):
-    pid = agent.process.pid
-    found = []
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError):
-            if stat.read_text().rpartition(")")[2].split()[1:2] == [str(pid)]:
-                found.append(int(stat.parent.name))
-    return found
+    with suppress(psutil.NoSuchProcess):
+        return [child.pid for child in psutil.Process(agent.process.pid).children()]
+    return []
 
 
 def kill_watchers(agent):

@@ -5,6 +5,8 @@ import signal
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 from sotbus.machine.processes import environ_at_start
 from support import crashes
 from support.world import until
@@ -13,7 +15,7 @@ from support.world import until
 def processes_with_home(home, variables=("HOME",)):
     """Yield each pid that has ``home`` in one of the variables, including those that are forked meanwhile."""
     seen = set()
-    while new := {int(name) for name in os.listdir("/proc") if name.isdigit()} - seen:
+    while new := set(psutil.pids()) - seen:
         seen |= new
         yield from (pid for pid in sorted(new) if str(home) in map(_environ(pid).get, variables))
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from sotbus.machine.processes import stat_fields
+from sotbus.machine.processes import arguments_of, stat_fields
 from support.world import until
 
 NUMBERS = count()
@@ -40,7 +40,7 @@ class GatedJob:
     def close(self):
         os.close(self._writer)
         with suppress(OSError):
-            if str(self._gate) in Path(f"/proc/{self.pid}/cmdline").read_text():
+            if str(self._gate) in " ".join(arguments_of(self.pid)):
                 os.killpg(self.pid, signal.SIGKILL)
 
 

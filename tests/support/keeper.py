@@ -1,24 +1,23 @@
 """The keeper of an autostarted node. A test that needs a killed node to stay down must kill its keeper first."""
 
-import os
-import signal
 from contextlib import suppress
-from pathlib import Path
+
+import psutil
 
 NAME = "sotbus-keeper"
 
 
 def is_keeper(pid):
-    with suppress(OSError):
-        return NAME.encode() in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+    with suppress(psutil.Error):
+        return NAME in psutil.Process(int(pid)).cmdline()
     return False
 
 
 def kill_keeper(node):
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError):
-            if stat.read_bytes().rpartition(b")")[2].split()[1:2] == [b"%d" % node] and is_keeper(stat.parent.name):
-                os.kill(int(stat.parent.name), signal.SIGKILL)
+    with suppress(psutil.NoSuchProcess):
+        for child in psutil.Process(node).children():
+            if is_keeper(child.pid):
+                child.kill()
 
 
 def kill_both(node):

@@ -17,24 +17,23 @@ SITE = TESTS / "integration/platforms/site"
 class MacPython:
     """The environment at ``path``, with the packages of the running Python.
 
-    :param has_passed: whether a node may run without ``sotbus setup``.
     :param seen_at: the path that the programs see, if that differs.
     """
 
-    def __init__(self, path, *, has_passed=False, seen_at=None):
+    def __init__(self, path, *, seen_at=None):
         self.path, self.python = path, path / "bin/python"
         packages = Path(sysconfig.get_path("purelib", "venv", {"base": path}))
         for folder in (packages, path / "bin"):
             folder.mkdir(parents=True)
         real = Path(os.path.realpath(sys.executable))
         self.python.symlink_to(real)
-        (path / "pyvenv.cfg").write_text(f"home = {real.parent}\n")
+        (path / "pyvenv.cfg").write_text(f"home = {real.parent}\ninclude-system-site-packages = false\n")
         (path / "slept").write_bytes(struct.pack("d", 0))
         command = (ROOT / "bin/_sotbus_command.py").read_text()
         (path / "bin/sotbus").write_text(f"#!{seen_at or path}/bin/python\n{command}\nraise SystemExit(run())\n")
         (path / "bin/sotbus").chmod(0o755)
         # site reads the folder twice.
-        begin = f"site.addsitedir({sysconfig.get_path('purelib')!r}), __import__('simulated_macos').begin({has_passed})"
+        begin = f"site.addsitedir({sysconfig.get_path('purelib')!r}), __import__('simulated_macos').begin()"
         (packages / "macos.pth").write_text(
             f"{SITE}\nimport site, sys; 'simulated_macos' in sys.modules or ({begin})\n"
         )

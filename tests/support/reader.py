@@ -14,6 +14,7 @@ import uuid
 from contextlib import ExitStack
 from pathlib import Path
 
+from sotbus.machine import system
 from support.agent_program import install_program
 from support.doc_examples import check_output, transcript
 from support.home_processes import kill_processes_with_home
@@ -55,6 +56,7 @@ class PageBox(ExitStack):
         install_program(self.bin, "claude")
         for name in ("sh", "sleep"):
             self.add_tool(name, "coreutils")
+        system.allow_node(True, home=str(self.home))
         self.environ = {
             "HOME": str(self.home),
             "PATH": str(self.bin),

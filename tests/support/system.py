@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from support.tools import skip_or_fail
+from support.tools import require_linux, skip_or_fail
 
 
 def refuse(number: int) -> Callable[..., Any]:
@@ -26,6 +26,7 @@ def refuse(number: int) -> Callable[..., Any]:
 
 def pidfd_open(pid: int) -> int:
     """``os.pidfd_open``, which conda's Python lacks. Skips the test if the kernel has none."""
+    require_linux()  # elsewhere the number is that of another call
     fd = ctypes.CDLL(None, use_errno=True).syscall(434, pid, 0)
     if fd >= 0:
         return fd
@@ -55,6 +56,7 @@ def running(*processes: BaseProcess, wait_s: float = 0) -> Iterator[None]:
 
 def syncs_and_links(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Each file that is synced or linked from now on, by its name at that time."""
+    require_linux()
     log: list[str] = []
     real_fsync, real_link = os.fsync, os.link
 

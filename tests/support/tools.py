@@ -44,6 +44,12 @@ def require_module(name: str, package: str, reason: str | None = None) -> None:
         skip_or_fail(reason or f"needs the Python module {name} ({package})")
 
 
+def require_linux() -> None:
+    """Skip or fail on a system without Linux's ``/proc``."""
+    if not os.path.exists("/proc/self"):
+        skip_or_fail("needs Linux")
+
+
 def require_root(purpose: str) -> None:
     """Skip or fail unless the tests run as root, which *purpose* takes."""
     if os.geteuid() != 0:

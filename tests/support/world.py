@@ -20,6 +20,7 @@ from sotbus.comm.registry.registry import Registry
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.session import find_project
 from sotbus.comm.settings import Settings
+from sotbus.machine import system
 from sotbus.machine.box import Box
 from support import fork_server
 
@@ -52,10 +53,10 @@ class World:
         self.mountinfo = base / "mountinfo"
         self.mountinfo.write_text(EXT4)
         self.notes: list[str] = []
+        system.allow_node(True, home=str(base))
 
     def box(self, host: str = "vm", machine: str | None = MACHINE) -> Box:
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-        return Box(host, host, machine, boot, str(self.mountinfo))
+        return Box(host, host, machine, system.boot_id(), str(self.mountinfo))
 
     def project(self, name: str) -> Path:
         path = self.base / "projects" / name

@@ -7,11 +7,13 @@ from pathlib import Path
 import pytest
 from support.macos import MacPython
 from support.setup_home import setup_home
+from support.tools import require_linux
 
 
 @pytest.fixture
 def home(tmp_path):
     """A scratch home whose commands run on the system that TEST_PLATFORM names (site/sitecustomize.py)."""
+    require_linux()
     with setup_home(tmp_path) as home:
         home.write("bin/sotbus", f'#!/bin/sh\nexec "{sys.executable}" -m sotbus "$@"\n').chmod(0o755)
         home.write(tmp_path / "terminal", '#!/bin/sh\nshift; exec "$@"\n').chmod(0o755)

@@ -8,7 +8,6 @@ import subprocess
 import termios
 import time
 from contextlib import ExitStack
-from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -18,10 +17,9 @@ from support.agent_program import install_program
 from support.tools import require_module
 from support.world import WAIT_S
 
-from sotbus.machine import NO_NODE, macos, runtime_folder
+from sotbus.machine import NO_NODE, macos, runtime_folder, system
 
 HOST = "0A1B2C3D-4E5F-6071-8293-A4B5C6D7E8F9"
-BOOT = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 HOLD_LOCK = """
 from sotbus.cli.context import open_client
@@ -120,7 +118,7 @@ def test_the_lock_names_its_holder_and_is_reclaimed_only_after_its_death(mac):
         assert holder.stdout.readline() == "held\n"
         mac.run("list", TEST_CLOCK_STEP="7")
         start = int(psutil.Process(holder.pid).create_time())
-        assert lock.read_text() == f"vm:{HOST}:{BOOT}:darwin:{holder.pid}:{start}\n"
+        assert lock.read_text() == f"vm:{HOST}:{system.boot_id()}:darwin:{holder.pid}:{start}\n"
         holder.kill()
     mac.run("list")
     assert not lock.exists()

@@ -20,11 +20,11 @@ def path(tmp_path: Path) -> str:
 def _nothing_is_left_open() -> Iterator[None]:
     """Every descriptor and waiting thread of a test is gone after it."""
     gc.disable()  # what another test left to the collector is not to be closed in the middle of this one
-    before = set(os.listdir("/proc/self/fd"))
+    before = set(os.listdir("/dev/fd"))
     yield
     for thread in waiters():
         thread.join(10)
-    after = set(os.listdir("/proc/self/fd"))
+    after = set(os.listdir("/dev/fd"))
     gc.enable()
     assert not waiters()
     assert len(after) == len(before)

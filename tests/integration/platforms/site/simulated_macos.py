@@ -7,6 +7,7 @@ psutil stays real, and reads Linux's /proc. These variables change the Mac:
 - ``TEST_CLOCK_STEP`` is the number of seconds by which the clock has been set.
 - ``TEST_HOST_NAME`` is the host name that the network has given it.
 - ``TEST_BROKEN`` names a call that gives a wrong answer.
+- ``TEST_HIDE_FROM_TESTS=1`` hides Linux's files from the code of the tests too.
 """
 
 import _socket
@@ -40,8 +41,7 @@ def is_broken(call):
     return os.environ.get("TEST_BROKEN") == call
 
 
-def begin(has_passed):
-    """:param has_passed: whether every home has passed the self-test."""
+def begin():
     sockets()  # before anything imports socket
     import psutil
 
@@ -50,7 +50,7 @@ def begin(has_passed):
     conda()
     remove(os, "fdatasync posix_fadvise posix_fallocate O_DIRECT O_PATH O_TMPFILE O_NOATIME")
     remove(fcntl, "F_SETLEASE F_SETSIG F_OFD_SETLK")
-    files(has_passed)
+    files()
     host_name()
     syncs()
     clocks()
@@ -59,7 +59,7 @@ def begin(has_passed):
     processes(psutil)
 
 
-def files(has_passed):
+def files():
     def check(path):
         if not isinstance(path, int | None) and os.fsdecode(path).startswith(LINUX_FILES):
             return FileNotFoundError(errno.ENOENT, "No such file or directory", path)
@@ -74,7 +74,7 @@ def files(has_passed):
         def checked(path, *args, **kwargs):
             if (error := check(path)) and called_by_sotbus():
                 raise error
-            return call("/" if has_passed and "/self-test-passed." in str(path) else path, *args, **kwargs)
+            return call(path, *args, **kwargs)
 
         for supported in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
             supported.update([checked] if call in supported else [])

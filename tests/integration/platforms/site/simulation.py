@@ -8,6 +8,7 @@ import sys
 import types
 
 PRODUCT_SCRIPTS = ("/jobs/supervisor.py", "/antigravity/relay.py")
+TESTS = os.path.abspath(f"{__file__}/../../../..")
 LIBRARY = (os.path.dirname(os.__file__), "<frozen ")
 
 
@@ -20,6 +21,8 @@ def called_by_sotbus():
         frame = frame.f_back
     if frame is None:
         return False
+    if os.environ.get("TEST_HIDE_FROM_TESTS") and path.startswith(TESTS):
+        return not path.startswith(os.path.dirname(__file__)) and not path.endswith("/fork_server.py")
     name = frame.f_globals.get("__name__", "")
     return name.startswith("sotbus") or name in ("system", "<run_path>") or path.endswith(PRODUCT_SCRIPTS)
 

@@ -11,4 +11,4 @@ import simulation
     "old-kernel": lambda: simulation.refuse(simulation.PIDFD_CALLS),
     "seccomp": lambda: simulation.refuse(simulation.PIDFD_CALLS, errno.EPERM),
     "windows": simulation.windows,
-}[os.environ["TEST_PLATFORM"]]()
+}[os.environ.get("TEST_PLATFORM", "linux")]()
