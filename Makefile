@@ -1,5 +1,5 @@
-# Every target runs in .venv, which is created on first use.
-PYTHON ?= $(shell command -v python3.11 || command -v python3)
+# Every target runs in .venv, which is created on first use. PYTHON= chooses its Python.
+# This file must work with the tools of macOS: GNU make 3.81, bash 3.2 and BSD's commands.
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
@@ -7,9 +7,10 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 PYTEST := exec $(BIN)/python -m pytest
 # The suite that has the target's name; see tests/support/suites.py. ARGS= adds paths or options for pytest.
 SUITE = $(PYTEST) -q --suite=$@
+CORES = $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)
 # Tests often wait for a process or a lock, so it takes several workers to keep a core busy.
 # Each worker collects every test first, so more than 16 gain nothing.
-WORKERS ?= $(shell workers=$$((2 * $$(nproc))); echo $$((workers < 16 ? workers : 16)))
+WORKERS ?= $(shell workers=$$((2 * $(CORES))); echo $$((workers < 16 ? workers : 16)))
 
 # The versions of everything in .venv.
 LOCK := requirements-dev.txt
@@ -121,8 +122,7 @@ types: $(VENV)/.dev
 	$(BIN)/mypy
 
 $(VENV)/bin/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "sotbus needs Python 3.11 or newer; choose one with: make PYTHON=/path/to/python3.11")'
-	@$(PYTHON) -m venv $(VENV)
+	@sh bin/make_venv.sh $(VENV) $(PYTHON)
 
 # As 'sotbus init' does, so that tests and benchmarks all run the same script.
 TRIM := $(BIN)/python -c 'from sotbus.cli.init import trim_script; trim_script("$(BIN)/sotbus")'
