@@ -22,7 +22,7 @@ from sotbus.machine import system
 
 __all__ = ["bench", "federation", "nodes", "one", "push_server", "two"]
 
-pytest_plugins = ["support.reports", "support.suites", "support.timeouts"]
+pytest_plugins = ["support.linux_only", "support.reports", "support.suites", "support.timeouts"]
 
 
 def pytest_configure(config):

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from sotbus.comm.session.client import Client
+from sotbus.machine import system
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
 from support import fork_server, patience
@@ -107,6 +108,7 @@ class SetupHome:
 def setup_home(tmp_path, name="a 'b\" $(c) %h é"):
     path = tmp_path / name
     path.mkdir(parents=True)
+    system.allow_node(True, home=str(path))
     with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as runtime:  # socket paths must be short
         home = SetupHome(path, runtime)
         try:
