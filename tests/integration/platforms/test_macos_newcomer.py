@@ -11,6 +11,8 @@ pytestmark = pytest.mark.slow
 
 PYTEST = ("-m", "pytest", "-q", "-p", "no:cacheprovider")
 
+SERVICE_TESTS = (*PYTEST, "-o", "pythonpath=examples/service", "examples/service")
+
 
 def run(mac, *words, **more):
     environ = {"HOME": str(mac.path), "PATH": "/usr/bin:/bin", **more}
@@ -23,7 +25,7 @@ def run(mac, *words, **more):
     [
         pytest.param(("demo/demo.py",), id="demo"),
         pytest.param(("demo/day.py",), id="day"),
-        pytest.param((*PYTEST, "examples/service"), id="private_bus"),
+        pytest.param(SERVICE_TESTS, id="private_bus"),
     ],
 )
 def test_scratch_nodes_need_no_setup_and_leave_the_users_node_off(mac, words):
@@ -34,7 +36,7 @@ def test_scratch_nodes_need_no_setup_and_leave_the_users_node_off(mac, words):
 def test_the_demo_and_a_private_bus_work_after_setup(mac):
     assert "its self-test passed" in mac.run("setup", "--yes")
     run(mac, "demo/demo.py")
-    run(mac, *PYTEST, "examples/service")
+    run(mac, *SERVICE_TESTS)
 
 
 def test_make_test_collects_its_tests_without_the_files_of_linux(mac):
