@@ -17,6 +17,7 @@ from sotbus.comm.session import record as records
 from sotbus.machine.processes import start_ticks
 from sotbus.node import config, standstill
 from sotbus.node.filing.writer import Workers
+from sotbus.node.handlers.table import NodeService
 from sotbus.node.jobs.job import TrackedJob
 from sotbus.node.peers.links import Links
 from sotbus.node.send.routing import Router
@@ -99,6 +100,11 @@ class Night:
 
     async def needs(self):
         return await self.parts.handlers.overview.needs.here(trio.current_time() + 5)
+
+    async def respond(self, caller, op, **payload):
+        """Return the node's response to a request."""
+        service = NodeService(self.parts.bus.pipeline, self.parts.handlers, rows=None, log=Mock(), status=None)
+        return await service.respond(op, payload, caller)
 
     def reports(self):
         """Return the text and the fields of each notice for the person."""

@@ -120,6 +120,21 @@ def test_a_note_and_a_receipt_show_an_obstacle_only_to_its_user(federation, lab)
         assert ("cannot be woken" in notice["msg"]) == (site.user == "bob"), notice["msg"]
 
 
+@pytest.mark.promise("peer rights")
+def test_a_node_tells_a_direct_peer_an_obstacle_only_if_it_is_the_same_users(federation):
+    desk, gpu = federation.site("ann.desk"), federation.site("bob.gpu")
+    federation.link(desk, gpu)
+    federation.start()
+    asker, agent = desk.agent("asker"), gpu.agent(conversation=U)
+    for same_user in (False, True):
+        gpu.trust(desk, same_user=same_user)
+        status, _, note = asker.run("send", agent.address, "question")
+        assert (status, "nothing can wake it" in note) == (0, True)
+        assert ("no hook" in note) == same_user, note
+        rows, _ = listing(asker, "--node", "bob.gpu")
+        assert [bool(PRIVATE & row.keys()) for row in rows] == [same_user]
+
+
 def test_both_hubs_need_the_grant_and_a_refusal_names_the_one_without_it(federation, lab):
     federation.start()
     ann_hub, ann_spoke, bob_hub, bob_spoke = (site.agent("me") for site in federation.sites)
@@ -138,6 +153,7 @@ def test_both_hubs_need_the_grant_and_a_refusal_names_the_one_without_it(federat
     assert not any("refused" in site.texts() for site in federation.sites)
 
 
+@pytest.mark.promise("peer rights")
 def test_the_hubs_entry_limits_a_colleague_on_all_boxes(federation, lab):
     federation.start()
     web, train = lab.ann_ws.agent("web"), lab.bob_gpu.agent("train")

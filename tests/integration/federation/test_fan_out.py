@@ -179,7 +179,8 @@ def test_colleagues_are_asked_only_on_request(federation):
     assert texts(members["web@bob.gpu"]) == ["lab", "lab", "x"] * 2
 
 
-def test_targets_and_mutes_hold_for_each_copy(federation):
+@pytest.mark.quick
+def test_a_colleague_gets_a_copy_only_on_request_and_within_its_targets_and_mutes(federation):
     ann, bob = federation.site("ann.desk"), federation.site("bob.gpu")
     ann.trust(bob)
     bob.trust(ann, allow=TALK, targets=("@open", "@deaf"))
@@ -188,6 +189,7 @@ def test_targets_and_mutes_hold_for_each_copy(federation):
     reached, deaf, hidden = bob.agent("open"), bob.agent("deaf"), bob.agent("hidden")
     deaf.ok("mute", lead.address)
 
+    lead.run("send", "--all", "not for colleagues")
     results = {"open@bob.gpu": "delivered", "deaf@bob.gpu": "op_denied"}
     assert outcomes(lead, "--all", "--colleagues", "hello") == (1, results)
     assert [texts(member) for member in (reached, deaf, hidden)] == [["hello"], [], []]

@@ -581,6 +581,29 @@ async def test_a_lost_handle_ends_the_service_with_a_plain_error(node, monkeypat
             await bus.serve(shout)
 
 
+def is_up(node):
+    entry = node.world.client("observer").registry.find("stage")
+    return entry.is_service and not entry.service_ended
+
+
+async def test_a_service_is_up_during_each_run_and_down_after_it(node):
+    for _ in range(2):
+        await serve_until(lambda: is_up(node), shout)
+        assert not is_up(node)
+
+
+async def test_a_running_service_corrects_a_record_of_its_end(node, monkeypatch):
+    monkeypatch.setattr("sotbus.bus.bus.HEARTBEAT_S", 0.01)
+    monkeypatch.setattr("sotbus.bus.bus.TOUCH_EVERY_S", 0.01)
+    async with sotbus.open_bus("stage") as bus, trio.open_nursery() as tasks:
+        tasks.start_soon(bus.serve, shout)
+        await until(lambda: is_up(node))
+        async with sotbus.open_bus("stage"):  # closing it records the end
+            pass
+        await until(lambda: is_up(node))
+        tasks.cancel_scope.cancel()
+
+
 async def test_a_bus_serves_once_at_a_time_and_until_it_is_closed(node):
     node.put("a")
     async with trio.open_nursery() as tasks, sotbus.open_bus("stage") as bus:

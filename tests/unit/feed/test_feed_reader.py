@@ -4,6 +4,7 @@ import json
 import os
 import random
 from datetime import datetime
+from pathlib import Path
 
 import pytest
 
@@ -132,6 +133,27 @@ def test_following_reads_only_what_was_written(box, monkeypatch, has_inotify):
     box.append("new", "first")
     assert texts(following.read_new()) == ["first"]
     assert (following.read_new(), opened) == ([], ["busy", "new"])
+
+
+@pytest.mark.parametrize("count", [1, 5], ids=["shorter", "longer"])
+@pytest.mark.parametrize("has_read", [False, True])
+def test_following_neither_misses_nor_repeats_mail_after_a_prune(box, monkeypatch, count, has_read):
+    monkeypatch.setattr(follower, "SCAN_S", 0)
+    for number in range(3):
+        box.append("a", f"old {number}", START_S + number)
+    following = FeedFollower(box.reader)
+    if has_read:
+        box.append("a", "seen", START_S + 10)
+        assert texts(following.read_new()) == ["seen"]
+
+    inbox = Path(box.folder.inbox("a"))
+    pruned = inbox.with_suffix(".new")
+    pruned.write_bytes(b"\n\n" + inbox.read_bytes().split(b"\n", 2)[2])
+    pruned.replace(inbox)
+    later = [f"new {number}" for number in range(count)]
+    for text in later:
+        box.append("a", text, START_S + 20)
+    assert texts(following.read_new()) == later
 
 
 def test_a_slow_send_is_not_missed_and_delays_no_other(box):

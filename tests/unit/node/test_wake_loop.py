@@ -42,6 +42,8 @@ T = TypeVar("T")
 
 X = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
+IN_CONTAINER = ProcessId(1, 1, "another namespace", "")
+
 
 class Waker:
     """Does what it is told, and notes whom it was asked to wake."""
@@ -476,6 +478,46 @@ async def test_nothing_is_kept_of_a_session_that_ends_with_unread_mail(state, au
             loop.schedule._retries.waiting,
             session.history.of(wake_key(session.known)),
         ) == ({}, {}, None)
+
+
+def run_in(session, process):
+    """Move a session's conversation to another process."""
+    session.known = replace(session.known, process=process)
+    session.sessions = {wake_key(session.known): session.known}
+
+
+@pytest.mark.parametrize(("pid", "start", "wakes"), [(1, 1, 1), (2, 1, 2), (1, 2, 2)])
+async def test_a_conversation_resumed_in_another_process_is_woken_again(state, autojump_clock, pid, start, wakes):
+    waker = Waker()
+    session = Session(state, {"only": waker})
+    session.total = 1
+    async with session.watched():
+        await trio.sleep(10)
+    run_in(session, ProcessId(pid, start, "", ""))
+    async with session.watched():
+        await trio.sleep(10)
+    assert len(waker.asked) == wakes
+
+
+async def test_no_waker_on_the_host_acts_for_a_session_in_a_container(state, autojump_clock):
+    waker = Waker()
+    session = Session(state, {"command": waker})
+    run_in(session, IN_CONTAINER)
+    session.total = 1
+    async with session.watched() as loop:
+        await trio.sleep(10)
+        assert (waker.asked, loop.schedule.not_woken()) == ([], {X: NO_WAKER})
+
+
+async def test_a_session_in_a_container_is_woken_by_its_watcher_whatever_the_hosts_files_say(state, autojump_clock):
+    session = Session(state, {})
+    run_in(session, IN_CONTAINER)
+    session.shown = [HarnessSession(X, 1, "1", busy=True)]
+    async with session.watched() as loop, trio.open_nursery() as watchers:
+        watchers.start_soon(loop.watchers.wait, session.known, lambda: True)
+        session.total = 1
+        await trio.sleep(10)
+        assert loop.recorder.woken == {"hook": 1}
 
 
 async def test_a_busy_session_is_not_looked_at_until_its_status_file_changes(state, autojump_clock):

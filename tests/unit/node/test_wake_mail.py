@@ -62,6 +62,17 @@ def test_the_running_summary_agrees_with_a_full_read(client, seed, monkeypatch):
             assert summary.asks(message.stamp(now), after) == needs_attention(seen, "a", now, after)
 
 
+def test_mail_in_a_mailbox_that_has_shrunk_since_the_last_wake_is_new(client):
+    box = Mailbox(client, "a")
+    for _ in range(3):
+        append(box.path)
+    woken = read_backlog(box, None)
+    assert not woken.asks(message.stamp(NOW), after=woken.total)
+    os.unlink(box.path)
+    append(box.path)
+    assert read_backlog(box, woken).asks(message.stamp(NOW), after=woken.total)
+
+
 @pytest.mark.parametrize("more", [{"id": "m"}, {"quiet": True}, {"exp": message.stamp(NOW)}], ids=str)
 def test_one_more_message_costs_the_same_beside_a_long_backlog(client, more, monkeypatch):
     box = Mailbox(client, "a")

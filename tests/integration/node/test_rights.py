@@ -1,0 +1,134 @@
+"""The requests that a node refuses to containers and to peers (docs/trust.md).
+
+The node runs in this process, and callers are stand-ins, so these tests need no namespaces and no links.
+"""
+
+import os
+from contextlib import closing
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import trio
+from support.address_node import BOUND_S
+from support.agents import U
+from support.stall_night import Night
+
+from sotbus.config.peers import Peer
+from sotbus.machine.processes import ProcessId
+from sotbus.node.handlers.authentication import read_process_chain
+from sotbus.node.sessions.registry_view import FolderView
+from sotbus.node.values import AGENT, Caller
+from sotbus.wire.boxes import NEEDS
+
+pytestmark = pytest.mark.quick
+
+ONLY_ON_THE_HOST = [
+    ("held", {}),
+    ("cancel_held", {"everything": True}),
+    ("jobs", {}),
+    ("job", {"id": 1}),
+    ("forget_job", {"id": 1}),
+    ("pause", {"action": "pause", "everyone": True}),
+    ("dismiss", {"name": "web"}),
+    ("inbox", {}),
+    ("inbox_send", {"text": "text", "to": U}),
+    ("send_many", {"message": {"to": "", "text": "text"}, "topic": "gpu", "as_person": True}),
+    ("whole_id", {"ending": "12345678", "as_person": True}),
+    ("history", {"address": U}),
+    ("feed", {}),
+    ("stored_mail", {"kind": "kept", "position": 0}),
+    ("session_name", {"id": U}),
+    ("first_reply", {"id": "question", "sender": "cron"}),
+    ("message", {"id": "question", "sender": "cron"}),
+    ("service", {"action": "register", "name": "web", "token": True}),
+]
+
+RIGHTS = ("send", "reply", "list", "forward")
+
+OWN_BOX = Peer("ann", "gpu", role="guest", allow=RIGHTS, same_user=True)
+
+COLLEAGUE = Peer("bob", "fs", allow=RIGHTS, all_boxes=True)
+
+
+@pytest.fixture
+async def night(nodes, monkeypatch, mock_clock):
+    with closing(Night(nodes, monkeypatch, mock_clock)) as made:
+        made.text += '[node]\nuser = "ann"\n'
+        await made.start()
+        made.parts.bus.router.view = FolderView(made.client, trio.CapacityLimiter(1))
+        yield made
+
+
+def make_caller(night, *, is_contained):
+    """Return this process as a client of ``agent.sock``, on the host or in another PID namespace."""
+    family = read_process_chain(os.getpid(), night.parts.state.sessions.instances.processes)
+    if is_contained:
+        inner_ids = tuple(ProcessId(member.pid, member.start, "1", member.boot) for member in family.ids)
+        family = replace(family, ids=inner_ids)
+    return Caller(AGENT, "test", BOUND_S, BOUND_S, SimpleNamespace(family=family, runs=lambda: True))
+
+
+async def list_refused(night, caller, requests):
+    refused = []
+    for op, payload in requests:
+        response = await night.respond(caller, op, **payload)
+        if response.get("code") == "op_denied":
+            refused.append((op, payload))
+    return refused
+
+
+async def test_a_container_is_refused_what_concerns_the_whole_host(night, nursery):
+    nursery.start_soon(night.parts.handlers.fan_out.run)
+    assert await list_refused(night, make_caller(night, is_contained=True), ONLY_ON_THE_HOST) == ONLY_ON_THE_HOST
+    assert await list_refused(night, make_caller(night, is_contained=False), ONLY_ON_THE_HOST) == []
+
+
+async def test_the_node_takes_no_path_and_no_new_session_from_a_containers_record(night, monkeypatch):
+    state = night.parts.state
+    agent = night.agent("api")
+    [session] = state.sessions.instances.running()
+    agent.hook(transcript="/transcript", gate="/hook-gate")
+    assert state.reconciler.current(session).gate == "/hook-gate"
+
+    monkeypatch.setattr(state.sessions.instances.processes, "is_contained", lambda _process: True)
+    record = state.reconciler.current(session)
+    assert (record.transcript, record.gate) == ("", "")
+    agent.hook(instance=U, conversation=U)
+    assert not state.sessions.instances.with_id(U)
+
+
+async def is_refused(night, peer, op, payload):
+    night.links.peers[peer.name] = peer
+    return bool(await list_refused(night, Caller(peer.role, peer.name, BOUND_S, BOUND_S), [(op, payload)]))
+
+
+def without(peer, right):
+    return replace(peer, allow=tuple(name for name in peer.allow if name != right))
+
+
+async def test_every_list_needs_the_right_to_list(night):
+    for peer, op, payload in [
+        (COLLEAGUE, "recipients", {}),
+        (COLLEAGUE, "recipients", {"to": "web"}),
+        (COLLEAGUE, "all_recipients", {"hub": "ann.vm"}),
+        (OWN_BOX, "holder", {"node": "ann.vm", "handle": "web", "id": "question"}),
+        (OWN_BOX, "spokes", {}),
+        (OWN_BOX, "box", {}),
+        (OWN_BOX, "spoke_boxes", {}),
+        (OWN_BOX, "name_hint", {"name": "web"}),
+    ]:
+        assert not await is_refused(night, peer, op, payload), op
+        assert await is_refused(night, without(peer, "list"), op, payload), op
+
+
+async def test_only_an_own_box_without_targets_learns_what_is_private(night):
+    for op, payload in [
+        ("holder", {"node": "ann.vm", "handle": "web", "id": "question"}),
+        ("box", {"work": NEEDS}),
+        ("spoke_boxes", {"work": NEEDS}),
+        ("name_hint", {"name": "web"}),
+    ]:
+        assert not await is_refused(night, OWN_BOX, op, payload), op
+        assert await is_refused(night, replace(OWN_BOX, same_user=False), op, payload), op
+        assert await is_refused(night, replace(OWN_BOX, targets=("@web",)), op, payload), op
