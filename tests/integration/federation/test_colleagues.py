@@ -108,6 +108,7 @@ def test_a_parked_conversation_shows_its_project_and_obstacle_only_to_its_user(f
         assert len(found) == 2 * (site.user == "bob")
 
 
+@pytest.mark.promise("peer rights")
 def test_a_note_and_a_receipt_show_an_obstacle_only_to_its_user(federation, lab):
     federation.start()
     agent = lab.bob_gpu.agent(conversation=U)
@@ -128,9 +129,11 @@ def test_a_node_tells_a_direct_peer_an_obstacle_only_if_it_is_the_same_users(fed
     asker, agent = desk.agent("asker"), gpu.agent(conversation=U)
     for same_user in (False, True):
         gpu.trust(desk, same_user=same_user)
-        status, _, note = asker.run("send", agent.address, "question")
+        status, _, note = asker.run("send", "--expect", "1s", agent.address, "question")
+        [notice] = until(asker.mail)
         assert (status, "nothing can wake it" in note) == (0, True)
         assert ("no hook" in note) == same_user, note
+        assert ("cannot be woken" in notice["msg"]) == same_user, notice["msg"]
         rows, _ = listing(asker, "--node", "bob.gpu")
         assert [bool(PRIVATE & row.keys()) for row in rows] == [same_user]
 

@@ -29,6 +29,7 @@ ONLY_ON_THE_HOST = [
     ("jobs", {}),
     ("job", {"id": 1}),
     ("forget_job", {"id": 1}),
+    ("check_job", {"scheduler": "slurm@hpc"}),
     ("pause", {"action": "pause", "everyone": True}),
     ("dismiss", {"name": "web"}),
     ("inbox", {}),
@@ -78,10 +79,23 @@ async def list_refused(night, caller, requests):
     return refused
 
 
-async def test_a_container_is_refused_what_concerns_the_whole_host(night, nursery):
+async def test_a_container_is_refused_what_concerns_the_whole_host(night, nursery, monkeypatch):
+    monkeypatch.setattr(night.parts.state.jobs.scheduled, "require", lambda _scheduler: None)
     nursery.start_soon(night.parts.handlers.fan_out.run)
     assert await list_refused(night, make_caller(night, is_contained=True), ONLY_ON_THE_HOST) == ONLY_ON_THE_HOST
     assert await list_refused(night, make_caller(night, is_contained=False), ONLY_ON_THE_HOST) == []
+
+
+async def test_a_container_cannot_track_a_process_of_the_host(night):
+    job = f"pid:{night.agent('web').process.pid}"
+    assert (await night.respond(make_caller(night, is_contained=True), "track", job=job))["code"] == "bad_request"
+    assert (await night.respond(make_caller(night, is_contained=False), "track", job=job))["ok"]
+
+
+async def test_a_container_with_another_host_name_gets_no_address(night):
+    caller = replace(make_caller(night, is_contained=True), host="3f9c1a")
+    requests = [("register", {}), ("service", {"action": "register", "name": "web"})]
+    assert await list_refused(night, caller, requests) == requests
 
 
 async def test_the_node_takes_no_path_and_no_new_session_from_a_containers_record(night, monkeypatch):
