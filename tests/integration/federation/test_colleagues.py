@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import held
-from support.agents import U
+from support.agents import U, V
 from support.federation import NFS3, NFS4, TALK, converse
 from support.world import until
 
@@ -122,11 +122,12 @@ def test_a_note_and_a_receipt_show_an_obstacle_only_to_its_user(federation, lab)
 
 
 @pytest.mark.promise("peer rights")
-def test_a_node_tells_a_direct_peer_an_obstacle_only_if_it_is_the_same_users(federation):
+def test_a_node_shows_a_direct_peer_only_what_its_entry_allows(federation):
     desk, gpu = federation.site("ann.desk"), federation.site("bob.gpu")
     federation.link(desk, gpu)
     federation.start()
     asker, agent = desk.agent("asker"), gpu.agent(conversation=U)
+    gpu.agent(conversation=V).end()
     for same_user in (False, True):
         gpu.trust(desk, same_user=same_user)
         status, _, note = asker.run("send", "--expect", "1s", agent.address, "question")
@@ -134,8 +135,12 @@ def test_a_node_tells_a_direct_peer_an_obstacle_only_if_it_is_the_same_users(fed
         assert (status, "nothing can wake it" in note) == (0, True)
         assert ("no hook" in note) == same_user, note
         assert ("cannot be woken" in notice["msg"]) == same_user, notice["msg"]
-        rows, _ = listing(asker, "--node", "bob.gpu")
-        assert [bool(PRIVATE & row.keys()) for row in rows] == [same_user]
+        rows, _ = listing(asker, "--node", "bob.gpu", "--status", "all")
+        assert [bool(PRIVATE & row.keys()) for row in rows] == 2 * [same_user]
+
+    gpu.trust(desk, allow=("send",))
+    status, _, note = asker.run("send", agent.address, "without the right to list")
+    assert (status, "nothing can wake it" in note) == (0, False)
 
 
 def test_both_hubs_need_the_grant_and_a_refusal_names_the_one_without_it(federation, lab):

@@ -15,8 +15,8 @@ from support.agents import U
 from support.stall_night import Night
 
 from sotbus.config.peers import Peer
-from sotbus.machine.processes import ProcessId
-from sotbus.node.handlers.authentication import read_process_chain
+from sotbus.machine.processes import read_process
+from sotbus.node.handlers.authentication import ProcessChain
 from sotbus.node.sessions.registry_view import FolderView
 from sotbus.node.values import AGENT, Caller
 from sotbus.wire.boxes import NEEDS
@@ -62,11 +62,11 @@ async def night(nodes, monkeypatch, mock_clock):
 
 
 def make_caller(night, *, is_contained):
-    """Return this process as a client of ``agent.sock``, on the host or in another PID namespace."""
-    family = read_process_chain(os.getpid(), night.parts.state.sessions.instances.processes)
-    if is_contained:
-        inner_ids = tuple(ProcessId(member.pid, member.start, "1", member.boot) for member in family.ids)
-        family = replace(family, ids=inner_ids)
+    """Return this process as a client of ``agent.sock``, without its ancestors, which may include a real agent."""
+    processes = night.parts.state.sessions.instances.processes
+    own = read_process(os.getpid(), processes.proc)
+    named = processes.named(own.pid, int(own.start), "1" if is_contained else processes.pidns)
+    family = ProcessChain((own,), (named,), harnesses=())
     return Caller(AGENT, "test", BOUND_S, BOUND_S, SimpleNamespace(family=family, runs=lambda: True))
 
 
