@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import held
-from support.agents import U
+from support.agents import U, V
 from support.federation import NFS3, NFS4, TALK, converse
 from support.world import until
 
@@ -108,6 +108,7 @@ def test_a_parked_conversation_shows_its_project_and_obstacle_only_to_its_user(f
         assert len(found) == 2 * (site.user == "bob")
 
 
+@pytest.mark.promise("peer rights")
 def test_a_note_and_a_receipt_show_an_obstacle_only_to_its_user(federation, lab):
     federation.start()
     agent = lab.bob_gpu.agent(conversation=U)
@@ -118,6 +119,28 @@ def test_a_note_and_a_receipt_show_an_obstacle_only_to_its_user(federation, lab)
         assert (status, "nothing can wake it" in note) == (0, True)
         assert ("no hook" in note) == (site.user == "bob"), note
         assert ("cannot be woken" in notice["msg"]) == (site.user == "bob"), notice["msg"]
+
+
+@pytest.mark.promise("peer rights")
+def test_a_node_shows_a_direct_peer_only_what_its_entry_allows(federation):
+    desk, gpu = federation.site("ann.desk"), federation.site("bob.gpu")
+    federation.link(desk, gpu)
+    federation.start()
+    asker, agent = desk.agent("asker"), gpu.agent(conversation=U)
+    gpu.agent(conversation=V).end()
+    for same_user in (False, True):
+        gpu.trust(desk, same_user=same_user)
+        status, _, note = asker.run("send", "--expect", "1s", agent.address, "question")
+        [notice] = until(asker.mail)
+        assert (status, "nothing can wake it" in note) == (0, True)
+        assert ("no hook" in note) == same_user, note
+        assert ("cannot be woken" in notice["msg"]) == same_user, notice["msg"]
+        rows, _ = listing(asker, "--node", "bob.gpu", "--status", "all")
+        assert [bool(PRIVATE & row.keys()) for row in rows] == 2 * [same_user]
+
+    gpu.trust(desk, allow=("send",))
+    status, _, note = asker.run("send", agent.address, "without the right to list")
+    assert (status, "nothing can wake it" in note) == (0, False)
 
 
 def test_both_hubs_need_the_grant_and_a_refusal_names_the_one_without_it(federation, lab):
@@ -138,6 +161,7 @@ def test_both_hubs_need_the_grant_and_a_refusal_names_the_one_without_it(federat
     assert not any("refused" in site.texts() for site in federation.sites)
 
 
+@pytest.mark.promise("peer rights")
 def test_the_hubs_entry_limits_a_colleague_on_all_boxes(federation, lab):
     federation.start()
     web, train = lab.ann_ws.agent("web"), lab.bob_gpu.agent("train")
