@@ -46,9 +46,9 @@ class BlockingWatch(trio.abc.Instrument):
     def note_call(self, frame: FrameType, event: str, function: Any) -> None:
         """Record a call if it waits. This is a hook for ``sys.setprofile``."""
         if event == "c_call" and _is_waiting_builtin(function):
-            self.waits.append(function.__qualname__)
+            self.waits.append(f"{function.__qualname__}, at {_locate_caller(frame)}")
         elif event == "call" and _is_waiting_for_process(frame):
-            self.waits.append(f"subprocess.{frame.f_code.co_qualname}")
+            self.waits.append(f"subprocess.{frame.f_code.co_qualname}, at {_locate_caller(frame)}")
 
 
 @contextmanager
@@ -64,6 +64,13 @@ def watch_blocking() -> Iterator[BlockingWatch]:
         sys.setprofile(before)
         trio.lowlevel.remove_instrument(watch)
         watch.after_task_step(trio.lowlevel.current_task())
+
+
+def _locate_caller(frame: FrameType) -> str:
+    """Return the file and line of the innermost call from outside the standard library."""
+    while frame.f_back is not None and frame.f_globals.get("__name__", "").partition(".")[0] in sys.stdlib_module_names:
+        frame = frame.f_back
+    return f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
 
 def _is_waiting_builtin(function: Any) -> bool:

@@ -15,7 +15,7 @@ from sotbus.errors import PluginError, SotbusError
 from sotbus.plugin.guards import GuardedWaker
 from sotbus.plugin.protocols import WakeOutcome, Waker
 from sotbus.testing.blocking import REMEDY, watch_blocking
-from sotbus.testing.failures import in_time
+from sotbus.testing.failures import in_time, trio_test
 
 HANDLE = "contract-session"
 LONG_S = 20.0
@@ -78,27 +78,27 @@ class WakerContract:
         """A function that returns whether the session of ``environ`` has been notified, as seen from its side."""
         pytest.skip("needs was_woken, a fixture whose function returns whether the session has been notified")
 
-    @pytest.mark.trio
+    @trio_test
     async def test_it_has_the_members_of_a_waker(self, waker: Waker) -> None:
         assert isinstance(waker, Waker)
 
-    @pytest.mark.trio
+    @trio_test
     async def test_it_keeps_facts_of_a_session_that_it_can_tell(self, waker: Waker, environ: dict[str, str]) -> None:
         facts = waker.facts(environ)
         assert facts
         assert all(isinstance(key, str) and isinstance(value, str) for key, value in facts.items())
 
-    @pytest.mark.trio
+    @trio_test
     async def test_its_facts_leave_the_handle_to_the_core(self, waker: Waker, environ: dict[str, str]) -> None:
         assert "handle" not in waker.facts(environ)
 
-    @pytest.mark.trio
+    @trio_test
     async def test_it_keeps_nothing_of_a_session_that_it_cannot_tell(
         self, waker: Waker, foreign_environ: dict[str, str]
     ) -> None:
         assert waker.facts(foreign_environ) == {}
 
-    @pytest.mark.trio
+    @trio_test
     async def test_its_facts_rest_on_the_environment_that_it_is_given(
         self, waker: Waker, environ: dict[str, str]
     ) -> None:
@@ -106,14 +106,14 @@ class WakerContract:
         assert waker.facts(environ) == waker.facts(dict(before))
         assert environ == before
 
-    @pytest.mark.trio
+    @trio_test
     async def test_an_idle_session_is_woken_by_the_facts_kept_at_its_join(
         self, waker: Waker, environ: dict[str, str]
     ) -> None:
         outcome = await _wake(waker, _recipient(waker, environ, self._recipient_fields), 1)
         assert outcome is WakeOutcome.WOKEN, NOT_WOKEN
 
-    @pytest.mark.trio
+    @trio_test
     async def test_a_woken_session_has_been_told(
         self, waker: Waker, environ: dict[str, str], was_woken: Callable[[], bool]
     ) -> None:
@@ -126,7 +126,7 @@ class WakerContract:
             while not was_woken():
                 await trio.sleep(LOOK_S)
 
-    @pytest.mark.trio
+    @trio_test
     async def test_it_does_not_block_trio(self, waker: Waker, environ: dict[str, str]) -> None:
         with watch_blocking() as watch:
             recipient = _recipient(waker, environ, self._recipient_fields)
@@ -136,24 +136,24 @@ class WakerContract:
         assert not watch.waits, f"the waker blocks trio's thread in {watch.waits[0]}; {REMEDY}"
         assert watch.longest_step_s < self.blocked_s, f"the waker blocks trio's thread for too long; {REMEDY}"
 
-    @pytest.mark.trio
+    @trio_test
     async def test_a_session_that_has_facts_of_another_waker_is_refused(self, waker: Waker) -> None:
         assert await _wake(waker, FOREIGN, 1) is WakeOutcome.REFUSED
 
-    @pytest.mark.trio
+    @trio_test
     async def test_a_session_without_a_handle_a_harness_or_a_pid_has_an_outcome(
         self, waker: Waker, environ: dict[str, str]
     ) -> None:
         assert isinstance(await _step(waker, _recipient(waker, environ, {"handle": ""}), 1), WakeOutcome)
 
-    @pytest.mark.trio
+    @trio_test
     async def test_its_check_agrees_with_its_wake(self, waker: Waker, environ: dict[str, str]) -> None:
         if check := _find_check(waker):
             rule = "check must be true for exactly the sessions that wake would reach"
             assert await check(_recipient(waker, environ, self._recipient_fields)), rule
             assert not await check(FOREIGN), rule
 
-    @pytest.mark.trio
+    @trio_test
     async def test_wakes_side_by_side_each_have_an_outcome(self, waker: Waker, environ: dict[str, str]) -> None:
         outcomes: list[WakeOutcome] = []
         recipient = _recipient(waker, environ, self._recipient_fields)
@@ -167,7 +167,7 @@ class WakerContract:
         assert len(outcomes) == 5
         assert all(isinstance(outcome, WakeOutcome) for outcome in outcomes)
 
-    @pytest.mark.trio
+    @trio_test
     async def test_a_wake_that_is_cancelled_spoils_none_after_it(self, waker: Waker, environ: dict[str, str]) -> None:
         recipient = _recipient(waker, environ, self._recipient_fields)
         with trio.CancelScope() as scope:

@@ -842,7 +842,7 @@ class RunsAProgramOnTriosThread(Blocks):
         subprocess.run(["true"], check=True)
 
 
-@found_by("Waker", "test_it_does_not_block_trio", says="thread in sleep")
+@found_by("Waker", "test_it_does_not_block_trio", says=f"thread in sleep, at {__file__}:")
 class SleepsOnTriosThread(Blocks):
     def block(self):
         time.sleep(0.001)
