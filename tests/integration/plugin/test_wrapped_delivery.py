@@ -125,3 +125,8 @@ def test_a_wrapper_sees_the_mail_that_the_reference_lists(federation):
         for name in (api.id, "design", "guard", "human"):
             sender.ok("send", f"{name}@desk", name)
     assert archived(desk) == seen
+
+    desk.agent("script", harness="program").ok("run", "--", "true")
+    until(lambda: "succeeded" in archived(desk)[-1])
+    web.ok("send", "--key", "k", "@api", "@handle with a key")
+    assert archived(desk)[-1] == "@handle with a key"
