@@ -489,11 +489,17 @@ class Expectations:
 
     def _conversation_paths(self, instance: str, agents: Mapping[str, Any]) -> list[str]:
         """Return the paths of a conversation's mailboxes. It may have been answered, and then have ended or moved."""
-        if self._successors.moved_to(instance):
-            return [self._path(HANDLE, name) for name, entry in Entry.items(agents) if entry.instance == instance]
         running = self._instances.find_live(instance)
-        sessions = [running] if running is not None else self._instances.with_id(instance)
-        return [box.path for session in sessions for box in self._mailboxes_of(session, agents)]
+        if running is not None:
+            return [box.path for box in self._mailboxes_of(running, agents)]
+
+        # The registry has its handle on another host before that host's node announces the move.
+        paths = [self._path(HANDLE, name) for name, entry in Entry.items(agents) if entry.instance == instance]
+        if self._successors.moved_to(instance):
+            return paths
+        for session in self._instances.with_id(instance):
+            paths += [box.path for box in self._mailboxes_of(session, agents)]
+        return paths
 
     def _path(self, kind: str, key: str) -> str:
         return self._mail.clients[kind].folder.inbox(key)

@@ -108,6 +108,26 @@ def test_a_plain_send_to_its_new_handle_answers_a_conversation_that_moved(federa
     assert [line["sotbus"]["notice"]["message"] for line in until(agent.mail)] == [ignored]
 
 
+def test_such_an_answer_counts_before_the_new_host_has_announced_the_move(federation):
+    hub, one, two = start_pool(federation)
+    boss, silent, agent = hub.agent("boss"), hub.agent("silent"), resume(two)
+    agent.send(boss.address, "answered", "--expect", "1h")
+    agent.send(silent.address, "ignored", "--expect", "1h")
+    assert collect(boss, 1) == ["answered"]
+    agent.end()
+    one.process.end()
+    handle = resume(one).json("whoami")["handle"]
+    boss.ok("send", "--key", "attested", f"@{handle}", "answer")
+    boss.end()
+    silent.end()
+
+    def list_notices():
+        return [text for text in two.texts() if text.startswith("No reply")]
+
+    until(lambda: any('"ignored"' in text for text in list_notices()))
+    assert len(list_notices()) == 1
+
+
 def test_a_held_reply_from_another_node_reaches_the_successor_which_answers_it(federation):
     desk, laptop = held.linked(federation, '[human]\ninbox = "human"\n')
     replier, agent = desk.agent("replier"), resume(laptop)
