@@ -10,7 +10,7 @@ from sotbus_filesystem import lock_manager as make_filesystem
 from sotbus_nfs import lock_manager as make_nfs
 from support.plugins.leases import Leases
 
-from sotbus.api import FlockManager, LockManager, LockTimeoutError, Mount
+from sotbus.api import LOCAL_FILE_SYSTEMS, FlockManager, LockManager, LockTimeoutError, Mount
 from sotbus.comm.lock.managers import choose
 from sotbus.plugin.guards import GuardedLockManager
 from sotbus.testing import FakeLockManager, Hold, LockManagerContract
@@ -18,7 +18,7 @@ from sotbus.testing import FakeLockManager, Hold, LockManagerContract
 pytestmark = [pytest.mark.quick, pytest.mark.never_rerun]
 
 MACHINE = "0123456789abcdef0123456789abcdef"
-EXT4 = Mount("/", "ext4", "/dev/vda2", ("rw",), ("rw",))
+DISK = Mount("/", min(LOCAL_FILE_SYSTEMS), "/dev/vda2", ("rw",), ("rw",))
 NFS4 = Mount("/home", "nfs4", "filer:/home", ("rw",), ("rw", "vers=4.2", "local_lock=none"))
 OVERLAY = Mount("/", "overlay", "overlay", ("rw",), ("rw",))
 
@@ -31,7 +31,7 @@ def made(manager: FlockManager | None) -> FlockManager:
 class TestFilesystem(LockManagerContract):
     @pytest.fixture
     def manager(self) -> LockManager:
-        return made(make_filesystem(EXT4, MACHINE))
+        return made(make_filesystem(DISK, MACHINE))
 
 
 class TestNfs(LockManagerContract):
