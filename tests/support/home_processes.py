@@ -17,7 +17,7 @@ def processes_with_home(home, variables=("HOME",)):
     seen = set()
     while new := set(psutil.pids()) - seen:
         seen |= new
-        yield from (pid for pid in sorted(new) if str(home) in map(_environ(pid).get, variables))
+        yield from (pid for pid in sorted(new) if _has_home(pid, home, variables))
 
 
 def kill_processes_with_home(home, variables=("HOME",)):
@@ -25,6 +25,21 @@ def kill_processes_with_home(home, variables=("HOME",)):
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
     crashes.read_home(home)
+
+
+def _has_home(pid, home, variables):
+    if environ := _environ(pid):
+        return str(home) in map(environ.get, variables)
+    return _is_keeper(pid, home)
+
+
+def _is_keeper(pid, home):
+    """The keeper, which would restart a killed node, is a shell, and macOS withholds a shell's environment."""
+    try:
+        words = psutil.Process(pid).cmdline()
+    except psutil.Error:
+        return False
+    return "sotbus-keeper" in words and any(word.startswith(f"{home}/") for word in words)
 
 
 def _environ(pid):
