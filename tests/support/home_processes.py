@@ -9,6 +9,7 @@ import psutil
 
 from sotbus.machine.processes import environ_at_start
 from support import crashes
+from support.keeper import is_keeper_of
 from support.world import until
 
 
@@ -30,16 +31,7 @@ def kill_processes_with_home(home, variables=("HOME",)):
 def _has_home(pid, home, variables):
     if environ := _environ(pid):
         return str(home) in map(environ.get, variables)
-    return _is_keeper(pid, home)
-
-
-def _is_keeper(pid, home):
-    """The keeper, which would restart a killed node, is a shell, and macOS withholds a shell's environment."""
-    try:
-        words = psutil.Process(pid).cmdline()
-    except psutil.Error:
-        return False
-    return "sotbus-keeper" in words and any(word.startswith(f"{home}/") for word in words)
+    return is_keeper_of(pid, home)  # a keeper is a shell, and macOS withholds a shell's environment
 
 
 def _environ(pid):

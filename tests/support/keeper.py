@@ -8,9 +8,17 @@ NAME = "sotbus-keeper"
 
 
 def is_keeper(pid):
+    return NAME in _arguments(pid)
+
+
+def is_keeper_of(pid, home):
+    return is_keeper(pid) and any(word.startswith(f"{home}/") for word in _arguments(pid))
+
+
+def _arguments(pid):
     with suppress(psutil.Error):
-        return NAME in psutil.Process(int(pid)).cmdline()
-    return False
+        return psutil.Process(int(pid)).cmdline()
+    return []
 
 
 def kill_keeper(node):
