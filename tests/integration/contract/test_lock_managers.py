@@ -18,7 +18,7 @@ from sotbus.testing import FakeLockManager, Hold, LockManagerContract
 pytestmark = [pytest.mark.quick, pytest.mark.never_rerun]
 
 MACHINE = "0123456789abcdef0123456789abcdef"
-DISK = Mount("/", min(LOCAL_FILE_SYSTEMS), "/dev/vda2", ("rw",), ("rw",))
+DISK = Mount("/", min(LOCAL_FILE_SYSTEMS), "/dev/vda2", ("rw",), ("rw",))  # any disk type of this system
 NFS4 = Mount("/home", "nfs4", "filer:/home", ("rw",), ("rw", "vers=4.2", "local_lock=none"))
 OVERLAY = Mount("/", "overlay", "overlay", ("rw",), ("rw",))
 
