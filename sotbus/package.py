@@ -10,7 +10,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 

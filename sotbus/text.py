@@ -1,4 +1,4 @@
-"""Formatting of untrusted text for errors and events: quoted, truncated and safe for a terminal.
+"""Decoding of people's text, and its formatting for errors and events: quoted, truncated and safe for a terminal.
 
 Otherwise an error could exceed the frame size limit, or overwrite a terminal with control characters.
 """
@@ -10,6 +10,17 @@ MAX_QUOTED = 64
 
 SEPARATOR = " · "
 """The separator between a sender's label and its address."""
+
+
+def decode_text(data: bytes) -> str:
+    """Decode a file or stream that a person wrote: UTF-8, or whatever its byte order mark says, without that mark.
+
+    *Errors*: UnicodeDecodeError.
+    """
+    import webencodings
+
+    text: str = webencodings.decode(data, "utf-8", errors="strict")[0]
+    return text
 
 
 def quoted(value: object) -> str:
