@@ -19,7 +19,7 @@ def decode_text(data: bytes) -> str:
     """
     import webencodings
 
-    text: str = webencodings.decode(data, "utf-8", errors="strict")[0]
+    text, _encoding = webencodings.decode(data, "utf-8", errors="strict")
     return text
 
 
