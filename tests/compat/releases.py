@@ -10,7 +10,7 @@ from support.installed import install
 FIRST = "992cb32"
 """It had mail by handle, the node and links, but no addresses, agent hooks, HTTP or MCP."""
 
-RELEASES = [FIRST, "3c96f41", "882dd3d", "ebf5243", "b5dc04f", "a83383a"]
+RELEASES = [FIRST, "3c96f41", "882dd3d", "ebf5243", "b5dc04f", "a83383a", "eefc4f33"]
 """Released commits, oldest first. Each test here runs once for each, unless marked ``since`` or ``before``."""
 
 ROOT = Path(__file__).parents[2]

@@ -17,7 +17,7 @@ from support.zmq_ends import reserved
 from sotbus.node.store.database import MIGRATIONS
 from sotbus.node.store.store import Store
 
-STORE_VERSIONS = {FIRST: 2, "3c96f41": 9, "882dd3d": 11, "ebf5243": 14, "b5dc04f": 18, "a83383a": 19}
+STORE_VERSIONS = {FIRST: 2, "3c96f41": 9, "882dd3d": 11, "ebf5243": 14, "b5dc04f": 18, "a83383a": 19, "eefc4f33": 20}
 
 
 @pytest.mark.parametrize("node", NODES)
