@@ -6,6 +6,7 @@ and a machine that mounts the folder is a *guest*. See "The lock manager" in the
 
 from __future__ import annotations
 
+from sotbus.label import HUMAN
 from sotbus.machine import mounts, system
 from sotbus.wire.message import MAX_TEXT_BYTES
 
@@ -37,6 +38,12 @@ ENDPOINT = "SOT_RELAY_ENDPOINT"
 
 Setting it means that several machines take part, even if the config names no hub.
 """
+
+WAKE_TEXT = True
+"""Whether a wake shows short mail, which saves the agent a poll."""
+
+WAKE_BUDGET = 30
+"""How many wakes in a row, without the person, pause a session. It ends a loop of agents that answer each other."""
 
 LOCK_WAIT_S = 10.0
 """How long a join, leave, spawn or work-state change waits for the registry lock (``SOT_LOCK_WAIT_SECS``)."""
@@ -180,9 +187,9 @@ class Settings:
         terminal: str | None = None,
         setup_record: str | None = None,
         autostart_config: str | None = None,
-        wake_text: bool = False,
-        wake_budget: int = 0,
-        human_inbox: str | None = None,
+        wake_text: bool = WAKE_TEXT,
+        wake_budget: int = WAKE_BUDGET,
+        human_inbox: str = HUMAN,
     ) -> None:
         self.lock_wait_s = lock_wait_s
         self.touch_wait_s = touch_wait_s

@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.settings import INBOX_LOCK_WAIT_S, INBOX_READ_WAIT_S, LOCK_WAIT_S, MOUNT_WAIT_S
+from sotbus.comm.settings import INBOX_LOCK_WAIT_S, INBOX_READ_WAIT_S, LOCK_WAIT_S, MOUNT_WAIT_S, WAKE_BUDGET, WAKE_TEXT
 from sotbus.config import key
 from sotbus.config.key import Key, setting
 from sotbus.errors import ConfigError
 from sotbus.files import read_whole
+from sotbus.label import HUMAN
 from sotbus.package import bundled_plugins
 from sotbus.wire.message import MAX_TEXT_BYTES
 
@@ -149,16 +150,18 @@ class Config:
     wake_command = setting(
         "wake.command", key.absolute_path, None, "program to run when nothing else can wake a session"
     )
-    wake_text = setting("wake.text", key.flag, False, "show short mail with the wake, so that the agent need not poll")
+    wake_text = setting(
+        "wake.text", key.flag, WAKE_TEXT, "show short mail with the wake, so that the agent need not poll"
+    )
     wake_budget = setting(
         "wake.budget",
         key.count,
-        0,
+        WAKE_BUDGET,
         "wakes in a row, without the person, after which a session is paused; 0 for no limit",
     )
-    wake_retry = setting("wake.retry", key.flag, False, "wake an agent again after a usage limit or an outage")
+    wake_retry = setting("wake.retry", key.flag, True, "wake an agent again after a usage limit or an outage")
     human_inbox = setting(
-        "human.inbox", key.inbox_address, None, "name of the person's inbox, or its address on another node"
+        "human.inbox", key.inbox_address, HUMAN, "name of the person's inbox, or its address on another node"
     )
     notify_text = setting("notify.text", key.flag, False, "include the start of a message's text in its notification")
     spawn_terminal = setting(
