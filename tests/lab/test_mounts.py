@@ -34,7 +34,7 @@ UNDECIDED = ("inconclusive", "the test did not finish", "timed out after", "not 
 FACTS = """
 from sotbus.machine.box import Box
 from sotbus.comm.lock.holder import own_record
-from sotbus.comm.lock.identity import fresh_read_doubt
+from sotbus.comm.lock.managers import fresh_read_doubt
 from sotbus.comm.lock.managers import inbox_lock_manager
 
 os.makedirs(path, exist_ok=True)

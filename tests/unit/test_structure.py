@@ -62,18 +62,10 @@ def test_no_two_packages_import_each_other(imports):
     assert {(a, b) for a, b in between_packages if (b, a) in between_packages} == set()
 
 
-COMPATIBILITY_PATHS = {name for name, path in SOURCES.items() if "kept for compatibility" in path.read_text()[:100]}
-
-
-def test_no_module_imports_a_compatibility_path(imports):
-    assert "sotbus.comm.client" in COMPATIBILITY_PATHS
-    assert {name for names in imports.values() for name in names} & COMPATIBILITY_PATHS == set()
-
-
 @pytest.mark.parametrize("package", ["comm", "node"])
 def test_imports_inside_a_package_follow_the_documented_order(imports, package):
     def part_of(module):
-        is_inside = module.startswith(f"sotbus.{package}.") and module not in COMPATIBILITY_PATHS
+        is_inside = module.startswith(f"sotbus.{package}.")
         return module.split(".")[2] if is_inside else None
 
     rows = re.findall(rf"^\| (`{package}/.*?) \|", (ROOT / "docs/architecture.md").read_text(), re.MULTILINE)

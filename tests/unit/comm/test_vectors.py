@@ -11,7 +11,7 @@ from support.paths import VECTORS
 
 from sotbus.api import stale_read_reason
 from sotbus.comm.lock.holder import Holder, check_holder, parse
-from sotbus.comm.lock.identity import identity_of
+from sotbus.comm.lock.managers import identity_of
 from sotbus.comm.mailbox.cursor import Cursor, cksum
 from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.comm.registry import handles
