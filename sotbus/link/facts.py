@@ -16,28 +16,6 @@ from sotbus.config.peers_edit import peer_table
 from sotbus.link import endpoints
 from sotbus.wire.fields import convert
 
-OLDER = {
-    "new_settings": "",
-    "can_hold": False,
-    "holds": {},
-    "can_rename": False,
-    "needs_own_folder": False,
-    "folder_obstacle": "",
-    "knows_via": False,
-    "in_pool": False,
-    "supplement": "",
-    "lock": "",
-    "folder_owner": "",
-    "knows_inbox": False,
-    "knows_all_boxes": False,
-    "all_boxes": [],
-    "knows_roaming": False,
-    "roaming": [],
-    "inbox": "",
-    "other_spokes": "",
-}
-"""The values of the facts that older releases do not send."""
-
 
 @dataclass(frozen=True)
 class Facts:
@@ -52,18 +30,12 @@ class Facts:
     :param can_file: whether the box may append to inboxes directly. It may not if its way of locking them differs from
         the one named in the comm folder's file ``inbox-lock-manager``.
     :param new_settings: the settings that setting up the box's node will add to its config, one on each line.
-    :param can_hold: whether the box's release knows the key ``hold``. Older ones reject a peers file that has it.
-    :param can_rename: whether the box's release can rename a peer and its hub.
     :param needs_own_folder: whether a spoke would take its comm folder for another box's, as it is on no local disk.
     :param folder_obstacle: why the box must not declare that folder its own; ``""`` if it may.
-    :param knows_via: whether the box's release can link over other transports than the default one.
     :param in_pool: whether the box is a host of a login pool.
     :param supplement: the path of the config's supplement, which linking edits too.
     :param lock: the box's lock manager for its comm folder.
     :param folder_owner: if the box cannot file, the host that has set its comm folder up; ``""`` if unknown.
-    :param knows_inbox: whether the box's release has ``link --inbox``.
-    :param knows_all_boxes: whether the box's release has ``link --all-boxes``.
-    :param knows_roaming: whether the box's release has ``[link] roaming``.
     :param inbox: ``human.inbox`` in the config, or ``""``.
     :param other_spokes: the names of its hub's other spokes that the box knows of, one on each line.
 
@@ -82,20 +54,14 @@ class Facts:
     on_own_disk: bool = False
     can_file: bool = True
     new_settings: str = ""
-    can_hold: bool = True
-    can_rename: bool = True
     needs_own_folder: bool = False
     folder_obstacle: str = ""
-    knows_via: bool = True
     in_pool: bool = False
     supplement: str = ""
     lock: str = ""
     folder_owner: str = ""
-    knows_inbox: bool = True
-    knows_all_boxes: bool = True
     inbox: str = ""
     other_spokes: str = ""
-    knows_roaming: bool = True
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)
@@ -131,25 +97,20 @@ class Facts:
         return next((peer for peer in self.peers if peer.is_called(name)), None)
 
     def to_json(self) -> dict[str, Any]:
-        holds = {peer.name: peer.hold for peer in self.peers if peer.hold}  # apart, for releases that reject the key
-        entries = write_peers(replace(peer, hold=None) for peer in self.peers)
         granted = [peer.name for peer in self.peers if peer.all_boxes]
         marked = roaming.marked_names(self.peers)
-        return vars(self) | {"peers": entries, "holds": holds, "all_boxes": granted, "roaming": marked}
+        return vars(self) | {"peers": write_peers(self.peers), "all_boxes": granted, "roaming": marked}
 
     @classmethod
     def from_json(cls, value: object) -> Facts:
         """Validate and convert the result of :meth:`to_json`. *Errors*: ValueError, KeyError, BadRequest."""
-        given = OLDER | convert(dict, value)
+        given = convert(dict, value)
         values = {
             field.name: convert(bool if field.type == "bool" else str, given[field.name]) for field in fields(cls)
         }
-        holds = {name: peers.KEYS["hold"].read(hold) for name, hold in convert(dict, given["holds"]).items()}
         granted = convert(list[str], given["all_boxes"])
         entries = roaming.apply_marks(read_peers(values["peers"]), convert(list[str], given["roaming"]))
-        values["peers"] = tuple(
-            replace(peer, hold=holds.get(peer.name), all_boxes=peer.name in granted) for peer in entries
-        )
+        values["peers"] = tuple(replace(peer, all_boxes=peer.name in granted) for peer in entries)
         return cls(**values)
 
 

@@ -52,11 +52,6 @@ def with_entries(before: Sequence[Peer], entries: Iterable[Peer], user: str) -> 
 
 def grant(box: Facts, entry: Peer) -> Peer:
     """Return a planned entry of ``box`` with the grant. *Errors*: BadRequest if it cannot have it."""
-    if not box.knows_all_boxes:
-        raise BadRequest(
-            f"sotbus on {box.name} is too old for --all-boxes; nothing was changed",
-            hint=f"upgrade sotbus on {box.host}, or omit --all-boxes",
-        )
     others = [peer for peer in box.peers if not is_same_node(peer, entry)]
     if reason := why_not_granted(entry, others, box.user):
         raise BadRequest(
@@ -149,8 +144,4 @@ def why_one_sided(status: PeerStatus) -> str:
         return ""
     if not status.all_boxes:
         return f"{status.node} offers to link all boxes. To accept, link your hub with --all-boxes."
-    if status.all_boxes_granted is None:
-        remedy = f"its sotbus {status.version} is too old. Its owner must upgrade, and link again with --all-boxes"
-    else:
-        remedy = "its owner must link with --all-boxes too"
-    return f"The link with {status.node} does not cover all boxes yet: {remedy}."
+    return f"The link with {status.node} does not cover all boxes yet: its owner must link with --all-boxes too."

@@ -1,7 +1,4 @@
-"""Translation of Slurm's host lists, such as ``login[01-12]``, into the shell patterns that a login pool stores.
-
-Every release reads ``pool.json``, and older ones know only shell patterns.
-"""
+"""Translation of Slurm's host lists, such as ``login[01-12]``, into the shell patterns that a login pool stores."""
 
 from __future__ import annotations
 

@@ -17,7 +17,6 @@ from sotbus.link.facts import Facts
 
 VERSION = "v1"
 
-# Release 0.5.0 refuses a list with any other sentence. So keep their wording, and begin any new line with "#".
 SEND = "Send this line to the other person. It contains no secret."
 VERIFY = "They will see the key fingerprint {}; verify it over another channel."
 CONNECT = "They will connect to {}. If they know this box by another name, invite again with --address."

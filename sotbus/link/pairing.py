@@ -349,8 +349,8 @@ class Pairing:
                 self.say(
                     f"  {counted(held, 'message')} held for it will be returned undelivered; see 'sotbus held' there."
                 )
-            state = side.inbox() if side.facts.knows_inbox else None
-            if state and state.is_linked and not may_reach(_without(side.facts, name), state.node):
+            state = side.inbox()
+            if state.is_linked and not may_reach(_without(side.facts, name), state.node):
                 self.say(f"  It gets its own inbox back, instead of {state.configured}.")
         for side in cut_off:
             self.say(f"On {side.facts.name} ({side.title}): give it its own inbox back.")
@@ -384,7 +384,7 @@ class Pairing:
 
         :param there: the other end of the link that is being removed. Without it, no login is tried.
         """
-        for node in home.inbox().senders if home.facts.knows_inbox else ():
+        for node in home.inbox().senders:
             if node == peer or may_reach(_without(home.facts, peer), node):
                 continue
             side = None
@@ -393,7 +393,7 @@ class Pairing:
                     continue  # it has left the hub, and got its inbox back then
                 side = self._reach(entry, self._ways_to(entry, there.ssh[1]))
                 side = side or self._try(entry, *there.ssh, onward=entry.host)
-            if not (side and side.facts.knows_inbox):
+            if side is None:
                 self.say(
                     f"{node} will no longer reach your inbox on {home.facts.host}. On that box, set "
                     "inbox = \"human\" under [human] in the config, and run 'sotbus node restart'."
@@ -414,7 +414,7 @@ def _if_gone(hub: Peer, *spokes: Facts) -> str:
 def _restart_warnings(halves: Sequence[tuple[Side, Change]], transport: LinkTransport | None) -> Iterator[str]:
     """Warn if nothing will start the hub's node after a reboot."""
     for (hub, _), (_, of_spoke) in (halves, halves[::-1]):
-        if of_spoke.entry.role != HUB or (starts_by := hub.starts_by()) in (None, UNIT):
+        if of_spoke.entry.role != HUB or (starts_by := hub.starts_by()) == UNIT:
             continue
         if not (starts_by == AUTOSTART and transport and transport.method.starts_node and of_spoke.entry.address):
             yield f"- {report.reboot_warning(hub.facts.host)}"

@@ -182,7 +182,7 @@ def plan(
         # Neither box's bare names depend on a roaming link, unless the roaming box asks for it with --view.
         if options.roaming and (box is (hub or second) or not (box is first and options.view)):
             entry = replace(entry, view=False)
-        if options.roaming and box is second and entry.is_colleague and box.knows_roaming:
+        if options.roaming and box is second and entry.is_colleague:
             entry = replace(entry, marked_roaming=True)
         addresses.check(box, entry)
         listen = routes[box.name].listen if box is listener else ""
@@ -246,11 +246,6 @@ def _with_renames(box: Facts, other: Facts, change: Change) -> Change:
         change = replace(change, former_name=old.name)
     if change.hub and box.hub.lower() not in ("", change.hub.lower()):
         change = replace(change, former_hub=box.hub)
-    if (change.former_name or change.former_hub) and not box.can_rename:
-        raise BadRequest(
-            f"sotbus on {box.host} is too old to rename {change.former_name or change.former_hub}; nothing was changed",
-            hint="upgrade it, or run 'sotbus unlink' and link again",
-        )
     return change
 
 
@@ -345,7 +340,7 @@ def _entry(
             f"{old.name} has the role {old.role} on {box.name}, and would become {role}; nothing was changed",
             hint=f"first run 'sotbus unlink {old.name}' on {box.host}",
         )
-    if box.can_hold and entry.hold is None:
+    if entry.hold is None:
         entry = replace(entry, hold=HOLD)
     if entry.is_federated:
         return replace(entry, same_user=False) if options.peer else entry

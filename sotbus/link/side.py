@@ -55,26 +55,15 @@ class Side:
 
     def own_address(self, via: str) -> str:
         """Return the box's address in a plugin's transport, or ``""``. This also checks that the box has the plugin."""
-        if not self.facts.knows_via:
-            raise SotbusError(
-                f"sotbus on {self.title} is too old for links over {via}; nothing was changed",
-                hint="install the same version of sotbus on both boxes",
-            )
         return str(self._ask(lambda value: convert(str, value), "own_address", via))
 
-    def starts_by(self) -> str | None:
-        """Return :meth:`LocalBox.starts_by`, or None if the box's release cannot tell."""
-        return str(self._ask(lambda value: convert(str, value), "starts_by")) if self.facts.knows_via else None
+    def starts_by(self) -> str:
+        return str(self._ask(lambda value: convert(str, value), "starts_by"))
 
     def held_for(self, name: str) -> int:
-        return int(self._ask(lambda value: convert(int, value), "held_for", name)) if self.facts.can_hold else 0
+        return int(self._ask(lambda value: convert(int, value), "held_for", name))
 
     def inbox(self) -> InboxState:
-        if not self.facts.knows_inbox:
-            raise SotbusError(
-                f"sotbus on {self.title} is too old for --inbox; nothing was changed",
-                hint="install the same version of sotbus on both boxes",
-            )
         state: InboxState = self._ask(InboxState.from_json, "inbox")
         return state
 
@@ -85,8 +74,7 @@ class Side:
         return bool(self._ask(lambda value: value == token, "read_mark", name))
 
     def add(self, change: Change, ssh: Sequence[str] = ()) -> None:
-        own_folder = [True] if change.own_folder else []  # older releases take no such argument
-        self.do("add", write_peers([change.entry]), change.hub, change.listen, list(ssh), *own_folder)
+        self.do("add", write_peers([change.entry]), change.hub, change.listen, list(ssh), change.own_folder)
         self.grant([change.entry])
         self.mark_roaming([change.entry])
 

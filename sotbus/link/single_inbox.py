@@ -124,7 +124,7 @@ class SingleInbox:
 
 
 def _uses_inbox(side: Side, other: Facts) -> bool:
-    """Check whether a box sends the person's mail to ``other``. One of an older release cannot tell."""
+    """Check whether a box sends the person's mail to ``other``."""
     entry = side.facts.entry_for(other)
-    node = side.inbox().node if side.facts.knows_inbox else ""
+    node = side.inbox().node
     return bool(entry and node and select(node, [KnownNode(entry.user, entry.host, entry.nickname or "")]))

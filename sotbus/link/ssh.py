@@ -28,10 +28,16 @@ from sotbus.link.side import Side
 from sotbus.machine import ssh_command
 from sotbus.machine.box import Box
 from sotbus.machine.ssh_command import SSH_FAILED
-from sotbus.text import quoted
+from sotbus.package import __version__
+from sotbus.text import bounded, quoted
 from sotbus.wire.message import shown
+from sotbus.wire.releases import is_older
 
 PROTOCOL = 1
+"""The form of the greeting and of the lines. The requests need no number, since both ends run the same release."""
+
+GREET = "greet"
+"""The first request, which states the caller's release."""
 
 PREFIX = b"sotbus-link: "
 
@@ -89,17 +95,30 @@ def connect(
     say(f"Connecting to {title} with ssh ...")
     with closing(_Connection(ssh, destination, onward or destination)) as connection:
         greeting = connection.read_greeting(say)
-        if greeting.get("protocol") != PROTOCOL:
-            raise SotbusError(
-                f"sotbus on {destination} uses an incompatible link protocol",
-                hint="install the same version on both boxes",
-            )
         connection.is_greeted = True
+        require_same_release("this box", __version__, title, str(greeting.get("release", "")))
+        connection.call(GREET, __version__)
         client, _, server, *_ = [*str(greeting.get("connection")).split(), "", "", ""]
         side = Side(connection.call, title, [onward or settings.get("hostname", "")], [destination, command])
         side.hosts += [side.facts.host, server]
         side.client_address, side.server_address = client, server
         yield side
+
+
+def require_same_release(first: str, first_release: str, second: str, second_release: str) -> None:
+    """Check that two boxes run the same release; ``""`` is one too old to say. *Errors*: SotbusError."""
+    if first_release == second_release:
+        return
+    older = first if is_older(first_release, second_release) else second
+    raise SotbusError(
+        f"sotbus must be upgraded on {older}: {first} runs {_describe(first_release)}, and {second} runs "
+        f"{_describe(second_release)}; nothing was changed",
+        hint="both boxes need the same release. Upgrade it, run 'sotbus setup' there, and run this command again",
+    )
+
+
+def _describe(release: str) -> str:
+    return bounded(release) or "an older release"
 
 
 class _Connection:
@@ -224,11 +243,17 @@ def _show_errors(stream: IO[bytes], kept: deque[str]) -> None:
 def serve(box: Box) -> None:
     """Serve ``sotbus link --stdio``. The caller has logged in as this user, so its requests are trusted."""
     local: LocalBox | None = None
-    _answer(protocol=PROTOCOL, connection=os.environ.get("SSH_CONNECTION", ""))
+    caller_release = ""
+    _answer(protocol=PROTOCOL, release=__version__, connection=os.environ.get("SSH_CONNECTION", ""))
     try:
         for line in sys.stdin.buffer:
             try:
                 name, *values = json.loads(line)
+                if name == GREET:
+                    (caller_release,) = values
+                    _answer(result=None)
+                    continue
+                require_same_release("your box", caller_release, box.declared_host, __version__)
                 local = local or open_box(box)
                 result = getattr(local, name)(*values)
             except (SotbusError, OSError, ValueError, TypeError, AttributeError) as error:

@@ -55,13 +55,6 @@ def test_linking_again_adds_hold_and_keeps_a_chosen_one(before, after):
     assert plan(Facts.from_json(desk.to_json()), gpu)[0].entry.hold == after
 
 
-def test_a_box_of_an_older_release_is_never_shown_the_key_hold():
-    old = Facts.from_json({key: value for key, value in GPU.to_json().items() if key not in ("can_hold", "holds")})
-    desk, gpu = linked(DESK, old)
-    assert (desk.peers[0].hold, gpu.peers[0].hold) == ("7d", None)
-    assert "hold" not in desk.to_json()["peers"]
-
-
 @pytest.mark.parametrize(
     ("first", "second", "reachable", "options", "hub", "listener"),
     [
@@ -208,12 +201,10 @@ def test_spokes_that_know_one_hub_by_two_names_do_not_become_peers():
     assert planning.why_peers(desk, linked(LAB, tpu)[0], Options()) == ""
 
 
-def test_a_rename_takes_no_other_nodes_name_and_needs_a_release_that_can():
+def test_a_rename_takes_no_other_nodes_name():
     desk, tpu = renamed_hub()
     with pytest.raises(BadRequest, match="another node as"):
         plan(replace(desk, peers=(*desk.peers, Peer("ann", "tpu", LAB.public_key))), tpu, replace=True)
-    with pytest.raises(BadRequest, match="too old"):
-        plan(replace(desk, can_rename=False), tpu)
 
 
 def test_an_invitation_offers_the_rename_of_a_peer():

@@ -42,13 +42,6 @@ def test_the_forms_for_other_people_take_no_inbox(form):
         run_link(Namespace(**unset | {form: True, "inbox": True}))
 
 
-def test_an_older_release_is_refused():
-    facts = GPU.to_json()
-    del facts["knows_inbox"]
-    with pytest.raises(SotbusError, match="too old"):
-        senders(Side(lambda _: facts, "gpu", []), None)
-
-
 def test_a_hub_changes_only_if_it_used_the_inbox_that_closes():
     assert senders(side(DESK), side(GPU)) == ["desk"]
     assert senders(side(DESK), side(GPU, "human@desk")) == ["desk", "gpu"]
