@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from sotbus.files import read_lines_backwards as read_lines_backwards
     from sotbus.files import read_tail as read_tail
     from sotbus.files import read_whole as read_whole
-    from sotbus.lean_json import decode_json as decode_json
-    from sotbus.lean_json import encode_json as encode_json
     from sotbus.machine import system as system
     from sotbus.machine.harnesses import harness_name as harness_name
     from sotbus.machine.installation import install_hint as install_hint
@@ -90,6 +88,8 @@ if TYPE_CHECKING:
     from sotbus.plugin.stream_transport import StreamTransport as StreamTransport
     from sotbus.plugin.wording import WAKE as WAKE
     from sotbus.runtime.threads import run_in_thread as run_in_thread
+    from sotbus.wire.compact_json import decode_json as decode_json
+    from sotbus.wire.compact_json import encode_json as encode_json
 
     # Defined by the bundled plugins, which import this module.
     LOCAL_FILE_SYSTEMS: frozenset[str]
@@ -105,7 +105,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.comm.lock.managers": "FlockManager identity_of",
         "sotbus.files": "read_lines_backwards read_tail read_whole",
         "sotbus.comm.session.failure": "TurnEvent",
-        "sotbus.lean_json": "decode_json encode_json",
+        "sotbus.wire.compact_json": "decode_json encode_json",
         "sotbus.machine.mounts": "Mount FileSystem stale_read_reason",
         "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",
         "sotbus_nfs": "recovers_lost_locks",

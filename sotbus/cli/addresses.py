@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 
 from sotbus.cli import output
@@ -15,7 +16,6 @@ from sotbus.comm.session.status import CLOSED, ENDED
 from sotbus.config.key import NAME_CHARACTERS
 from sotbus.display import layout
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.lean_json import dumps
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
 from sotbus.wire.listing import ALL, INBOX, LIVE, SERVICE_STATES, UP, recipient_status, service_state
@@ -115,7 +115,7 @@ def run_recipients(given: Namespace) -> int:
     listing = client.listing(given.node, status, given.name, down=not given.status, topic=given.topic)
     if not given.status and 0 < listing.omitted <= layout.FEW:
         listing = client.listing(given.node, ALL, given.name, topic=given.topic)
-    for line in map(dumps, listing.recipients) if given.json else _rows(listing.recipients):
+    for line in map(json.dumps, listing.recipients) if given.json else _rows(listing.recipients):
         output.out(output.shown(line))
     if listing.omitted and not given.json:
         output.out(layout.omitted_note(listing.omitted, status))
@@ -194,7 +194,7 @@ def run_resolve(given: Namespace) -> int:
     found = make_node_client(open_client()).call(ResolveRequest(given.address)).resolution
     status = EX_FAILED if found.error else 0
     if given.json:
-        output.out(dumps(found))
+        output.out(json.dumps(found))
         return status
     for step in found.steps:
         output.out(output.shown(f"{step.step}: {step.found}"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 
 from sotbus.cli import messages, output
@@ -12,7 +13,6 @@ from sotbus.client import waiting
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, Refused, TooLarge, UsageError
-from sotbus.lean_json import dumps
 from sotbus.machine.pinned_code import pin_code
 from sotbus.text import bounded
 from sotbus.wire import message
@@ -66,7 +66,7 @@ def _print_message(client: Client, given: Namespace) -> int:
         status = 0 if found else EX_TRY_AGAIN
     found = found or make_node_client(client).call(MessageRequest(given.id))
     if given.json:
-        output.out(dumps(found))
+        output.out(json.dumps(found))
         return status
     output.out(f"{found.state} -> {found.address}")
     for fact in found.facts:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
 from functools import partial
 
@@ -23,7 +24,6 @@ from sotbus.client.waiting import LATER_IN_FEED, no_reply_note
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.foreground import Foreground
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
-from sotbus.lean_json import dumps
 from sotbus.machine.pinned_code import pin_code
 from sotbus.wire.fan_out import UNASKED, SendManyRequest
 from sotbus.wire.results import HELD, RETURNED
@@ -60,7 +60,7 @@ class Report:
             self.add_failure(copy)
             return
         if self._given.json:
-            output.answer(dumps({name: value for name, value in copy.sent.items() if name != "recipient"}))
+            output.answer(json.dumps({name: value for name, value in copy.sent.items() if name != "recipient"}))
         else:
             output.answer(format_result(copy.sent))
         self.add_notes(copy)

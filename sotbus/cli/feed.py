@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from itertools import chain, islice
 from typing import TYPE_CHECKING
@@ -21,7 +22,6 @@ from sotbus.errors import EX_FAILED, Refused, SotbusError
 from sotbus.feed.naming import Naming, format_route, format_time
 from sotbus.feed.reader import FeedReader
 from sotbus.feed.selection import NameMatcher, find_thread, split_name
-from sotbus.lean_json import dumps
 from sotbus.machine.pinned_code import pin_code
 from sotbus.plugin.own_node import own_node_name
 from sotbus.wire import message
@@ -160,7 +160,7 @@ class FeedPrinter:
         for data in first:
             self._measure(format_route(data))
         for data in chain(first, messages):
-            output.out(as_json(dumps(data).encode()) if self._as_json else self._format(data))
+            output.out(as_json(json.dumps(data).encode()) if self._as_json else self._format(data))
 
     def _measure(self, route: str) -> None:
         if layout.cells(route) <= WIDEST_ROUTE:

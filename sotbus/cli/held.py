@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,6 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.errors import SotbusError, UsageError
-from sotbus.lean_json import dumps
 from sotbus.text import SEPARATOR, ago
 from sotbus.wire.id_endings import choose_id, may_be_ending
 from sotbus.wire.operations import CancelHeldRequest, HeldRequest
@@ -81,7 +81,7 @@ def _cancel(node: NodeClient, message_id: str, given: Namespace) -> int:
 def _show(entry: HeldEntry, given: Namespace) -> None:
     age = ago(max(0, age_s(entry.at, time.time()) or 0))
     if given.json:
-        output.out(dumps(entry))
+        output.out(json.dumps(entry))
     elif entry.state == HELD:
         output.out(output.shown(f"  {entry.id}  {age:<8}  [{entry.from_}] {entry.text}"))
     else:

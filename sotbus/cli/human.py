@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
@@ -16,7 +17,6 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.display import caller
 from sotbus.errors import SotbusError
 from sotbus.label import ANONYMOUS
-from sotbus.lean_json import dumps
 from sotbus.top.needs import dismissal_line, pasteable_text
 from sotbus.wire.boxes import command_on
 from sotbus.wire.operations import DismissRequest
@@ -49,7 +49,7 @@ def run_human(given: Namespace) -> int:
             sent = inbox.reply(given.target, text)
         else:
             sent = inbox.reply(whole_id(client, given.target, as_person=True), text)
-        output.answer(dumps(sent) if given.json else format_result(sent))
+        output.answer(json.dumps(sent) if given.json else format_result(sent))
         if sent.recipient is not None and not given.json:
             output.err(output.shown(f"note: {sent.recipient.note}"))
     elif given.action == "log":
@@ -73,7 +73,7 @@ def _dismiss(node: NodeClient, name: str, given: Namespace) -> int:
         if given.json:
             output.json_error(error, name=name)
         return output.report(error)
-    output.answer(dumps(done) if given.json else dismissal_line(done))
+    output.answer(json.dumps(done) if given.json else dismissal_line(done))
     return 0
 
 
@@ -103,7 +103,7 @@ def _is_anonymous(message: InboxMessage) -> bool:
 def _show(message: InboxMessage, inbox: str, ages: Ages, given: Namespace, mark: str = "") -> None:
     """Print a message. Every line of its text is indented, so that none can pose as another message's heading."""
     if given.json:
-        output.out(as_json(dumps(message).encode()))
+        output.out(as_json(json.dumps(message).encode()))
         return
     remarks = f"{ages.of(message.at)}{', expired' * message.expired}{', a reply' * bool(message.re)}"
     remarks += f", written {message.written}{ages.of(message.written)}" if message.written else ""

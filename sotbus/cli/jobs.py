@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,6 @@ from sotbus.comm.session.record import load_own_record
 from sotbus.display import layout
 from sotbus.errors import SotbusError, UsageError
 from sotbus.jobs import cancellation, control, submission
-from sotbus.lean_json import dumps
 from sotbus.machine.installation import without_launcher
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import environ_at_start
@@ -81,7 +81,7 @@ def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
     """Print a new job's ID and log, and say who will be told of its end."""
     to = given.to or job.to
     if given.json:
-        output.answer(dumps(job))
+        output.answer(json.dumps(job))
     else:
         source = "" if job.source == "run" else f" ({job.source})"
         output.answer(f"{verb} job {job.id}: {job.name}{source}")
@@ -106,7 +106,7 @@ def run_jobs(given: Namespace) -> int:
     client = open_client()
     if given.action is None:
         jobs = make_node_client(client).jobs()
-        for line in map(dumps, jobs) if given.json else _listing(client, jobs):
+        for line in map(json.dumps, jobs) if given.json else _listing(client, jobs):
             output.out(output.shown(line))
         if not given.json:
             other_boxes.note_jobs(client)
@@ -117,7 +117,7 @@ def run_jobs(given: Namespace) -> int:
         try:
             job_id = named if isinstance(named, int) else canceller.number_of(named)
             job, done = _cancel(canceller, job_id) if given.action == "cancel" else _forget(client, job_id)
-            output.answer(dumps(job) if given.json else done)
+            output.answer(json.dumps(job) if given.json else done)
         except SotbusError as error:
             if len(given.ids) == 1:
                 raise

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 
 from sotbus.cli import output
@@ -12,7 +13,6 @@ from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.selection import select
 from sotbus.display import layout
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
-from sotbus.lean_json import dumps
 from sotbus.text import ago
 
 TYPE_CHECKING = False
@@ -41,7 +41,7 @@ def run_list(given: Namespace) -> int:
         names, omitted = select(agents, client.clock(), "all", given.name)
     rows = [_row(client, name, agents, me) for name in names]
     if given.json:
-        output.out(dumps(rows))
+        output.out(json.dumps(rows))
         return 0
     output.out(f"sot-comm agents  ({client.folder.registry}):")
     if not rows:
@@ -139,7 +139,7 @@ def run_whoami(given: Namespace) -> int:
         **_mail_facts(client),
     }
     if given.json:
-        output.out(dumps(facts | (output.error_fields(problem) if problem else {})))
+        output.out(json.dumps(facts | (output.error_fields(problem) if problem else {})))
     else:
         for name, value in facts.items():
             if value not in (None, ""):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 
 from sotbus import files
@@ -11,7 +12,6 @@ from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.errors import FolderError, NotHere
-from sotbus.lean_json import dumps
 from sotbus.machine.processes import ancestry
 from sotbus.text import ago
 from sotbus.wire import message
@@ -77,7 +77,7 @@ def as_json(line: bytes) -> str:
     text = line.replace(b"\0", b"").decode("utf-8").strip(" \t\r")
     if text.isascii() and text.isprintable():
         return text
-    return "".join(max(c, " ") if c < " " or message.shown(c) == c else dumps(c)[1:-1] for c in text)
+    return "".join(max(c, " ") if c < " " or message.shown(c) == c else json.dumps(c)[1:-1] for c in text)
 
 
 OLD_S = 600

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import json
 
 from sotbus.cli import messages, output, poll_page
 from sotbus.cli.context import open_client
@@ -11,7 +12,6 @@ from sotbus.comm.session.mail import Mailboxes, in_order, note_unfinished_read, 
 from sotbus.comm.session.outbox import touch
 from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError, UsageError
-from sotbus.lean_json import dumps
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
@@ -295,7 +295,7 @@ def run_unread(given: Namespace) -> int:
     boxes = messages.named_mailboxes(client, given.handle)
     total, count = boxes.totals(output.err)
     if given.json:
-        output.out(dumps({"handle": boxes[0].key, "total": total, "unread": count}))
+        output.out(json.dumps({"handle": boxes[0].key, "total": total, "unread": count}))
     else:
         output.out(f"{total} {count}")
     return 0

@@ -6,6 +6,7 @@ For a plain send to a handle, this process appends to the inbox itself and avoid
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 import time
@@ -15,7 +16,6 @@ from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.comm.registry.handles import is_handle
 from sotbus.errors import EX_FAILED, FILE_HINT, BadRequest, NeedsNode, NotHere, Refused, RegistryUnreadable, SotbusError
-from sotbus.lean_json import dumps
 from sotbus.text import quoted
 from sotbus.wire import message
 
@@ -209,7 +209,9 @@ def _append(outbox: Outbox, given: Namespace, to: str, text: str) -> str:
     if to[1:] == outbox.sender.handle:
         _note_own_handle(given, to)
     if given.json:
-        return dumps({"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}})
+        return json.dumps(
+            {"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}}
+        )
     return f"  filed -> {to}" if here else f"filed -> {to}"
 
 
@@ -238,7 +240,7 @@ def _through_node(client: Client, given: Namespace, to: str, text: str, notes: l
 
         notes.append(no_reply_note(sent))
     if given.json:
-        return dumps({name: value for name, value in sent.items() if name != "recipient"})
+        return json.dumps({name: value for name, value in sent.items() if name != "recipient"})
     if _is_for_handle(given, to):
         return f"filed -> {to}"
     if sent.unreachable:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import json
+
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.comm.session import work_state
-from sotbus.lean_json import dumps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,5 +30,5 @@ def run_status(given: Namespace) -> int:
         if not given.json:
             output.answer(output.shown(f"@{state['handle']} [{state['state']}] {summary}".rstrip()))
     if given.json:
-        output.answer(dumps(changed))
+        output.answer(json.dumps(changed))
     return 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from argparse import Namespace
@@ -14,7 +15,6 @@ from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.comm.registry import handles
 from sotbus.comm.session.autostart import ensure_node, make_node_client
 from sotbus.errors import EX_FAILED, SotbusError
-from sotbus.lean_json import dumps
 from sotbus.machine.installation import install_hint
 from sotbus.machine.pinned_code import pin_code
 from sotbus.top import needs
@@ -30,7 +30,7 @@ def run_top(given: Namespace) -> int:
     name = handles.check(given.name or next(handles.tiers("/top", client.box.declared_host)))
     ensure_node(client, RESPONSE_WAIT_S)
     if given.json:
-        output.out(output.shown(dumps(make_node_client(client).overview())))
+        output.out(output.shown(json.dumps(make_node_client(client).overview())))
     elif given.once or not (os.isatty(0) and os.isatty(1)) or os.environ.get("TERM") == "dumb":
         overview = make_node_client(client).overview()
         listed = needs.listing(overview.needs or [], output.terminal_width(1))

@@ -11,12 +11,12 @@ import os
 import select
 import time
 
-from sotbus import errors, lean_json  # a waiting send of 0.3.0 loads this file beside errors without FILE_HINT
-from sotbus.errors import BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
+from sotbus.errors import FILE_HINT, BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
 from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_credentials
 from sotbus.package import __version__
 from sotbus.text import bounded
 from sotbus.wire import message, subcodes
+from sotbus.wire.compact_json import encode_json
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
 from sotbus.wire.response import FILE_FAILED, read_response
 
@@ -273,13 +273,13 @@ def wait_for(request: Request[Any]) -> float:
 def encode(number: int, op: str, payload: Mapping[str, Any]) -> bytes:
     """Encode a request as a frame. *Errors*: BadRequest, TooLarge."""
     try:
-        data = f'{{"v":1,"id":{number},"kind":"req","op":"{op}","payload":{lean_json.encode(payload)}}}\n'.encode()
+        data = encode_json({"v": 1, "id": number, "kind": "req", "op": op, "payload": payload}).encode() + b"\n"
     except ValueError as error:  # a lone surrogate, NaN
-        raise BadRequest("the request is not valid Unicode or JSON; nothing was sent", hint=errors.FILE_HINT) from error
+        raise BadRequest("the request is not valid Unicode or JSON; nothing was sent", hint=FILE_HINT) from error
     if len(data) > MAX_FRAME_BYTES:
         raise TooLarge(
             f"too_large: the request has {len(data)} bytes, but the limit is {MAX_FRAME_BYTES}; nothing was sent",
-            hint=errors.FILE_HINT,
+            hint=FILE_HINT,
         )
     return data
 

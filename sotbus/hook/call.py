@@ -10,13 +10,13 @@ file because there may be no node to log for them, and agent programs hide a hoo
 from __future__ import annotations
 
 import _thread
+import json
 import os
 import sys
 import time
 
 from sotbus.comm.folder import make_folders, open_regular, write_whole
 from sotbus.comm.session.self_file import row_leaf
-from sotbus.lean_json import decode_json
 from sotbus.machine import harnesses
 from sotbus.wire.message import shown, stamp
 
@@ -195,7 +195,7 @@ def read_input(fd: int, note: Callable[[str], None]) -> tuple[Mapping[str, Any],
         while len(data) <= MAX_INPUT_BYTES and (more := os.read(fd, 1 << 20)):
             data += more
         if len(data) <= MAX_INPUT_BYTES:
-            given = decode_json(data)
+            given = json.loads(data)
     except (OSError, ValueError, RecursionError) as error:
         note(f"cannot read the hook's input: {error}")
     else:

@@ -6,11 +6,11 @@ command without a session has no ``XDG_RUNTIME_DIR``, and logging out removes a 
 
 from __future__ import annotations
 
+import json
 import os
 import stat
 
 from sotbus.errors import FolderError
-from sotbus.lean_json import Decoder
 from sotbus.machine import system
 
 TYPE_CHECKING = False
@@ -140,7 +140,7 @@ def _read_lock_file(lock_file: str, host: str = "") -> tuple[str, str]:
     try:
         fd = os.open(lock_file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
-            record = Decoder(parse_constant=float).decode(os.read(fd, LOCK_FILE_BYTES).decode())
+            record = json.loads(os.read(fd, LOCK_FILE_BYTES))
         finally:
             os.close(fd)
         served, path = record["comm_home"], record["socket"]

@@ -5,12 +5,13 @@ It imports nothing slow, because every run of ``sotbus hook`` loads it.
 
 from __future__ import annotations
 
+import json
 import os
 
-from sotbus.lean_json import dumps, encode_json
 from sotbus.machine.harnesses import runs_program
 from sotbus.plugin import wording
 from sotbus.plugin.hook_events import HOOK_EVENTS
+from sotbus.wire.compact_json import encode_json
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -197,7 +198,7 @@ class BaseHarness:
     def answer(self, event: str, text: str) -> str:
         if not text or event not in ("start", "tool", "turn-end"):
             return ""
-        return dumps({"text": text})
+        return json.dumps({"text": text})
 
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         """Return a hook's output about mail. It replaces :meth:`answer` for a call whose input has ``shows_text``.
@@ -205,7 +206,7 @@ class BaseHarness:
         :param summary: a line for the person.
         :param token: the word that identifies the mail in ``text``, or ``""`` if the agent must poll.
         """
-        return dumps({"text": text, "summary": summary} | ({"offer": token} if token else {}))
+        return json.dumps({"text": text, "summary": summary} | ({"offer": token} if token else {}))
 
     def has_shown(self, transcript: str, token: str) -> bool:
         """Return whether the transcript file shows that the model has responded to a text with this token."""

@@ -16,6 +16,7 @@ from typing import Any
 
 from sotbus.errors import BadRequest
 from sotbus.text import bounded
+from sotbus.wire.compact_json import encode_json
 from sotbus.wire.frame_lines import MAX_BLOB_BYTES, MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
 from sotbus.wire.message import is_deeper
 
@@ -91,11 +92,6 @@ def _parse_fraction(text: str) -> float:
 def _reject_constant(text: str) -> Any:
     raise JSONError(f"{text} is not JSON")
 
-
-encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
-"""Encode a value as compact JSON, reusing one encoder (json.dumps would build one per call). *Errors*: ValueError for
-NaN.
-"""
 
 _decoder = json.JSONDecoder(
     object_pairs_hook=_parse_object, parse_float=_parse_fraction, parse_constant=_reject_constant

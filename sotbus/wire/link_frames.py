@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 
 from sotbus.errors import FILE_HINT, BadRequest
 from sotbus.text import quoted
-from sotbus.wire.frames import JSONError, encode_json, parse_json
+from sotbus.wire.compact_json import encode_json
+from sotbus.wire.frames import JSONError, parse_json
 
 VERSION = 1
 

@@ -6,13 +6,13 @@ mailbox's owner.
 
 from __future__ import annotations
 
+import json
 import time
 from codecs import BOM_UTF8
 
-from sotbus import lean_json
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
-from sotbus.lean_json import Decoder, encode_string
 from sotbus.text import quoted
+from sotbus.wire.compact_json import encode_json
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -375,13 +375,11 @@ def encode(
     :param via: the node that forwarded the message; ``""`` if the sender is on this box.
     :param more: the message's other ``FIELDS`` and any that a node adds, as JSON values.
     """
-    quote = encode_string
-    line = f'{{"from":{quote(sender)},"to":{quote(to)},"repo":{quote(repo)},"msg":{quote(text)},"ts":{quote(ts)}'
+    line: dict[str, object] = {"from": sender, "to": to, "repo": repo, "msg": text, "ts": ts}
     if message_id is not None or via or more:
         fields = {"id": message_id, **more, "via": via}
-        pairs = [f'"{key}":{lean_json.encode(value)}' for key, value in fields.items() if value]
-        line += f',"sotbus":{{{",".join(pairs)}}}'
-    return f"{line}}}\n".encode()
+        line["sotbus"] = {key: value for key, value in fields.items() if value}
+    return encode_json(line).encode() + b"\n"
 
 
 def _refuse_constant(text: str) -> object:
@@ -393,7 +391,7 @@ def _integer(text: str) -> int | float:
     return int(text) if len(text) < 4000 else float(text)
 
 
-_decoder = Decoder(parse_constant=_refuse_constant, parse_int=_integer)
+_decoder = json.JSONDecoder(parse_constant=_refuse_constant, parse_int=_integer)
 
 
 def parse(line: bytes) -> dict[str, Any] | None:
@@ -413,8 +411,6 @@ def parse(line: bytes) -> dict[str, Any] | None:
         if line.count(b"{") + line.count(b"[") > MAX_DEPTH and is_deeper(value, MAX_DEPTH):
             return None
         if b"\\u" in line:
-            import json
-
             json.dumps(value, ensure_ascii=False).encode("utf-8")
     except (ValueError, RecursionError):
         return None

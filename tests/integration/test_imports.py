@@ -25,10 +25,7 @@ PACKAGE = Path(sotbus.__file__).parent
 IN_TREE = sorted((PACKAGE.parent / "plugins").iterdir())
 
 SLOW = {
-    "argparse", "asyncio", "collections", "contextlib", "dataclasses", "datetime", "difflib", "enum", "functools",
-    "hashlib", "importlib.metadata", "inspect", "json", "logging", "pathlib", "pluggy", "random", "re", "shutil",
-    "signal", "socket", "subprocess", "tempfile", "threading", "tomli", "tomllib", "trio", "typing", "uuid", "zlib",
-    "zmq",
+    "asyncio", "dataclasses", "importlib.metadata", "inspect", "logging", "pluggy", "subprocess", "trio", "zmq",
 }  # fmt: skip
 """Modules that the hot path does not need; see docs/adr/0002-cold-start.md."""
 

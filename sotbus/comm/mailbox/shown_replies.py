@@ -14,6 +14,7 @@ is a mark that matches no line.
 
 from __future__ import annotations
 
+import json
 import os
 import zlib
 
@@ -22,7 +23,6 @@ from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.mailbox.blocks import end_of_last_line, lines_backwards, newlines_between
 from sotbus.errors import SotbusError
 from sotbus.files import error_reason
-from sotbus.lean_json import dumps
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -91,7 +91,7 @@ def mark_for(message_id: object, ts: object) -> bytes:
 
     It includes the time as well as the message ID, because a sender can reuse an ID after a prune.
     """
-    return dumps([message_id, ts]).encode()
+    return json.dumps([message_id, ts]).encode()
 
 
 def _parse_mark(line: bytes) -> bytes:

@@ -5,10 +5,11 @@ Key order, unknown fields and the digits of numbers are kept.
 
 from __future__ import annotations
 
+import json
 import marshal
 from codecs import BOM_UTF8
 
-from sotbus.lean_json import Decoder, encode_string
+from sotbus.wire.compact_json import encode_json
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ def _constant(text: str) -> object:
     raise NotARegistryError(f"{text} is not JSON")
 
 
-_decoder = Decoder(parse_float=Number, parse_int=_integer, parse_constant=_constant)
+_decoder = json.JSONDecoder(parse_float=Number, parse_int=_integer, parse_constant=_constant)
 
 
 def parse(data: bytes) -> dict[str, Any]:
@@ -123,7 +124,7 @@ class RegistryText:
 
         Return None if the entry is missing, or if the layout does not allow a text search (see :attr:`is_plain`).
         """
-        name = f"\n    {encode_string(handle)}: ".encode("utf-8", "surrogatepass")
+        name = f"\n    {encode_json(handle)}: ".encode("utf-8", "surrogatepass")
         start = self.data.find(name + b"{\n", start) if self.is_plain else -1
         if start < 0:
             return None
@@ -234,7 +235,7 @@ def _serialize_top_level(document: dict[str, Any]) -> bytes:
 
 def _encode_entry(handle: str, entry: Any) -> bytes:
     """Encode an entry together with its handle, indented as in the registry."""
-    return _encoded(f"\n    {encode_string(handle)}: " + _encode_value(entry, "\n    "))
+    return _encoded(f"\n    {encode_json(handle)}: " + _encode_value(entry, "\n    "))
 
 
 def _encoded(text: str) -> bytes:
@@ -246,14 +247,9 @@ def _encoded(text: str) -> bytes:
 
 def _encode_value(value: Any, newline: str) -> str:
     """Encode a value as indented JSON. ``newline`` is a line feed plus the indentation of the value's first line."""
-    if isinstance(value, str):
-        return encode_string(value)
     if isinstance(value, dict):
         inner = newline + "  "
-        members = [
-            f"{encode_string(key)}: {encode_string(item) if type(item) is str else _encode_value(item, inner)}"
-            for key, item in value.items()
-        ]
+        members = [f"{encode_json(key)}: {_encode_value(item, inner)}" for key, item in value.items()]
         return "{" + inner + ("," + inner).join(members) + newline + "}" if members else "{}"
     if isinstance(value, list):
         inner = newline + "  "
@@ -261,10 +257,4 @@ def _encode_value(value: Any, newline: str) -> str:
         return "[" + inner + ("," + inner).join(items) + newline + "]" if items else "[]"
     if isinstance(value, Number):
         return value.text
-    if value is None or isinstance(value, bool):
-        return "null" if value is None else "true" if value else "false"
-    if isinstance(value, int):
-        return str(value)
-    import json
-
-    return json.dumps(value, allow_nan=False)
+    return encode_json(value)

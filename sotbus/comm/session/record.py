@@ -9,6 +9,7 @@ and chooses its ID.
 
 from __future__ import annotations
 
+import json
 import os
 import time
 
@@ -18,7 +19,6 @@ from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.conversation import conversation_uuid, format_uuid4, named_in
 from sotbus.errors import RegistryUnreadable
-from sotbus.lean_json import Decoder, dumps
 from sotbus.machine.processes import ProcessId, is_alive, pid_namespace
 
 TYPE_CHECKING = False
@@ -362,7 +362,7 @@ class RecordReader:
 
 def _parse(data: bytes) -> Record | None:
     try:
-        stored = Decoder(parse_constant=float).decode(data.decode("ascii"))
+        stored = json.loads(data.decode("ascii"))
     except (ValueError, RecursionError):
         return None
     if not isinstance(stored, dict):
@@ -385,7 +385,7 @@ def write(path: str, record: Record, *, sweeps: bool = True) -> None:
     """
     import errno
 
-    data = dumps(vars(record)).encode()
+    data = json.dumps(vars(record)).encode()
     try:
         make_folders(os.path.dirname(path))
         replace_file(path, data, sweeps=sweeps)

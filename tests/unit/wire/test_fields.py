@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from sotbus import lean_json
 from sotbus.errors import BadRequest
+from sotbus.wire.compact_json import encode_json
 from sotbus.wire.fields import convert
 from sotbus.wire.operations import AckRequest, RegisterRequest, RepliesRequest, RowRequest, SendRequest
 from sotbus.wire.results import MailboxStatus, Replies, SendResult
@@ -60,11 +60,11 @@ def test_an_invalid_result_is_rejected(payload):
         SendResult.read(payload)
 
 
-def test_payloads_are_encoded_as_json_encodes_them():
+def test_payloads_are_encoded_as_compact_strict_json():
     value = {"a\n": [1, -0.5, 1e-7, None, True, False, '☃"\x1b'], "b": {}}
-    assert lean_json.encode(value) == json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    assert encode_json(value) == r'{"a\n":[1,-0.5,1e-07,null,true,false,"☃\"\u001b"],"b":{}}'
     with pytest.raises(ValueError):
-        lean_json.encode(float("inf"))
+        encode_json(float("inf"))
 
 
 def test_the_values_of_a_mapping_are_typed():
