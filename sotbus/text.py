@@ -11,16 +11,71 @@ MAX_QUOTED = 64
 SEPARATOR = " · "
 """The separator between a sender's label and its address."""
 
+LOOKALIKE_CATEGORIES = ("Cf", "Pd", "Pe", "Pf", "Pi", "Po", "Ps", "Sk", "Sm", "Zl", "Zp", "Zs")
+"""The Unicode categories of invisible characters, dashes, quotes, other punctuation, signs and spaces."""
+
+
+class UndecodableTextError(UnicodeDecodeError):
+    """Bytes that are not text in their encoding. The message names the line and the remedy, and quotes no content."""
+
+    @property
+    def line(self) -> int:
+        """Return the number of the line with the first invalid byte, starting at 1."""
+        return self.object[: self.start].decode(self.encoding).count("\n") + 1
+
+    def __str__(self) -> str:
+        if self.encoding != "utf-8":
+            return f"line {self.line} is not valid UTF-16; save it as UTF-8"
+        return f"line {self.line} is not valid UTF-8, and may be Windows-1252 (ANSI); save it as UTF-8"
+
 
 def decode_text(data: bytes) -> str:
     """Decode a file or stream that a person wrote: UTF-8, or whatever its byte order mark says, without that mark.
 
-    *Errors*: UnicodeDecodeError.
+    *Errors*: UndecodableTextError.
     """
+    return _decode(data)[0]
+
+
+def encode_like(original: bytes, text: str) -> bytes:
+    """Encode the edited text of a file with the encoding and the byte order mark of its ``original`` content."""
+    old_text, encoding = _decode(original)
+    mark = original.removesuffix(old_text.encode(encoding))
+    return mark + text.encode(encoding)
+
+
+def _decode(data: bytes) -> tuple[str, str]:
+    """Decode as :func:`decode_text` does, and also return the name of the codec."""
     import webencodings
 
-    text, _encoding = webencodings.decode(data, "utf-8", errors="strict")
-    return text
+    try:
+        text, encoding = webencodings.decode(data, "utf-8", errors="strict")
+    except UnicodeDecodeError as error:
+        raise UndecodableTextError(*error.args) from None
+    return text, encoding.codec_info.name
+
+
+def lookalike_note(text: str) -> str:
+    """Name the first character that only looks like ASCII, or cannot be seen, as a clause to append to an error.
+
+    Word processors and web pages put in such quotes, spaces and dashes. Return ``""`` if the text has none.
+    """
+    import unicodedata
+
+    for character in text:
+        if not character.isascii() and unicodedata.category(character) in LOOKALIKE_CATEGORIES:
+            name = unicodedata.name(character).lower()
+            return f"; it contains {quoted(character)} (U+{ord(character):04X}, {name}), which is not plain ASCII"
+    return ""
+
+
+def syntax_error(error: Exception) -> str:
+    """Format the error of a TOML or JSON parser, and name a character on its line that only looks like ASCII."""
+    document: str = getattr(error, "doc", "")
+    position: int = getattr(error, "pos", 0)
+    line = document.split("\n")[document.count("\n", 0, position)]
+    at_fault = document[position : position + 1]
+    return f"{error}{lookalike_note(at_fault + line)}"
 
 
 def quoted(value: object) -> str:

@@ -1,4 +1,4 @@
-"""Editing of a JSON, TOML or YAML settings file that preserves the rest of its text, its mode and any link to it."""
+"""Editing of a JSON, TOML or YAML settings file that preserves its other text, its encoding, mode and links."""
 
 from __future__ import annotations
 
@@ -19,10 +19,9 @@ from sotbus.config.syntax.toml_text import TomlSyntax
 from sotbus.errors import ConfigError
 from sotbus.files import read_regular
 from sotbus.machine import system
+from sotbus.text import decode_text, encode_like, syntax_error
 
 T = TypeVar("T")
-
-BOM = "\ufeff"
 
 READ_ONLY = (errno.EROFS, errno.EACCES, errno.EPERM)
 
@@ -66,8 +65,8 @@ def edit(
     """
     syntax = _syntax(suffix or path)
     with _explained(path):
-        original = _read_with_bom(path)
-        text = original.removeprefix(BOM)
+        original = _read_bytes(path)
+        text = decode_text(original)
         old = plain(syntax.loads(text))
         result = change(new := plain(old))
         new = plain(new)
@@ -83,7 +82,7 @@ def edit(
             baseline.note_file(text)
         final = baseline.restore_file(edited) if baseline and not new else edited
         try:
-            _save(path, syntax, final, original.removesuffix(text))
+            _save(path, syntax, final, original)
         except OSError as error:
             if error.errno in READ_ONLY:
                 raise ManualEditError(f"{path} is read-only", _instructions(path, syntax, old, new)) from error
@@ -126,15 +125,20 @@ def discard(document: Any, keys: Sequence[str]) -> None:
 
 def read(path: str) -> str:
     """Return a file's text, or ``""`` if it is missing. *Errors*: OSError, ValueError."""
-    return _read_with_bom(path).removeprefix(BOM)
+    return decode_text(_read_bytes(path))
 
 
 def write(path: str, text: str) -> None:
-    """Write text to a new file, sync it to disk, and rename it over ``path``, following symlinks. *Errors*: OSError.
+    """Write text as UTF-8; see :func:`write_bytes`. *Errors*: OSError."""
+    write_bytes(path, text.encode())
+
+
+def write_bytes(path: str, data: bytes) -> None:
+    """Write data to a new file, sync it to disk, and rename it over ``path``, following symlinks. *Errors*: OSError.
 
     A file that cannot be replaced, or has other hard links, is overwritten in place. That is not atomic.
     """
-    target, data = Path(os.path.realpath(path)), text.encode()
+    target = Path(os.path.realpath(path))
     if not (target.is_file() and target.stat().st_nlink > 1):
         try:
             _replace(target, data)
@@ -160,7 +164,9 @@ def _explained(path: str) -> Iterator[None]:
     except OSError as error:
         raise ConfigError(f"{path} cannot be used: {error.strerror}", hint="fix that and try again") from error
     except (ValueError, TypeError, AttributeError, RecursionError) as error:
-        raise ConfigError(f"{path} has unexpected content: {error}", hint="fix the file and try again") from error
+        raise ConfigError(
+            f"{path} has unexpected content: {syntax_error(error)}", hint="fix the file and try again"
+        ) from error
 
 
 def _instructions(path: str, syntax: Syntax, old: Any, new: Any) -> list[str]:
@@ -168,21 +174,21 @@ def _instructions(path: str, syntax: Syntax, old: Any, new: Any) -> list[str]:
     return [line for title, part in parts if part for line in (title, *syntax.dumps(part).rstrip().split("\n"))]
 
 
-def _read_with_bom(path: str) -> str:
+def _read_bytes(path: str) -> bytes:
     try:
-        return read_regular(path, follow=True).decode()
+        return read_regular(path, follow=True)
     except FileNotFoundError:
-        return ""
+        return b""
 
 
-def _save(path: str, syntax: Syntax, text: str | None, bom: str) -> None:
+def _save(path: str, syntax: Syntax, text: str | None, original: bytes) -> None:
     """Write a file, or delete it if ``text`` is None. A symlink or a mount point is emptied instead of deleted."""
     if os.path.exists(path) and not os.access(path, os.W_OK):  # replacing it would override the user's choice
         raise OSError(errno.EACCES, os.strerror(errno.EACCES))
     if text is None and not os.path.islink(path):
         remove_quietly(path)
     if text is not None or os.path.lexists(path):
-        write(path, bom + (syntax.dumps({}) if text is None else text))
+        write_bytes(path, encode_like(original, syntax.dumps({}) if text is None else text))
 
 
 def _replace(target: Path, data: bytes) -> None:

@@ -11,12 +11,12 @@ import hashlib
 import os
 import stat
 import time
-from codecs import BOM_UTF8
 
 from sotbus.comm.folder import remove_quietly, sync_folder, write_synced
 from sotbus.config.peers import KEY_CHARACTERS, is_public_key
 from sotbus.errors import BadRequest
 from sotbus.files import read_to_end
+from sotbus.text import UndecodableTextError, decode_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -133,9 +133,9 @@ def _parse(path: str, data: bytes) -> KeyPair:
     """Parse a key file. *Errors*: KeyFileError, which never quotes the content."""
     keys: dict[str, str] = {}
     try:
-        lines = data.removeprefix(BOM_UTF8).decode("ascii").splitlines()
-    except UnicodeDecodeError:
-        lines = []
+        lines = decode_text(data).splitlines()
+    except UndecodableTextError as error:
+        raise KeyFileError(f"the key file {path} is invalid: {error}") from None
     for line in lines:
         if not line.strip() or line.startswith("#"):
             continue

@@ -10,6 +10,7 @@ from sotbus.comm.lock.managers import acquire
 from sotbus.config import documents
 from sotbus.config.peers import KEYS, TABLE, Peer, read_bytes, validate
 from sotbus.errors import ConfigError
+from sotbus.text import decode_text, encode_like
 
 LOCK_WAIT_S = 5.0
 """How long an edit waits for the file's lock, in seconds. Another edit holds it for milliseconds."""
@@ -40,13 +41,13 @@ def _replace(path: str, name: str, new: Peer | None) -> Peer | None:
         if _content(old) == _content(new):
             return old
         try:
-            text = _edited(data.decode("utf-8-sig"), old, new)
+            text = _edited(decode_text(data), old, new)
         except ValueError as error:
             raise ConfigError(f"{path}: {error}; nothing was changed") from error
         if problems := validate(path, text.encode("utf-8", "replace"))[1]:
             raise ConfigError(f"{problems[0].text}; nothing was changed")
         try:
-            documents.write(path, text)
+            documents.write_bytes(path, encode_like(data, text))
         except OSError as error:
             raise ConfigError(f"{path}: cannot be written: {error.strerror or error}; nothing was changed") from error
     return old
@@ -67,7 +68,7 @@ def _edited(text: str, old: Peer | None, new: Peer | None) -> str:
 
 
 def peer_table(peer: Peer) -> dict[str, Any]:
-    """Return a peer's TOML table. Optional keys at their default are omitted, so that older releases can read it."""
+    """Return a peer's TOML table. Optional keys at their default are omitted."""
     given = {key: getattr(peer, key) for key in KEYS}
     return {
         key: list(value) if isinstance(value, tuple) else value

@@ -5,9 +5,8 @@ It serves the config file, its plugin tables and the peers file, and is imported
 
 from __future__ import annotations
 
-from codecs import BOM_UTF8
-
 from sotbus.config.key import MAX_SHOWN, NAME_CHARACTERS
+from sotbus.text import UndecodableTextError, decode_text, lookalike_note, syntax_error
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -53,7 +52,7 @@ def parse(file: str, data: bytes, cache: DocumentCache | None = None) -> tuple[s
     :param cache: stores the document for the next command.
     """
     try:
-        text = data.removeprefix(BOM_UTF8).decode("utf-8")  # some editors put a byte order mark first
+        text = decode_text(data)
         document = cache.read(data) if cache is not None else None
         if document is None:
             import tomli
@@ -62,11 +61,11 @@ def parse(file: str, data: bytes, cache: DocumentCache | None = None) -> tuple[s
             if cache is not None:
                 cache.write(data, document, is_secret)
         return text, document
-    except UnicodeDecodeError as error:
-        return Problem(file, data.count(b"\n", 0, error.start) + 1, f"invalid UTF-8 at byte {error.start}")
+    except UndecodableTextError as error:
+        return Problem(file, error.line, str(error))
     except (RecursionError, ValueError) as error:
         line = getattr(error, "lineno", None)  # a RecursionError has none
-        return Problem(file, line if isinstance(line, int) else None, f"invalid TOML: {error}")
+        return Problem(file, line if isinstance(line, int) else None, f"invalid TOML: {syntax_error(error)}")
 
 
 class TableReader:
@@ -107,7 +106,7 @@ class TableReader:
             return {key.attribute: key.read(value)}
         except ValueError as error:
             found = "is invalid (value not shown)" if is_secret(key.name) else f"is {shown(value)}"
-            self.wrong(path, f"{title} {found}; expected {error}")
+            self.wrong(path, f"{title} {found}; expected {error}{lookalike_note(_strings(value))}")
             return {}
 
     def table(self, path: Path, header: str, table: object, keys: Mapping[str, Key]) -> dict[str, Any]:
@@ -124,12 +123,20 @@ class TableReader:
                 values |= self.value((*path, name), f"{header} {name}", keys[name], value)
             else:
                 instead = self._elsewhere(name) or nearest(name, keys)
-                self.wrong((*path, name), f"{header} has no key {quoted(name)}{instead}", is_unknown=True)
+                self.wrong(
+                    (*path, name), f"{header} has no key {quoted(name)}{lookalike_note(name)}{instead}", is_unknown=True
+                )
         # Report missing keys only if no key is unknown, or a misspelt key would be reported twice.
         for key in keys.values() if set(table) <= set(keys) else ():
             if key.required and key.name not in table:
                 self.wrong(path, f"{header} is missing the key {key.name!r}; expected {expected_value(key)}")
         return values
+
+
+def _strings(value: object) -> str:
+    """Return the text of a string, or of the strings in a list."""
+    items = value if isinstance(value, list) else [value]
+    return "".join(item for item in items if isinstance(item, str))
 
 
 def expected_value(key: Key) -> str:

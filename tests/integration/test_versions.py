@@ -21,7 +21,7 @@ PROJECT = tomli.loads((versions.ROOT / "pyproject.toml").read_text())["project"]
 
 def test_every_dependency_has_a_minimum_version_and_the_trio_check_agrees() -> None:
     pins = dict(pin.split("==", 1) for pin in versions.oldest(PROJECT["dependencies"]))
-    assert pins.keys() == {"pluggy", "psutil", "pyyaml", "pyzmq", "shtab", "tomli", "tomlkit", "trio"}
+    assert pins.keys() == {"pluggy", "psutil", "pyyaml", "pyzmq", "shtab", "tomli", "tomlkit", "trio", "webencodings"}
     assert pins["trio"] == ".".join(map(str, OLDEST_TRIO))
     with pytest.raises(ValueError, match="'trio' in pyproject"):
         versions.oldest(["trio"])

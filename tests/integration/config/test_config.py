@@ -210,7 +210,7 @@ def test_each_mistake_names_line_table_key_and_what_was_expected(file: Path, tex
         (b"x = 1\nx = 2\n", ":2: invalid TOML: Cannot overwrite a value"),
         (b"x = " + b"9" * 5000, ": invalid TOML: Exceeds the limit"),
         (b"x = " + b"[" * 5000, ": invalid TOML: "),
-        (b"# a\n# \xff\n", ":2: invalid UTF-8 at byte 6"),
+        (b"# a\n# \xff\n", ":2: line 2 is not valid UTF-8"),
         (b"# bell \x07\n", ":1: invalid TOML: Found invalid character"),
         (b"# cr \r\n#\r", ":2: invalid TOML: Found invalid character"),
     ],

@@ -8,7 +8,6 @@ import os
 import re
 import shlex
 import stat
-from codecs import BOM_UTF8
 from collections.abc import Callable
 from pathlib import Path
 
@@ -49,7 +48,7 @@ def test_keys_new_writes_a_matching_pair_to_a_private_file(folder: Path, capsys:
     assert stat.S_IMODE(folder.stat().st_mode) == 0o700
     assert os.listdir(folder) == ["vm.key"]
     pair = key_file.load_key_pair(str(path))
-    path.write_bytes(BOM_UTF8 + path.read_bytes())  # as some editors do
+    path.write_bytes(path.read_text().encode("utf-16"))  # as PowerShell saves it
     assert key_file.load_key_pair(str(path)).secret == pair.secret
     assert zmq.curve_public(pair.secret.encode()).decode() == pair.public
     said = capsys.readouterr()

@@ -219,15 +219,40 @@ def test_a_wrong_key_is_not_repeated_in_the_error(path: Path) -> None:
         assert secret not in str(caught.value)
 
 
-def test_a_byte_order_mark_is_ignored(path: Path) -> None:
-    written(path, '\ufeff[peers."ann.labhost"]\npublic_key = "%s"\n' % ("0" * 40))
-    assert [peer.name for peer in peers.read(str(path))] == ["ann.labhost"]
-
-
-def test_invalid_utf8_is_reported_with_its_line(path: Path) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_file_with_a_byte_order_mark_is_read_and_edited_without_loss(path: Path, encoding: str) -> None:
+    original = f'\ufeff# Zoë\r\n[peers."ann.labhost"]\r\npublic_key = "{ONE}"\r\n'.encode(encoding)
     written(path, "")
-    path.write_bytes(b"# one\n\xff\n")
-    with pytest.raises(ConfigError, match="vm\\.peers\\.toml:2: invalid UTF-8 at byte 6"):
+    path.write_bytes(original)
+    peers_edit.put(str(path), Peer("bob", "desk", TWO))
+    assert [peer.name for peer in peers.read(str(path))] == ["ann.labhost", "bob.desk"]
+    peers_edit.remove(str(path), "bob.desk")
+    assert path.read_bytes() == original
+
+
+def test_windows_1252_is_reported_with_its_line(path: Path) -> None:
+    written(path, "")
+    path.write_bytes("# one\n# Zoë\n".encode("cp1252"))
+    with pytest.raises(ConfigError, match=r"vm\.peers\.toml:2: .*not valid UTF-8.*Windows-1252"):
+        peers.read(str(path))
+
+
+@pytest.mark.parametrize(
+    ("line", "named"),
+    [
+        ("role = \u201cpeer\u201d", "U.201C, left double quotation mark"),
+        ('role = "peer\u201d', "U.201D, right double quotation mark"),
+        ("role = \u201epeer\u201c", "U.201E"),
+        ('role\xa0= "peer"', "U.00A0, no-break space"),
+        ('role = "peer\u200b"', "U.200B, zero width space"),
+        ('allow = ["a\u2013b"]', "U.2013, en dash"),
+        ("role = \u22121", "U.2212, minus sign"),
+        ('role \uff1d "peer"', "U.FF1D"),
+    ],
+)
+def test_a_character_that_only_looks_like_ascii_is_named(path: Path, line: str, named: str) -> None:
+    written(path, f'[peers."ann.labhost"]\npublic_key = "{ONE}"\n{line}\n')
+    with pytest.raises(ConfigError, match=f":3: .*{named}"):
         peers.read(str(path))
 
 
