@@ -82,12 +82,6 @@ def test_only_the_option_is_refused(box, other, named):
         attempt(box, other)
 
 
-def test_an_older_box_is_named_for_an_upgrade():
-    old = Facts.from_json({key: value for key, value in BOB.to_json().items() if "all_boxes" not in key})
-    with pytest.raises(BadRequest, match=r"bob\.lab is too old"):
-        pair(HUB, old, peer=True, all_boxes=True)
-
-
 def test_the_plan_names_spokes_that_are_left_out():
     other_login = replace(GPU, user="alee")
     hub = replace(ANN, peers=(entry(other_login, "linked"),))

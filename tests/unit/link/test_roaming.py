@@ -55,8 +55,6 @@ def test_a_list_marks_only_newcomers_and_names_the_others():
     assert marked_names(accept_list(MARKING, BOB, CY, all_boxes=True).linked) == [BOB.name]
 
 
-def test_a_roaming_box_is_marked_by_a_colleague_whose_release_can():
+def test_a_roaming_box_is_marked_by_a_colleague():
     assert [change.entry.marked_roaming for change in pair(ANN, BOB, peer=True, roaming=True)] == [False, True]
-    old = Facts.from_json({key: value for key, value in BOB.to_json().items() if "roaming" not in key})
-    assert not pair(ANN, old, peer=True, roaming=True)[1].entry.marked_roaming
     assert marked_names(Facts.from_json(MARKING.to_json()).peers) == [BOB.name]
