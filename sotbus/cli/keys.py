@@ -21,7 +21,7 @@ from sotbus.config import loader as configuration
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
 from sotbus.link.config_edit import DEFAULT
-from sotbus.link.planning import GRANTS, HOLD
+from sotbus.link.planning import GRANTS
 from sotbus.machine.mounts import find_mount
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
@@ -297,9 +297,8 @@ def _trust_advice(here: NodeKeyContext, public: str) -> Iterator[str]:
     if public or not identity:
         yield f"to trust this node manually, run on {where}:"
         yield f"  {shlex.join([*words, *here.grant_words()])}"
-        yield f"if both boxes are yours, add: --same-user --hold {HOLD}"
+        yield "if both boxes are yours, add: --same-user"
         yield "  without --same-user, 'sotbus recipients' and 'top' on a spoke omit your other spokes"
-    yield f"  without --hold {HOLD}, mail fails while this node is unreachable, instead of waiting"
     if role is None:
         yield "  this box has no hub, so no mail to @handles crosses the link; 'sotbus link' sets one up"
         return

@@ -189,7 +189,7 @@ def _address_mailboxes(client: Client) -> tuple[list[Mailbox], list[str]]:
     state, is_published = find_state_folder(client)
     if not is_published:  # the default state folder may be another comm folder's
         return [], []
-    persons = {HUMAN, (client.settings.human_inbox or "").partition("@")[0].lower()}
+    persons = {HUMAN, client.settings.human_inbox.partition("@")[0].lower()}
     boxes: list[Mailbox] = []
     files: list[str] = []
     for kind in (INSTANCE, SERVICE):

@@ -73,8 +73,11 @@ MAX_ADDRESS = 1024
 
 OTHERS_WRITE = 0o022
 
+HOLD = "7d"
+"""How long a node holds mail for an unreachable peer by default. That covers a laptop that sleeps for a week."""
+
 NO_HOLD = "off"
-"""The value of ``hold`` that turns holding off. Unlike a missing key, ``sotbus link`` leaves it as it is."""
+"""The value of ``hold`` that turns holding off."""
 
 MAX_HOLD_DAYS = 365
 
@@ -195,7 +198,8 @@ class Peer:
     states_view: bool = field(default=False, compare=False, repr=False)
     """Whether the entry has the key ``view``. Without it, another user's identity is outside the view."""
     hold: str | None = field(
-        default=None, metadata=_key(_hold, "how long mail waits here while the peer is unreachable, such as 7d, or off")
+        default=None,
+        metadata=_key(_hold, f"how long mail waits here while the peer is unreachable, or off (default: {HOLD})"),
     )
     via: str | None = field(
         default=None, metadata=_key(_via, "the transport plugin of this link, such as ssh, if it uses no public key")
@@ -242,9 +246,14 @@ class Peer:
         return not (self.view or is_server)
 
     @property
+    def hold_time(self) -> str:
+        """The value of ``hold`` that is in effect."""
+        return self.hold or HOLD
+
+    @property
     def hold_s(self) -> float:
         """The seconds for which this node holds mail that cannot reach the peer; 0 if such mail fails at once."""
-        return 0.0 if self.hold in (None, NO_HOLD) else duration_s(str(self.hold))
+        return 0.0 if self.hold == NO_HOLD else duration_s(self.hold_time)
 
     def may(self, right: str) -> bool:
         """Return whether this node grants the peer a right, which is one of ``RIGHTS``."""

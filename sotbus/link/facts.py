@@ -29,14 +29,13 @@ class Facts:
     :param on_own_disk: whether the comm folder (``~/.sot-comm``) is on a local disk of the box.
     :param can_file: whether the box may append to inboxes directly. It may not if its way of locking them differs from
         the one named in the comm folder's file ``inbox-lock-manager``.
-    :param new_settings: the settings that setting up the box's node will add to its config, one on each line.
     :param needs_own_folder: whether a spoke would take its comm folder for another box's, as it is on no local disk.
     :param folder_obstacle: why the box must not declare that folder its own; ``""`` if it may.
     :param in_pool: whether the box is a host of a login pool.
     :param supplement: the path of the config's supplement, which linking edits too.
     :param lock: the box's lock manager for its comm folder.
     :param folder_owner: if the box cannot file, the host that has set its comm folder up; ``""`` if unknown.
-    :param inbox: ``human.inbox`` in the config, or ``""``.
+    :param inbox: ``human.inbox`` in the config.
     :param other_spokes: the names of its hub's other spokes that the box knows of, one on each line.
 
     *Errors*: ValueError or BadRequest for an invalid value.
@@ -53,7 +52,6 @@ class Facts:
     is_set_up: bool = True
     on_own_disk: bool = False
     can_file: bool = True
-    new_settings: str = ""
     needs_own_folder: bool = False
     folder_obstacle: str = ""
     in_pool: bool = False

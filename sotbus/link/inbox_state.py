@@ -15,7 +15,7 @@ from sotbus.config.pool_cards import read_card
 from sotbus.link.memo import Memo
 from sotbus.plugin.own_node import OwnNode
 from sotbus.resolve.nodes import KnownNode, select
-from sotbus.setup import defaults
+from sotbus.setup import inbox_name
 from sotbus.setup.control import NodeControl
 from sotbus.setup.record import SetupRecord
 from sotbus.wire.fields import convert
@@ -25,8 +25,8 @@ from sotbus.wire.fields import convert
 class InboxState:
     """A box's report on where it sends the person's mail.
 
-    :param name: the name of the box's own inbox; if it has none, the name that it would get.
-    :param configured: ``human.inbox`` in its config, or ``""``.
+    :param name: the name of the box's own inbox; if it uses another node's, the name that it would get.
+    :param configured: its ``human.inbox``, once it is set up.
     :param is_own: whether that inbox is on the box itself.
     :param unread: the number of unread messages in it, if so.
     :param is_linked: whether ``link --inbox`` wrote that setting.
@@ -61,19 +61,20 @@ class InboxState:
 def read(node: NodeControl, memo: Memo) -> InboxState:
     """Read this box's state. Its node need not run. *Errors*: SotbusError, OSError."""
     host, folder = node.box.declared_host, loader.config_folder(os.environ)
-    own, configured = OwnNode.of(node.config, host), node.config.human_inbox or ""
+    own = OwnNode.of(node.config, host)
+    configured = inbox_name.planned(node)
     name, _, where = configured.partition("@")
-    is_own = bool(name and (not where or select(where, [KnownNode(own.user, own.host)])))
+    is_own = not where or bool(select(where, [KnownNode(own.user, own.host)]))
     pool = read_pool(folder) if node.record.pool else None
     leads_pool = pool is not None and pool.first == host
     others = [other for other in members(folder) if other != host] if leads_pool else []
     by_hand = (other for other in others if not SetupRecord.load(loader.setup_record(os.environ, other)).enrolled)
     return InboxState(
-        name if is_own else memo.own_inbox or defaults.choose_inbox_name(node),
+        name if is_own else memo.own_inbox or inbox_name.choose(node),
         configured,
         is_own,
         unread=count_unread(node, name) if is_own else 0,
-        is_linked=bool(configured) and configured == memo.inbox,
+        is_linked=configured == memo.inbox,
         follows_pool=node.record.enrolled,
         leads_pool=leads_pool,
         independent=[card.name for other in by_hand if (card := read_card(folder, other))],

@@ -47,7 +47,7 @@ from sotbus.node.config import read as read_node_setup
 from sotbus.node.peers.known_spokes import KnownSpokes
 from sotbus.plugin.own_node import OwnNode
 from sotbus.plugin.protocols import THEN
-from sotbus.setup import defaults, libraries, node_steps, node_variables
+from sotbus.setup import libraries, node_steps, node_variables
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.wire.operations import PeersRequest, StatusRequest
@@ -154,9 +154,8 @@ class LocalBox:
                 needs_own_folder=not on_own_disk,
                 folder_obstacle=obstacle,
                 in_pool=self._in_pool,
-                inbox=config.human_inbox or "",
+                inbox=config.human_inbox,
                 other_spokes="\n".join(self._read_other_spokes()),
-                new_settings="" if self._was_set_up else "\n".join(defaults.describe(defaults.find_missing(self.node))),
             ).to_json()
         except ValueError as error:
             raise ConfigError(f"{config.path}: {error}", hint="correct the file, then try again") from error
@@ -484,7 +483,8 @@ class LocalBox:
         self._begin()
         memo = self.memo
         state = inbox_state.read(self.node, memo)
-        if not state.is_own and (state.configured or self._was_set_up):  # otherwise its setup creates the inbox
+        is_name_taken = state.configured != self.node.config.human_inbox
+        if is_name_taken or not state.is_own:
             self._set_inbox(memo, state.name)
         memo.inbox = memo.own_inbox = ""
         memo.inbox_senders = sorted({*memo.inbox_senders, *senders})

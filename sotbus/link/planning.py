@@ -31,9 +31,6 @@ GRANTS = {
 }
 """The rights that a node of each role gets by default. ``link`` never grants more."""
 
-HOLD = "7d"
-"""How long a node holds mail for an unreachable peer by default. That covers a laptop that sleeps for a week."""
-
 
 @dataclass(frozen=True)
 class Options:
@@ -340,8 +337,6 @@ def _entry(
             f"{old.name} has the role {old.role} on {box.name}, and would become {role}; nothing was changed",
             hint=f"first run 'sotbus unlink {old.name}' on {box.host}",
         )
-    if entry.hold is None:
-        entry = replace(entry, hold=HOLD)
     if entry.is_federated:
         return replace(entry, same_user=False) if options.peer else entry
     default_route = role == HUB and not any(peer.default_route for peer in box.peers)

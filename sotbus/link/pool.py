@@ -26,7 +26,6 @@ from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer
 from sotbus.config.pool_cards import read_card, trust_members
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.label import HUMAN
 from sotbus.link import config_edit, endpoints, planning, probes
 from sotbus.link.facts import write_peers
 from sotbus.link.folder_owner import FolderAccess, late_server
@@ -173,7 +172,7 @@ def _copy_config(node: NodeControl, pool: LoginPool, *, needs_state: bool) -> No
         plugins += [name for name in kept.get("plugins", ()) if name in transports]
         copy |= {"plugins": plugins} if tuple(plugins) != default_plugins else {}
     config = editing.ConfigEdit(*new)
-    if "@" not in (inbox := first.human_inbox or HUMAN):  # one inbox, wherever the person logs in next
+    if "@" not in (inbox := first.human_inbox):  # one inbox, wherever the person logs in next
         config.set(("human", "inbox"), f"{inbox}@{OwnNode.of(first, pool.first).name}")
     if needs_state and not config.get(("node", "state")):
         make_folder(state := _choose_state(node, first))
@@ -254,7 +253,6 @@ def write_card(node: NodeControl) -> None:
         same_user=True,
         view=False,
         default_route=role == HUB,
-        hold=planning.HOLD,
     )
     text = write_peers([card])
     if text != documents.read(card_path(folder, host)):

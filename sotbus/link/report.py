@@ -10,7 +10,6 @@ from sotbus.config.peers import Peer
 from sotbus.link import addresses, endpoints, grants
 from sotbus.link.facts import Change, Facts
 from sotbus.link.list_planning import ListPlan
-from sotbus.setup.defaults import INBOX
 
 ROLES = {HUB: "this box's hub", LINKED: "a linked box", GUEST: "a guest of this box's comm folder", PEER: "a peer"}
 
@@ -68,7 +67,7 @@ def _list_rows(box: Facts, plan: ListPlan, listen: str) -> Iterator[tuple[str, s
     names = "looked up there" if entry.view else "not looked up there; use NAME@USER.HOST"
     yield "names", f"bare names are {names}"
     yield from addresses.describe(box, plan.new)
-    yield "hold", f"while one is unreachable, mail for it waits here for up to {entry.hold}"
+    yield "hold", f"while one is unreachable, mail for it waits here for up to {entry.hold_time}"
     yield from _outage_rows(plan.new)
     yield "port", _port(box, listen)
 
@@ -122,7 +121,7 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     yield "names", f"bare names are {'looked up there' if entry.view else apart}{route}"
     yield from addresses.describe(box, [entry])
     if entry.hold_s:
-        yield "hold", f"while it is unreachable, mail for it waits here for up to {entry.hold}"
+        yield "hold", f"while it is unreachable, mail for it waits here for up to {entry.hold_time}"
     if entry.is_colleague:
         yield from _outage_rows([entry])
     if entry.via:
@@ -140,7 +139,6 @@ def _box_rows(box: Facts, inbox: Sequence[str]) -> Iterator[tuple[str, str]]:
     yield from (("" if number else "inbox", line) for number, line in enumerate(inbox))
     copy = f" (a new copy of {box.copy_of}, which this host will stop reading)" if box.copy_of else ""
     yield "config", f"{box.config}{copy}{f', and {box.supplement}' if box.supplement else ''}"
-    yield from (("", line) for line in box.new_settings.splitlines() if not (inbox and line.startswith(INBOX)))
     yield (
         "node",
         "reload it, or restart it if its config changes"

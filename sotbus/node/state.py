@@ -38,6 +38,7 @@ from sotbus.node.sessions.endings import Endings
 from sotbus.node.sessions.hand_over import HandOver
 from sotbus.node.sessions.instances import Instances
 from sotbus.node.sessions.moves import Moves
+from sotbus.node.sessions.person import PersonInbox, is_name_taken
 from sotbus.node.sessions.reconciler import Reconciler
 from sotbus.node.sessions.renames import Renames
 from sotbus.node.sessions.services import ServiceTable
@@ -178,10 +179,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         node_presence.announce(client)
     except OSError as error:  # a node can still deliver on a full or read-only comm folder
         log.warning("sessions not recovered", error=str(error))
-    person = sessions.recipients.person
-    person.open(sessions.services)
-    if config.human_inbox and person.trouble:
-        log.warning("no inbox for the person", error=str(person.trouble))
+    person = _open_inbox(setup, sessions, client, log)
     stalls = StallTable(store, notices, person.address)
     summary = open_work_path(client.folder, client.box.declared_host)
     return State(
@@ -222,6 +220,19 @@ def _open_index(
     active = None if store.is_new else lambda: [str(session.instance) for session in instances]
     kept_s = setup.config.receipts_days * DAY_S
     return MessageIndex(os.path.dirname(setup.store), clients, kept_s, time.time, writes, active)
+
+
+def _open_inbox(setup: Setup, sessions: Sessions, client: Client, log: EventLog) -> PersonInbox:
+    """Reserve the name of the person's inbox. Only a name that the config gives displaces a session's."""
+    person = sessions.recipients.person
+    if "human_inbox" not in setup.config.given:
+        labels = [session.label for session in sessions.instances.running() if session.label]
+        if is_name_taken(person.name, client, os.path.dirname(setup.store), labels):
+            person.give_up_name()
+    person.open(sessions.services)
+    if person.trouble:
+        log.warning("no inbox for the person", error=str(person.trouble))
+    return person
 
 
 def _load_jobs(setup: Setup, store: Store, recipients: LocalRecipients, notices: Notices, log: EventLog) -> Jobs:

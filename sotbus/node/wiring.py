@@ -423,14 +423,11 @@ def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str]
 
 
 def _build_notifiers(state: State, plugin_wakers: Sequence[tuple[str, GuardedWaker]], log: EventLog) -> NotifierSwitch:
-    """Choose the notifiers: the plugins that can notify the person, or else the wake command.
-
-    A command that was written for an earlier release expects only wakes. Such a config has no inbox and no budget.
-    """
+    """Choose the notifiers: the plugins that can notify the person, or else the wake command."""
     config = state.setup.config
     notifying = [(name, waker) for name, waker in plugin_wakers if waker.notifies]
     fallback = []
-    if config.wake_command is not None and (config.human_inbox or config.wake_budget):
+    if config.wake_command is not None:
         fallback.append((COMMAND, _command_waker(config.wake_command, log)))
     return NotifierSwitch(setup=state.setup, wakers=notifying, fallback=fallback, log=log)
 

@@ -16,6 +16,7 @@ from sotbus.config import common_file, editing, key_file, loader, peers, variabl
 from sotbus.config.node_name import own_user
 from sotbus.config.schema import DEFAULT_TRANSPORT
 from sotbus.errors import ConfigError, PluginError
+from sotbus.label import HUMAN
 from sotbus.machine import confinement
 from sotbus.machine.mounts import find_mount, of_mount
 from sotbus.machine.processes import environ_at_start
@@ -24,7 +25,7 @@ from sotbus.node.store.database import check_folder, make_folder, network_mount,
 from sotbus.plugin.entry_points import require_installed
 from sotbus.plugin.harnesses import is_configured
 from sotbus.plugin.manager import Plugins
-from sotbus.setup import batch_systems, defaults, drop_ins, launch, node_variables, systemd
+from sotbus.setup import batch_systems, drop_ins, inbox_name, launch, node_variables, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan, SetupStep
 
@@ -34,6 +35,8 @@ USER_FOLDERS = ("/var/lib/sotbus", "/local", "/localhome", "/var/local")
 STATE_FALLBACK = "/var/tmp"
 """The last resort for the state folder. It survives a reboot (FHS 5.15), but some systems delete its old files."""
 
+INBOX = "human.inbox"
+
 LINGER = "/var/lib/systemd/linger"
 """The folder with a file for each user whose units keep running after logout (loginctl(1))."""
 
@@ -41,13 +44,13 @@ LINGER_NOTE = "To keep the node running while you are logged out: loginctl enabl
 
 
 class _Changes(NamedTuple):
-    """The changes to the config: keys of ``[node]``, new defaults, the schedulers' settings, and plugins to add.
+    """The changes to the config: keys of ``[node]``, the schedulers' settings, and plugins to add.
 
-    ``clusters`` is the new list of clusters, or None if it stays.
+    ``inbox`` is the inbox's new name and ``clusters`` the new list of clusters; each is None if it stays.
     """
 
     node: Mapping[str, object]
-    defaults: Mapping[str, object]
+    inbox: str | None
     tables: batch_systems.SettingChanges
     plugins: Sequence[str]
     clusters: Sequence[str] | None
@@ -60,8 +63,8 @@ class _Changes(NamedTuple):
             return keys, value, f"remove {name}" if value is None else f"{name} = {text}"
 
         yield from (described("node", key, value=value) for key, value in self.node.items())
-        for (key, value), line in zip(self.defaults.items(), defaults.describe(self.defaults), strict=True):
-            yield tuple(key.split(".")), value, line
+        if self.inbox:
+            yield tuple(INBOX.split(".")), self.inbox, f'{INBOX} = "{self.inbox}"  # your own address; {HUMAN} is taken'
         for name, table in self.tables.items():
             yield from (described("plugin", name, key, value=value) for key, value in table.items())
         if self.clusters is not None:
@@ -104,9 +107,11 @@ def install(
         name for name in dict.fromkeys((*tables, *planned.plugins)) if name not in (*node.config.plugins, *plugins)
     ]
     clusters = None if planned is node.config else planned.clusters
-    added = defaults.find_missing(node)
-    if keys or added or plugins or any(tables.values()) or clusters is not None:
-        _plan_config(plan, node, shared, _Changes(keys, added, tables, plugins, clusters))
+    inbox: str | None = inbox_name.planned(node)
+    if inbox == node.config.human_inbox:
+        inbox = None
+    if keys or inbox or plugins or any(tables.values()) or clusters is not None:
+        _plan_config(plan, node, shared, _Changes(keys, inbox, tables, plugins, clusters))
     _plan_first_key(plan, node)
     if before_start:
         plan.steps.append(before_start)
@@ -146,7 +151,8 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
                 settings.discard(("node", key), keep_table=True)
             elif settings.get(("node", key)) is not None:
                 settings.set(("node", key), before)
-        defaults.undo(settings, record)
+        for key, value in record.defaults.items():
+            settings.withdraw(tuple(key.split(".")), value, keep_table=True)
         batch_systems.undo(settings, record)
         for table in (*record.default_tables, *(["node"] if record.added_table else [])):
             if settings.config.get(table) == {}:
@@ -313,7 +319,8 @@ def _configure(node: NodeControl, shared: bool, changes: _Changes) -> str:
     record, path = node.record, _config_path(node, shared)
     if node.config.path and not os.path.lexists(path):
         common_file.copy(node.config.path, path)
-    record.defaults |= changes.defaults
+    if changes.inbox:
+        record.defaults[INBOX] = changes.inbox
     record.plugins = sorted({*record.plugins, *changes.plugins})
     batch_systems.remember(record, changes.tables)
     if changes.clusters is not None:

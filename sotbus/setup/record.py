@@ -22,7 +22,7 @@ class SetupRecord:
     :param added_plugin_list: whether a setup before 0.4.0 added the key ``plugins`` to the config file.
     :param plugin_settings: the settings written to the tables of scheduler plugins, by plugin.
     :param clusters: the clusters added by ``--cluster``.
-    :param defaults: the settings added by :mod:`sotbus.setup.defaults`, by dotted key.
+    :param defaults: the settings added in place of built-in defaults, such as ``human.inbox``, by dotted key.
     :param default_tables: the tables that 0.3.0 added to the config file for those settings.
     :param replaced: the earlier values of keys in the config's ``[node]`` table, which ``--remove`` restores. None
         means that the key was not set.

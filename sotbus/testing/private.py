@@ -131,7 +131,7 @@ def _write_config(bus: PrivateBus, settings: str) -> None:
         path.write_text(f"plugins = {list(PLUGINS)}\n{settings}", encoding="utf-8")
     machine_id = os.urandom(16).hex()  # used only where the system has none, as in many containers
     supplement = Path(loader.supplement_file(_variables(bus), bus.host))
-    supplement.write_text(f'box.machine_id = "{machine_id}"\nhuman.inbox = "human"\n', encoding="utf-8")
+    supplement.write_text(f'box.machine_id = "{machine_id}"\n', encoding="utf-8")
 
 
 def _variables(bus: PrivateBus) -> dict[str, str]:

@@ -65,7 +65,7 @@ def outgoing(sender, request, replied_to=None):
 class AddressNode:
     """One life of a node ``u.vm``. Its sessions are of Claude Code; they run in processes that the test names."""
 
-    def __init__(self, state: str, box: Box, max_unread: int = 100, inbox: str | None = None) -> None:
+    def __init__(self, state: str, box: Box, max_unread: int = 100, inbox: str = "human") -> None:
         self.state = state
         self.view = Folder()
         self.store = Store(f"{state}/node.db")

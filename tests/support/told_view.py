@@ -31,7 +31,7 @@ MANAGER = FlockManager("local m")
 RECIPIENTS = SimpleNamespace(
     node="u.vm",
     own=KnownNode("u", "vm"),
-    person=PersonInbox(None, KnownNode("u", "vm")),
+    person=PersonInbox("human", KnownNode("u", "vm")),
     names=SimpleNamespace(of_holder=lambda *_: ""),
 )
 

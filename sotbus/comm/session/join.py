@@ -124,8 +124,7 @@ def _check_wanted(client: Client, agents: dict[str, Any], wanted: str, *, repin:
     """Check that the session may take a handle that it asked for by name. *Errors*: see :func:`choose_handle`."""
     check_spelling(agents, wanted)
     if wanted not in agents:
-        human_inbox = client.settings.human_inbox or ""
-        human_name = human_inbox.partition("@")[0]
+        human_name = client.settings.human_inbox.partition("@")[0]
         if wanted.lower() == human_name.lower():
             raise SlotTaken(
                 f"{wanted} is the name of the person's inbox; nothing was written",

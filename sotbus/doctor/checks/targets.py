@@ -50,7 +50,7 @@ def check_entry(place: Place, peer: Peer) -> Check | None:
 
 def _find_unmatched(place: Place, peer: Peer) -> dict[str, str]:
     """Return the targets that look like registered services but are not, each with the handle that it may mean."""
-    inbox = (place.config.human_inbox or "").lower()
+    inbox = place.config.human_inbox.lower()
     state = ""
     spellings = {}
     with suppress(NotChecked):  # nothing has run on this box yet

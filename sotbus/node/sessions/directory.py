@@ -10,7 +10,7 @@ from sotbus.address import Address, Instance, Name, Subagent, parse
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import service_mark
 from sotbus.errors import BadRequest
-from sotbus.label import clean
+from sotbus.label import HUMAN, clean
 from sotbus.machine import harnesses
 from sotbus.node.sessions.names import SessionNames, known_name
 from sotbus.node.sessions.person import PersonInbox
@@ -138,7 +138,7 @@ class LocalRecipients:
         services: ServiceTable,
         children: Children,
         shown: Callable[[], Iterable[HarnessSession]] = tuple,
-        inbox: str | None = None,
+        inbox: str = HUMAN,
     ) -> None:
         self.node = f"{user}.{host}"
         self.own = KnownNode(user, host)

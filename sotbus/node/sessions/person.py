@@ -5,9 +5,13 @@ To senders and to other nodes, the inbox is a service that is always up. No proc
 
 from __future__ import annotations
 
+import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.address import Address, Name, is_service
+from sotbus.comm.mailbox.state_folder import StateMail
+from sotbus.comm.session.mail import PERSON_CLAIM, read_claim
 from sotbus.errors import ConfigError, Conflict, SotbusError
 from sotbus.label import HUMAN
 from sotbus.node.values import Sender
@@ -17,31 +21,53 @@ from sotbus.wire.boxes import command_on
 from sotbus.wire.message import PERSON
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from sotbus.address import Target
+    from sotbus.comm.session.client import Client
     from sotbus.node.sessions.services import ServiceTable
     from sotbus.node.values import Dispatch
     from sotbus.resolve.nodes import KnownNode
 
 
+def is_name_taken(name: str, client: Client, state: str, labels: Iterable[str]) -> bool:
+    """Check whether a session or service has a name, or a service has left a mailbox under it. This blocks.
+
+    A name that the inbox has had stays the inbox's. Files that cannot be read are ignored.
+
+    :param name: in lower case.
+    :param state: the node's state folder.
+    :param labels: the labels of the node's sessions.
+    """
+    with suppress(OSError):
+        claim = read_claim(state, name)
+        if claim == PERSON_CLAIM:
+            return False
+        if claim or os.path.exists(StateMail(state, SERVICE).inbox(name)):
+            return True
+    in_use = list(labels)
+    with suppress(SotbusError, OSError):
+        in_use += client.registry.agents()
+    return name in map(str.lower, in_use)
+
+
 class PersonInbox:
     """The place where this node sends mail for its person. Only :meth:`open` blocks.
 
-    ``address`` is the target to send to, on this node or another; it is empty if there is no inbox, and ``trouble``
-    then says why. ``name`` is the inbox's name if it is on this node, and otherwise empty.
+    ``address`` is the target to send to, on this node or another; it is empty if the inbox cannot have its name, and
+    ``trouble`` then says why. ``name`` is the inbox's name if it is on this node, and otherwise empty.
 
     :param configured: the config's ``human.inbox``. Its ``@NODE`` may name this node, so that boxes can share a config.
     """
 
-    def __init__(self, configured: str | None, own: KnownNode) -> None:
-        name, _, node = (configured or "").partition("@")
-        self.configured = configured or ""
+    def __init__(self, configured: str, own: KnownNode) -> None:
+        name, _, node = configured.partition("@")
+        self.configured = configured
         self._node = own.name
         self._target = Address(Name(name), own.name if not node or select(node, [own]) else node)
         self._bare_names = {name.lower(), HUMAN} if self._target.node != own.name else {name.lower()}
         self.trouble: SotbusError | None = None
-        if not name:
-            self.trouble = ConfigError("you have no inbox on this node", hint="run 'sotbus setup' to create it")
-        elif not is_service(name):
+        if not is_service(name):
             self.trouble = ConfigError(
                 f"{name} cannot be the name of your inbox",
                 hint="set [human] inbox to another name, then run 'sotbus node restart'",
@@ -64,6 +90,13 @@ class PersonInbox:
             hint = f"run 'sotbus human' on that box, or '{command_on(self._target.node, 'human')}' here"
             raise ConfigError(f"your inbox is {self.address}, on another node", hint=hint)
         return Sender(SERVICE, Name(self.name), self._node, proof=PERSON)
+
+    def give_up_name(self) -> None:
+        """Leave the default name to the session or service that has it. Call this before :meth:`open`."""
+        self.trouble = Conflict(
+            f"your inbox cannot be called {self.name}, because a session or service has that name",
+            hint="run 'sotbus setup', or set [human] inbox to another name and restart the node",
+        )
 
     def open(self, services: ServiceTable) -> None:
         """Reserve the name of an inbox on this node. A service that already has it keeps it. *Errors*: StoreError."""

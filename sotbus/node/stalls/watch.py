@@ -13,8 +13,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.session.record import BLOCKED
-from sotbus.comm.session.status import BUDGET, NEVER, UNREAD
+from sotbus.comm.session.status import NEVER, UNREAD
 from sotbus.errors import Busy, SotbusError
 from sotbus.node.stalls import wording
 from sotbus.node.stalls.awake import AwakeClock
@@ -57,9 +56,6 @@ GROUP_S = 6 * 3600.0
 
 BACKLOG_S = 600.0
 """Seconds after which the stalls from before an upgrade are reported, all in one notice."""
-
-WITHOUT_INBOX = (BLOCKED, BUDGET)
-"""The causes that notify a person who has no inbox. A config from before the inbox gets nothing new."""
 
 
 @dataclass
@@ -377,9 +373,7 @@ class StallWatch:
             self._unsaved.append((text, {**fields, "notified": is_notified}))
 
     def _notify(self, stall: Stall) -> None:
-        """Notify the person of a stall. A person without an inbox hears only of the causes in ``WITHOUT_INBOX``."""
-        if not self._table.inbox and stall.cause not in WITHOUT_INBOX:
-            return
+        """Notify the person of a stall."""
         why = stall.why
         if stall.family == GONE and stall.waits:  # the jobs of an agent that is gone get no notification of their own
             why += f"; waiting: {stall.waits}"
