@@ -24,6 +24,7 @@ from sotbus.wire.message import is_from_own_user, is_from_person
 __all__ = ["federation"]
 
 INBOX = '[human]\ninbox = "human"\n'
+RENAMED = '[human]\ninbox = "nina"\n'
 SECRET = "for the person only"
 
 
@@ -43,7 +44,7 @@ def check(world):
 
 @pytest.fixture
 def place(nodes):
-    made = Place(nodes, f"{INBOX}[mail]\nmax_unread = 4\n")
+    made = Place(nodes, "[mail]\nmax_unread = 4\n")
     made.agent = Parent(nodes, "one", U)
     yield made
     made.agent.end()
@@ -77,7 +78,7 @@ def test_the_person_answers_a_question_and_gets_the_reply_after_a_restart(nodes,
 
 @pytest.mark.quick
 def test_senders_learn_the_name_of_a_renamed_inbox_and_a_script_is_offered_no_reply(nodes):
-    Place(nodes, '[human]\ninbox = "nina"\n')
+    Place(nodes, RENAMED)
     assert f"inbox is nina@{NODE}" in nodes.command("send", "--from", "cron", "human", "text").stderr
     nodes.command("send", "--from", "cron", "nina", "text")
     done = nodes.command("human")
@@ -86,8 +87,6 @@ def test_senders_learn_the_name_of_a_renamed_inbox_and_a_script_is_offered_no_re
 
 @pytest.mark.slow
 def test_only_the_persons_mail_wakes_a_paused_agent_and_it_stays_paused(nodes):
-    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
-    (nodes.config / "sotbus/vm.toml").write_text(INBOX)
     desk = Desk(nodes)
     try:
         lead = desk.claude(U, "lead")
@@ -234,19 +233,39 @@ def test_the_operations_of_the_inbox_are_served_only_on_the_agent_socket(caller)
             operation_for(name, caller)
 
 
-def test_a_service_that_has_the_name_keeps_it_and_doctor_says_so(nodes):
-    place = Place(nodes)
+def restart(nodes, node, config=""):
+    node.end()
+    (nodes.config / "sotbus/vm.toml").write_text(config)
+    return nodes.serve()
+
+
+@pytest.mark.parametrize("config", ["", INBOX], ids=["default", "configured"])
+def test_a_service_that_has_the_name_keeps_it_and_doctor_says_so(nodes, config):
+    place = Place(nodes, RENAMED)
     _, service = place.service("human")
-    assert "sotbus setup" in human(nodes, status=1)
-    with (nodes.config / "sotbus/vm.toml").open("a") as config:
-        config.write(INBOX)
+    path = nodes.config / "sotbus/vm.toml"
+    path.write_text(path.read_text().replace(RENAMED, config))
     assert "sotbus node restart" in check(nodes)["remedy"]
     place.node.end()
     nodes.serve()
     place.send("human", "for the service")
     assert [mail["text"] for mail in service.get("/v1/inbox").body["messages"]] == ["for the service"]
-    assert "a service has that name" in human(nodes, status=1)
+    assert "service has that name" in human(nodes, status=1)
     assert check(nodes)["status"] == "fault"
+
+
+def test_a_session_that_has_the_name_keeps_it_unless_the_config_names_the_inbox(nodes):
+    place = Place(nodes, RENAMED)
+    assert nodes.sotbus("human", "join", "--name", "human").returncode == 0
+    node = restart(nodes, place.node)
+    nodes.command("send", "--from", "cron", "human", "for the session")
+    assert "for the session" in nodes.sotbus("human", "poll").stdout
+    assert "sotbus setup" in human(nodes, status=1)
+
+    node = restart(nodes, node, INBOX)
+    nodes.command("send", "--from", "cron", "human", "for the person")
+    restart(nodes, node)  # the inbox has had the name, so its mail stays in reach
+    assert [mail["text"] for mail in unread(nodes)] == ["for the person"]
 
 
 @pytest.mark.slow
@@ -255,8 +274,6 @@ def test_linked_nodes_use_the_inbox_that_their_config_names_and_vouch_only_for_t
     federation.star(hub, laptop, gpu)
     hub.trust(other, allow=("send", "reply", "list", "forward"))
     other.trust(hub, default_route=True, allow=("send", "reply", "list", "relayed"), same_user=True)
-    hub.more_config += INBOX
-    other.more_config += INBOX
     for site in (laptop, gpu):
         site.more_config += '[human]\ninbox = "human@laptop"\n'
     federation.start()

@@ -64,9 +64,7 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     before = texts()
     shown = home.run("setup", "--yes")
     assert "trust the sotbus hooks" in shown
-    assert all(line in shown for line in ("wake.text = true", "wake.budget = 30", 'human.inbox = "human"'))
-    assert "spends your quota" in shown.partition("wake.retry = true")[2].splitlines()[0]
-    assert tomli.loads(home.supplement.read_text())["wake"]["retry"] is True
+    assert not any(word in shown for word in ("wake.", "human.inbox", "quota"))
     assert "No new messages for human@" in home.run("human")
     after, nodes = texts(), home.nodes()
     assert "Bash(sotbus send:*)" in after[0]
@@ -90,27 +88,33 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
 
 
 @pytest.mark.slow
-def test_setup_keeps_the_users_wake_settings_and_avoids_a_taken_inbox_name(home):
-    def settings():
-        config = load_config(home.config)
-        return config.wake_text, config.wake_budget, config.human_inbox
-
+def test_setup_gives_the_inbox_another_name_if_a_session_has_the_default_one(home):
     (home.bin / "claude").unlink()
-    home.write(home.config, f'[box]\nmachine_id = "{"a" * 32}"\n[wake]\ntext = false\n')
+    own = f'[box]\nmachine_id = "{"a" * 32}"\n'
+    home.write(home.config, f'{own}[human]\ninbox = "nina"\n')
     home.run("join", "--name", "Human")
-    plan = home.run("setup", "--yes")
-    assert ("human is taken" in plan, "wake.text" in plan) == (True, False)
-    assert "wake.budget" not in home.run("setup", "--yes")
-    assert settings() == (False, 30, "person")
-    home.supplement.write_text(home.supplement.read_text().replace("retry = true\n", ""))  # as an earlier setup left it
-    assert "wake.retry = true" in home.run("setup", "--yes")
+    home.write(home.config, own)
+    assert "human is taken" in home.run("setup", "--yes")
+    assert "human.inbox" not in home.run("setup", "--yes")
     home.run("send", "person", "kept")
-    home.supplement.write_text(home.supplement.read_text().replace("budget = 30", "budget = 5"))
     home.run("setup", "--remove", "--yes")
-    assert settings() == (False, 5, None)
+    assert "human_inbox" not in load_config(home.config).given
     home.run("setup", "--yes")
-    assert settings() == (False, 5, "person")
     assert "kept" in home.run("human")
+
+
+@pytest.mark.slow
+def test_remove_withdraws_the_recorded_defaults_that_the_user_has_not_changed(home):
+    (home.bin / "claude").unlink()
+    home.write(home.config, f'[box]\nmachine_id = "{"a" * 32}"\n[wake]\ntext = true\nbudget = 5\n')
+    home.run("setup", "--yes")
+    [path] = home.config.parent.glob("*.setup.json")
+    record = json.loads(path.read_text())
+    assert record["defaults"] == {}
+    path.write_text(json.dumps(record | {"defaults": {"wake.text": True, "wake.budget": 30}}))
+    home.run("setup", "--yes")
+    home.run("setup", "--remove", "--yes")
+    assert tomli.loads(home.config.read_text())["wake"] == {"budget": 5}
 
 
 @pytest.mark.slow

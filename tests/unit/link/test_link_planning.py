@@ -40,19 +40,16 @@ def test_the_named_box_becomes_the_hub_and_listens():
         allow=(*BASIC, "relayed"),
         same_user=True,
         default_route=True,
-        hold="7d",
     )
-    assert hub.entry == Peer(
-        "ann", "desk", DESK.public_key, "linked", allow=(*BASIC, "forward"), same_user=True, hold="7d"
-    )
+    assert hub.entry == Peer("ann", "desk", DESK.public_key, "linked", allow=(*BASIC, "forward"), same_user=True)
     assert [(change.hub, change.listen) for change in (spoke, hub)] == [("gpu", ""), ("gpu", "tcp://*:7710")]
 
 
 @pytest.mark.parametrize(("before", "after"), [(None, "7d"), ("2h", "2h"), ("off", "off")])
-def test_linking_again_adds_hold_and_keeps_a_chosen_one(before, after):
+def test_linking_again_keeps_a_chosen_hold(before, after):
     desk, gpu = linked(DESK, GPU)
     desk = replace(desk, peers=(replace(desk.peers[0], hold=before),))
-    assert plan(Facts.from_json(desk.to_json()), gpu)[0].entry.hold == after
+    assert plan(Facts.from_json(desk.to_json()), gpu)[0].entry.hold_time == after
 
 
 @pytest.mark.parametrize(
@@ -171,7 +168,7 @@ def test_two_nodes_need_two_names_and_two_keys(other):
 
 def test_an_invitation_makes_a_peer_and_cannot_redirect_the_hub():
     change = planning.plan_invited(DESK, LAB, "tcp://lab:1", "", Options())
-    assert change.entry == Peer("ann", "lab", LAB.public_key, "peer", "tcp://lab:1", allow=BASIC, view=False, hold="7d")
+    assert change.entry == Peer("ann", "lab", LAB.public_key, "peer", "tcp://lab:1", allow=BASIC, view=False)
     desk, _ = linked(DESK, GPU)
     for other, address in ((GPU, "tcp://lab:1"), (replace(GPU, public_key="3" * 40), "tcp://lab:1"), (LAB, "")):
         with pytest.raises(BadRequest):
