@@ -50,7 +50,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
 from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.selection import select
-from sotbus.errors import BadRequest, FolderError, MountHung, Refused, SotbusError
+from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
@@ -701,7 +701,7 @@ class Bus(Replier):
             disk=self._read_worker,
             watch=MailWatch(self._boxes, self._read_worker),
             receive=self._receive,
-            submit=self._submit_reply,
+            submit=partial(self._submit, hold=True),
         )
         try:
             with suppress(SotbusError, OSError):  # only advice
@@ -720,15 +720,6 @@ class Bus(Replier):
     def _note_death(self) -> None:
         if self._service is not None:
             self._service.note_death()
-
-    async def _submit_reply(self, request: SendRequest) -> None:
-        """Send a service's reply. A node of 0.4.0 or older rejects the field ``error``, and gets only the text."""
-        try:
-            await self._submit(request, hold=True)
-        except Refused as refusal:
-            if not request.error or refusal.code != BadRequest.code:
-                raise
-            await self._submit(request.replace(error=False), hold=True)
 
     async def _receive(self, stored: Message) -> Message:
         """Turn a stored message into the one that the program gets."""

@@ -7,10 +7,9 @@ import os
 from sotbus.cli import output, poll_page
 from sotbus.cli.context import open_client
 from sotbus.cli.conversations import format_lines, print_body, whole_text
-from sotbus.cli.send import NOTHING_SENT, Results, choose_sender, read_text, send_request
+from sotbus.cli.send import Results, choose_sender, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
-from sotbus.client.connection import RESTART_HINT
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError, TooLarge
@@ -89,7 +88,7 @@ def wait_time(given: Namespace) -> float:
 def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Notes) -> SendResult:
     """Send the question. A caller that is in no session sends anonymously, and ``given.sender`` is then its name."""
     if given.sender is not None:
-        return _send_anonymously(client, given, text, wait_s)
+        return send_request(client, given, given.targets[0], text, wait_s=wait_s)
     try:
         return send_request(client, given, given.targets[0], text, wait_s=wait_s)
     except Refused as error:
@@ -98,22 +97,12 @@ def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Not
     from sotbus.comm.session.anonymous import default_name
 
     given.sender = default_name(client)
-    sent = _send_anonymously(client, given, text, wait_s)
+    sent = send_request(client, given, given.targets[0], text, wait_s=wait_s)
     note = f"this command is in no session, so it asks anonymously as '{given.sender}'; --from NAME sets the name"
     if not client.session.harness:  # an agent must not write as the person
         note += ". To write as yourself, run 'sotbus human send NAME TEXT'"
     notes.add(note)
     return sent
-
-
-def _send_anonymously(client: Client, given: Namespace, text: str, wait_s: float) -> SendResult:
-    try:
-        return send_request(client, given, given.targets[0], text, wait_s=wait_s)
-    except Refused as error:
-        if error.unknown_field == "wait_s":
-            why = f"the running node is too old for an ask without a session; {NOTHING_SENT}"
-            raise Refused(why, error.code, hint=RESTART_HINT) from error
-        raise
 
 
 def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: float) -> str:

@@ -9,7 +9,6 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from sotbus.cli import output
-from sotbus.client.connection import RESTART_HINT
 from sotbus.comm.session.autostart import start_hint
 from sotbus.config.loader import setup_record
 from sotbus.display import layout
@@ -57,9 +56,7 @@ def _verdicts(place: Place) -> list[BoxVerdict]:
     except NotChecked as reason:
         text, remedy = str(place.config_problem or reason), SEE_DOCTOR
     except SotbusError as error:
-        is_old = error.code == "unknown_op"
-        text = "its running node is too old; it was started before the upgrade" if is_old else str(error)
-        remedy = RESTART_HINT if is_old else error.hint or SEE_DOCTOR
+        text, remedy = str(error), error.hint or SEE_DOCTOR
     here.add(FAULT, f"this box cannot ask the others: {text}", remedy)
     return [here]
 

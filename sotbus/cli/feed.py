@@ -11,7 +11,6 @@ from sotbus.cli import output
 from sotbus.cli.message_filter import MessageFilter
 from sotbus.cli.messages import CONTINUATION, as_json
 from sotbus.cli.watchdog import watchdog
-from sotbus.client.connection import RESTART_HINT
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, find_state_folder, is_foreign_state
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mailboxes import HANDLE
@@ -81,7 +80,7 @@ class FeedNode:
         if self._is_silent:
             return
         self._is_silent = True
-        why = f"the running node is too old; {RESTART_HINT}" if error.code == "unknown_op" else str(error)
+        why = f"{error}; {error.hint}" if error.hint else str(error)
         output.err(output.shown(f"note: until the node answers, {WITHOUT_NODE}: {why}"))
 
     def find_name(self, instance: str) -> str:

@@ -139,7 +139,7 @@ def format_status(status: NodeStatus) -> list[str]:
     lines += _delivery_lines(status)
     lines += [
         f"fault     {output.colour(shown(fault.text), output.RED)}; count {fault.count}, last {_span(fault.last_s)} ago"
-        for fault in status.plugin_faults or ()
+        for fault in status.plugin_faults
         if fault.current
     ]
     turned_away = {what: status.inbound.get(what, 0) for what in ("malformed", "refused")}

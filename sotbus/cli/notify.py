@@ -8,11 +8,11 @@ import os
 from sotbus.cli import output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import this_box
-from sotbus.client.connection import RESTART_HINT, NoDaemonError
+from sotbus.client.connection import NoDaemonError
 from sotbus.client.served_folder import OtherFolderError
 from sotbus.comm.session.autostart import start_hint
 from sotbus.config.loader import setup_record
-from sotbus.errors import EX_FAILED, ConfigError, NeedsNode, Refused, SotbusError, UsageError
+from sotbus.errors import EX_FAILED, ConfigError, NeedsNode, SotbusError, UsageError
 from sotbus.wire.operations import NotifyRequest
 
 TYPE_CHECKING = False
@@ -42,10 +42,6 @@ def _send_test(given: Namespace) -> int:
         raise
     except NoDaemonError as error:
         raise NeedsNode(str(error), hint=start_hint(setup_record(os.environ, box.declared_host))) from error
-    except Refused as error:
-        if error.code == "unknown_op":
-            raise NeedsNode("the running node is too old to send notifications", hint=RESTART_HINT) from error
-        raise
     if not notifiers:
         raise ConfigError(
             "the running node is not configured to send notifications",

@@ -54,6 +54,6 @@ def _ask(client: Client) -> Needs:
             return make_node_client(client).call(NeedsRequest(ASK_S), WAIT_S)
     except NoResponse:
         output.err("note: the node was too slow to check your other boxes; run 'sotbus top'")
-    except SotbusError:  # an older node
+    except SotbusError:  # the notes are optional
         pass
     return Needs(needs=[], boxes=[])

@@ -38,10 +38,7 @@ def run_peers(given: Namespace) -> int:
 def _lines(peer: PeerStatus) -> Iterator[str]:
     state = [peer.state]
     if peer.round_trip_s is not None:
-        state += [
-            f"sotbus {peer.version}" if peer.version else "an older release",
-            f"{peer.round_trip_s * 1000:.1f} ms",
-        ]
+        state += [f"sotbus {peer.version}", f"{peer.round_trip_s * 1000:.1f} ms"]
     yield f"{peer.node}{f' ({peer.nickname})' if peer.nickname else ''}: {', '.join(state)}"
     marks = {"same user": peer.same_user, "default route": peer.default_route}
     rows = {"role": ", ".join([peer.role, *filter(marks.get, marks)])}
@@ -75,6 +72,4 @@ def _describe_all_boxes(peer: PeerStatus) -> str:
         return "linked on both hubs"
     if peer.state == "down":
         return "linked here"
-    if peer.all_boxes_granted is None:
-        return f"linked only here; {peer.node} must upgrade sotbus, and link again with --all-boxes"
     return f"linked only here; {peer.node} must link again with --all-boxes"

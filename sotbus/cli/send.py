@@ -325,7 +325,7 @@ def send_request(
             from sotbus.cli.message_ids import whole_id
 
             request = request.replace(to="", re=whole_id(client, to))
-        sent = make_node_client(client).send(request)
+        sent = make_node_client(client).call(request)
     except Refused as error:
         from sotbus.cli import hints
         from sotbus.comm.session.relay import explain

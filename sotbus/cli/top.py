@@ -33,7 +33,7 @@ def run_top(given: Namespace) -> int:
         output.out(output.shown(json.dumps(make_node_client(client).overview())))
     elif given.once or not (os.isatty(0) and os.isatty(1)) or os.environ.get("TERM") == "dumb":
         overview = make_node_client(client).overview()
-        listed = needs.listing(overview.needs or [], output.terminal_width(1))
+        listed = needs.listing(overview.needs, output.terminal_width(1))
         output.out("\n".join([needs.title(overview), *listed, "", *report(overview)]))
     else:
         watchdog.stop()
@@ -49,8 +49,8 @@ def _has_inbox(client: Client) -> bool:
     configured = client.settings.human_inbox or ""
     try:
         return bool(configured) and InboxClient(make_node_client(client)).status().is_here
-    except SotbusError as error:
-        return error.code != "unknown_op" and "@" not in configured
+    except SotbusError:
+        return "@" not in configured
 
 
 def _print_unread(message: Message) -> None:

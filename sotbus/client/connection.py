@@ -15,7 +15,7 @@ from sotbus.errors import FILE_HINT, BadRequest, Busy, NeedsNode, Refused, Sotbu
 from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_credentials
 from sotbus.package import __version__
 from sotbus.text import bounded
-from sotbus.wire import message, subcodes
+from sotbus.wire import message, sot_comm_errors, subcodes
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
 from sotbus.wire.response import FILE_FAILED, read_response
@@ -40,7 +40,7 @@ It is longer than the 15 s that the node itself allows for such a request.
 PROTOCOL_MISMATCH = "protocol_mismatch"
 """The error code with which a daemon rejects the protocol version in a client's opening ``hello``.
 
-Older daemons send this error and then serve the following request anyway.
+Some daemons of sot-comm send this error and then serve the following request anyway.
 """
 
 HELLO_ID, FIRST_ID = 0, 1
@@ -226,15 +226,14 @@ class NodeConnection:
                 return request.result.read(response.payload)
             except ValueError as invalid:
                 text = f"the daemon sent an invalid response: {invalid}"
-                raise _error(Refused, request, text, unknown=True) from None
-        from sotbus.wire import legacy
-
-        hint = RESTART_HINT if request.for_agents and response.code == "unknown_op" else response.hint
-        if request.for_agents and response.code == BadRequest.code and (problem := version_problem(self.version)):
-            hint = f"{problem}; {RESTART_HINT}"  # the daemon might be too old for this request
+                raise _error(Refused, request, text, hint=self._version_hint(), unknown=True) from None
+        is_unsupported = response.code == "unknown_op" or "unknown_field" in response.payload
+        hint = response.hint
+        if is_unsupported and not response.raised_by:
+            hint = self._version_hint() or hint
         unknown = response.outcome_unknown
         if not self.version and response.code == FILE_FAILED:
-            unknown |= legacy.is_outcome_unknown(response.error)
+            unknown |= sot_comm_errors.is_outcome_unknown(response.error)
         error = _error(Refused, request, response.error, response.code, hint, unknown=unknown)
         for name in ("candidates", "nodes"):
             if isinstance(listed := response.payload.get(name), list):
@@ -242,11 +241,16 @@ class NodeConnection:
         for name in ("subcode", "raised_by", "unknown_field"):
             value = response.payload.get(name)
             setattr(error, name, value if isinstance(value, str) else "")
-        if self.version != __version__:
-            legacy.add_fields(error)
+        if not self.version and sot_comm_errors.is_unknown_op(response.error):
+            error.subcode = subcodes.UNKNOWN_OP
         error.unattested = response.payload.get("unattested") is True
         error.no_session = response.payload.get("no_session") is True
         raise error
+
+    def _version_hint(self) -> str:
+        """Return both versions and the remedy if the node is of another release, for a request that it cannot serve."""
+        problem = version_problem(self.version)
+        return f"{problem}; {RESTART_HINT}" if problem else ""
 
     def failure(self, request: Request[Any], *, written: bool) -> Refused:
         """Build the error for a request that got no response. ``written`` says whether the whole request was sent."""
@@ -261,8 +265,7 @@ class NodeConnection:
 
 def is_stopping(error: SotbusError) -> bool:
     """Check whether this box's node has refused a request because it is stopping."""
-    # A waiting command of an older release loads this file beside errors that lack these fields.
-    return getattr(error, "subcode", "") == subcodes.STOPPING and not error.raised_by
+    return error.subcode == subcodes.STOPPING and not error.raised_by
 
 
 def wait_for(request: Request[Any]) -> float:

@@ -51,13 +51,7 @@ async def send_copies(call: CallNode, request: SendManyRequest, take: Callable[[
     *Errors*: SotbusError. Nothing was sent, unless it has ``outcome_unknown``.
     *Cancellation*: the node goes on sending.
     """
-    try:
-        page = await call(request)
-    except Refused as error:
-        if error.code != "unknown_op":
-            raise
-        why = "the running node is too old for a message to many; nothing was sent"
-        raise Refused(why, error.code, hint=error.hint) from error
+    page = await call(request)
     taken = 0
     while True:
         for result in page.results:

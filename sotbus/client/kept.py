@@ -67,23 +67,13 @@ class KeptConnections:
         """Send a request on the connection that is kept open, and return its result.
 
         If the node has certainly ignored the request, because the connection has failed or the node is stopping, the
-        request is retried with ``NodeClient.call`` in a thread. An older node gets it without the dispensable fields
-        that it lacks.
+        request is retried with ``NodeClient.call`` in a thread.
 
         :param fallback: a blocking function to run instead of that retry.
 
         *Cancellation*: once the request is sent, a cancellation waits for the response. That takes at most 5 s, or 20 s
         if the request may involve other nodes.
         """
-        try:
-            return await self._call(request, fallback)
-        except SotbusError as error:
-            older = request.for_older_node(error)
-            if older is None:
-                raise
-        return await self.call(older, fallback)
-
-    async def _call(self, request: Request[R], fallback: Callable[[], object] | None) -> R:
         await trio.lowlevel.checkpoint_if_cancelled()  # there may be no other checkpoint before it is sent
         await enter(self._room)
         try:
@@ -153,7 +143,7 @@ class ReplyWaits:
                 found = await self._ask(poll, hold_s + RESPONSE_WAIT_S)
                 if found.line:
                     return found.line
-            except SotbusError as error:  # an older or restarting node: poll the receipt instead
+            except SotbusError as error:  # a restarting node: poll the receipt instead
                 if error.code == MUTUAL_ASK:
                     raise
 

@@ -20,10 +20,9 @@ from sotbus.client.connection import (
     encode,
     wait_for,
 )
-from sotbus.client.connection import RESTART_HINT as RESTART_HINT
 from sotbus.client.served_folder import SECOND_NODE, OtherFolderError, describe_mismatch, is_served, read_served_folder
-from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
-from sotbus.machine.runtime_folder import find_node_sockets, lock_path, peer_credentials, socket_path
+from sotbus.errors import NeedsNode, Refused, SotbusError
+from sotbus.machine.runtime_folder import find_node_sockets, peer_credentials, socket_path
 from sotbus.wire.frame_lines import PROTOCOLS
 from sotbus.wire.message import shown, to_valid_unicode
 
@@ -32,8 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.operations import SendRequest
-    from sotbus.wire.results import Destination, Job, Listed, Overview, Recipients, SendResult, Session
+    from sotbus.wire.results import Destination, Job, Listed, Overview, Recipients, Session
 
 SOCKET = "SOT_SOCKET"
 RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
@@ -203,7 +201,7 @@ class NodeClient:
         """Check whether the daemon accepts the newer protocol version, after it has rejected a request's version.
 
         If it does, the client uses that version from now on, and the failed request may be sent again. The check sends
-        only the ``hello`` greeting. It sends no request, because an older daemon would carry out the request even after
+        only the ``hello`` greeting. It sends no request, because some daemons of sot-comm would carry it out even after
         rejecting the greeting.
 
         *Errors*: Refused if the daemon speaks the newer version, but refuses this client for another reason. It has
@@ -233,19 +231,6 @@ class NodeClient:
             raise error
         return not connection.version
 
-    def send(self, request: SendRequest) -> SendResult:
-        """Send a message. An older node sends it without the dispensable options that it lacks.
-
-        *Errors*: as :meth:`call`.
-        """
-        try:
-            return self.call(request)
-        except SotbusError as error:
-            older = request.for_older_node(error)
-            if older is None:
-                raise
-        return self.send(older)
-
     def recipients(self, node: str = "", status: str = "", name: str = "", topic: str = "") -> list[Listed]:
         """Return the recipients that match the filters, without the other fields of :meth:`listing`."""
         return self.listing(node, status, name, topic=topic).recipients
@@ -258,25 +243,12 @@ class NodeClient:
         from sotbus.wire.operations import RecipientsRequest
         from sotbus.wire.results import Recipients
 
-        wanted = Filter(status, name)
-        request = RecipientsRequest(0, node, wanted.status, name)
-        if down:  # an MCP server of 0.3.0 may run this with its own RecipientsRequest
-            request.down = True
         if topic:
             from sotbus.wire.topics import check_topic
 
             check_topic(topic)
-            request.topic = topic
-        try:
-            pages = [self.call(request)]
-        except SotbusError as error:
-            if error.code != BadRequest.code or topic or not (wanted.status or name or down):
-                raise
-            if down:  # a node of 0.5.0 or older
-                return self.listing(node, status, name)
-            from sotbus.client import legacy
-
-            return legacy.filter_locally(self.listing(node), wanted)
+        request = RecipientsRequest(node=node, status=Filter(status, name).status, name=name, down=down, topic=topic)
+        pages = [self.call(request)]
         while pages[-1].more:
             skip = sum(len(page.recipients) for page in pages)
             pages.append(self.call(request.replace(skip=skip)))
@@ -299,10 +271,6 @@ class NodeClient:
             raise NeedsNode("the node is not running", hint=self._start_hint()) from error
         except NoResponse as error:
             raise NeedsNode("the node is not responding", hint="run 'sotbus doctor'") from error
-        except Refused as error:
-            if error.code != "unknown_op":
-                raise
-            raise NeedsNode("the running node is older than this program", hint=RESTART_HINT) from error
         page["sessions"] = list({session.address: session for session in (*sessions, *page.sessions)}.values())
         return page
 
@@ -439,11 +407,6 @@ class NodeClient:
 
     def _start_node(self, cause: SotbusError, timeout_s: float, outcome: str) -> NodeConnection:
         """Start the node and connect to ``agent.sock``. *Errors*: NeedsNode, whose text ends with ``outcome``."""
-        # Without a lock file no node has served here, and the socket may belong to another product's daemon.
-        if any(os.path.exists(lock_path(path)) for path in self.candidates()):
-            from sotbus.client import legacy
-
-            legacy.check_no_older_node(self.call, timeout_s, outcome)
         try:
             if self._start(timeout_s):
                 return self._open(True, time.monotonic() + timeout_s)

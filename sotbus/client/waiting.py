@@ -6,8 +6,8 @@ import time
 
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
 from sotbus.errors import Busy, NeedsNode, Refused, SotbusError
-from sotbus.wire import legacy, message, subcodes
-from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest, RepliesRequest
+from sotbus.wire import message
+from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
 from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
 
 TYPE_CHECKING = False
@@ -30,8 +30,7 @@ LONG_POLL_S = 30.0
 POLL_S = 0.5
 """The interval between checks of a message's receipt, in seconds.
 
-Replies are normally awaited with a long poll instead. They are polled for only while the node is down, busy or of
-release 0.1.0.
+Replies are normally awaited with a long poll instead. They are polled for only while the node is down or busy.
 """
 
 FETCH_ATTEMPTS = 5
@@ -43,8 +42,7 @@ LATER_IN_FEED = "'sotbus human feed' will show a later reply"
 
 def is_temporary(error: SotbusError) -> bool:
     """Return whether a query failed only because the node was down, stopped or slow, so that a wait should go on."""
-    is_expired = getattr(error, "subcode", "") == subcodes.EXPIRED  # older nodes give it the code of a failed send
-    return is_expired or error.code in (NeedsNode.code, Busy.code) or error.outcome_unknown or type(error) is NoResponse
+    return error.code in (NeedsNode.code, Busy.code) or error.outcome_unknown or type(error) is NoResponse
 
 
 class AfterSend:
@@ -106,9 +104,7 @@ async def until_state(
     while True:
         began = time.monotonic()
         if state == "replied" and not is_first and (hold_s := min(LONG_POLL_S, end - began)) > 0:
-            poll: Request[Any] = RepliesRequest(message_id, wait_s=hold_s)  # older nodes know only this one
-            if yields or sender is not None:
-                poll = FirstReplyRequest(message_id, hold_s, yields, sender)
+            poll = FirstReplyRequest(message_id, hold_s, yields, sender)
             try:
                 await call(poll, hold_s + RESPONSE_WAIT_S)
             except SotbusError as error:  # the long poll is only a wait; the receipt below decides
@@ -132,9 +128,8 @@ async def until_state(
 
 
 def _describe_return(message_id: str, fact: Fact) -> Refused:
-    reason = fact.get("reason") or legacy.return_reason(fact.by)
     text = f"the message {message_id} was returned: {fact.by}"
-    return Refused(text, RETURNED, outcome_unknown=reason == OUTCOME_UNKNOWN)
+    return Refused(text, RETURNED, outcome_unknown=fact.reason == OUTCOME_UNKNOWN)
 
 
 def wait_for(
@@ -169,7 +164,7 @@ def reply_to(
     try:
         if line := node.call(FirstReplyRequest(message_id, hold_s, yields, sender), hold_s + RESPONSE_WAIT_S).line:
             return line
-    except SotbusError as error:  # an older or restarting node: poll the receipt instead
+    except SotbusError as error:  # a restarting node: poll the receipt instead
         if error.code == MUTUAL_ASK:
             raise
     with AfterSend(message_id, is_anonymous=sender is not None):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, RIGHTS, SEND
 from sotbus.doctor.check import FAULT, OK
-from sotbus.wire.boxes import DOWN, TOO_OLD, WITHHELD
+from sotbus.wire.boxes import DOWN, WITHHELD
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -27,7 +27,6 @@ ITSELF, THROUGH_HUB, NOT_AT_ALL = "itself", "hub", "no"
 SINGLE = "single"
 """The role of a box that is linked with no other box of its user."""
 
-UPGRADE = "upgrade sotbus on {node}, and run 'sotbus setup' there"
 
 SAME_USER = " --same-user"
 
@@ -171,11 +170,6 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
             if contact.role != HUB:
                 remedy += f"; if it is often switched off, {roaming_remedy([node], asker)}"
             verdict.add(FAULT, f"it is down: {contact.detail or 'no link'}", contact.hint or remedy)
-    elif contact.outcome == TOO_OLD:
-        text = "its sotbus is too old to report"
-        if contact.role == HUB:
-            text += ", to check its spokes, or to file mail by address for a guest that cannot append"
-        verdict.add(FAULT, text, UPGRADE.format(node=node))
     elif contact.outcome == WITHHELD and contact.granted is not None:  # otherwise its rights get a finding
         remedy = _trust(node, asker, [*contact.granted, LIST])
         verdict.add(WARNING, f"it does not report: {contact.detail}", remedy)

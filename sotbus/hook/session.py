@@ -100,7 +100,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
         is_renamed = is_newest and _note_given_name(call.text("given_name"), record)
 
     if was_pending or is_renamed or subagents_before != _copy_subagents(record):
-        _sync(event, call, client)
+        _sync(client)
 
 
 def _establish_if_needed(event: str, call: HookCall, client: Client, record: Record, *, was_current: bool) -> None:
@@ -228,7 +228,7 @@ def report_end(call: HookCall, client: Client) -> None:
     finally:
         leave(client)
     if record.shared:  # its process lives on, so the node cannot see the end
-        _sync("end", call, client)
+        _sync(client)
 
 
 def _has_lost_id(client: Client, record: Record) -> bool:
@@ -254,7 +254,7 @@ def _start_tick(client: Client) -> int:
     return int(start_ticks(os.getpid(), client.box.proc) or 0)
 
 
-def _sync(event: str, call: HookCall, client: Client) -> None:
+def _sync(client: Client) -> None:
     """Ask the node to read the session's record file now. If the node refuses, the next hook asks again.
 
     *Errors*: SotbusError, OSError.
@@ -264,12 +264,7 @@ def _sync(event: str, call: HookCall, client: Client) -> None:
 
     try:
         register.sync(client)
-    except Refused as error:
-        if error.code == "unknown_op":
-            from sotbus.hook.legacy import send_subagent_event
-
-            send_subagent_event(event, call, client)
-            return
+    except Refused:
         with OwnRecordEditor(client) as record:
             record.pending = True
         raise

@@ -64,7 +64,7 @@ def submit(
     """
     node = make_node_client(client)
     try:
-        check = node.call(CheckJobRequest(kind, command.to, command.expect_s))
+        node.call(CheckJobRequest(kind, command.to, command.expect_s))
     except SotbusError as error:
         say_not_started(error)
         raise
@@ -73,7 +73,7 @@ def submit(
     name = source.join(kind, _run(command._replace(stdin=has_input), kind, scheduler, show))
     request = track_request(client, name, command.name, command.to, command.expect_s)
     try:
-        return node.call(request.replace(submitted=True, submitted_at=began if check.takes_time else 0.0))
+        return node.call(request.replace(submitted=True, submitted_at=began))
     except SotbusError as error:
         if error.code == "not_found":
             error.args = (f"a job was submitted as {name}, but cannot be followed: {error}",)

@@ -76,7 +76,7 @@ class Call:
             touch(self.client, outbox.sender.handle)
             return SendResult(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
         try:
-            return self.node.send(self._request())
+            return self.node.call(self._request())
         except Refused as error:
             explain(self.client, to, error)
             raise
@@ -174,7 +174,7 @@ def _inbox(call: Call) -> dict[str, Any]:
 
 def _ack(call: Call) -> dict[str, Any]:
     request = AckRequest([call.given["id"]], call.given.get("note", ""), call.child)
-    return {"acknowledged": (call.node.call(request).ids or request.ids)[0]}
+    return {"acknowledged": call.node.call(request).ids[0]}
 
 
 SEND = replace(

@@ -134,7 +134,7 @@ class NodeControl:
 
         def has_tried() -> bool:
             status = daemon.call(StatusRequest()).status
-            if status is None or status.plugin_faults is None:
+            if status is None:
                 return True
             unbound = [name for name in plugins if _is_unbound(status.deliveries.get(name, {}))]
             failures.extend(

@@ -196,7 +196,7 @@ class NotifierSetup:
     def _update_node(self, *, is_on: bool) -> None:
         """Make this host's node follow the settings.
 
-        It is restarted only if it is too old to follow, or for new variables: it may have values that override them.
+        It is restarted only if it has not followed, or for new variables: it may have values that override them.
         """
         node, before = self._node, self._saved_variables()
         if node.is_recorded:

@@ -210,7 +210,7 @@ class Top(App[int]):
         try:
             self._feed, self._feed_version = await self._monitor.feed(), version
         except SotbusError as error:
-            if self._page == FEED:  # an older node has no feed, which need not disturb the list of sessions
+            if self._page == FEED:  # a failure of the feed need not disturb the list of sessions
                 self._status = error_lines(error)
 
     def _is_me(self, session: Session) -> bool:
@@ -299,7 +299,7 @@ class Top(App[int]):
         filtered = f"filter: {shown(self._wanted)} ({len(sessions)} of {len(overview.sessions)}; esc clears)"
         rule = pages.rule(width, filtered if self._wanted else "")
         failures = pages.latest_failures(overview.events, width)
-        is_crowded = len(overview.needs or ()) > self.size.height // 10
+        is_crowded = len(overview.needs) > self.size.height // 10
         return table.heading, [rule, *about, *(failures[:1] if is_crowded else failures)]
 
     def _threads(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
@@ -333,7 +333,7 @@ class Top(App[int]):
         return StyledLine(f"Recent failures ({len(overview.events)}) and links", "bold"), []
 
     def _needs(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
-        listed = overview.needs or []
+        listed = overview.needs
         formatted = enumerate(zip(listed, needs.entries(listed, self._items.text_width), strict=True))
         self._show_entries(Entry(need.dismiss or index, lines, need=need) for index, (need, lines) in formatted)
         return StyledLine(needs.title(overview), "bold"), []

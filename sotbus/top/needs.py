@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from sotbus.client.connection import RESTART_HINT
 from sotbus.display import caller, layout
 from sotbus.text import counted
 from sotbus.top.tables import StyledLine, age
@@ -41,8 +40,6 @@ IN_NOTICES = re.compile(
 
 def title(overview: Overview) -> str:
     """Sum up the needs in one line, which never says that all is well if anything is unknown."""
-    if overview.needs is None:
-        return f"The running node is too old to say what needs you; {RESTART_HINT}"
     count = sum(1 if need.kind == MAIL else need.count for need in overview.needs if need.kind != UNCHECKED)
     unchecked = dict.fromkeys(need.target or need.box for need in overview.needs if need.kind == UNCHECKED)
     if unchecked:
@@ -85,14 +82,14 @@ def listing(needs: Sequence[Need], width: int) -> list[str]:
 
 def summary(overview: Overview, room: int) -> list[StyledLine]:
     """Return the title and as many needs as fit into ``room`` lines of the live screen; nothing if all is well."""
-    if overview.needs == []:
+    needs = overview.needs
+    if not needs:
         return []
-    needs = overview.needs or []
     fitting = entries(needs[: max(0, room - 1) // 2])
     while fitting and sum(map(len, fitting)) >= room:
         fitting.pop()
     more = f"{len(needs) - len(fitting)} more" if len(needs) > len(fitting) else "details"
-    heading = StyledLine(title(overview) + f" (n: {more})" * bool(needs), "bold reverse")
+    heading = StyledLine(f"{title(overview)} (n: {more})", "bold reverse")
     return [heading, *(line for entry in fitting for line in entry)]
 
 

@@ -101,10 +101,7 @@ def feed_entries(messages: Sequence[PastMessage]) -> list[Entry]:
     """Return one line for each message of the feed: its local time, its sender and recipient, and its text."""
 
     def line(message: PastMessage) -> list[StyledLine]:
-        if message.to_name:
-            route = format_route(message)
-        else:  # a node of 0.5.0 or older
-            route = short_ids(shown(f"{message.from_} -> {message.to_label or message.to}"))
+        route = format_route(message)
         text = shown(message.text.strip().replace("\n", " ↵ "))
         return [StyledLine(f"{_local_time(message.at)} {route} │ {text}")]
 

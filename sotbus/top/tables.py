@@ -144,7 +144,7 @@ def headline(overview: Overview) -> str:
     sessions = [session for session in own if session.kind != "service" and not _is_service(session)]
     states, services = Counter(session.state for session in sessions), sum(map(_is_service, own))
     unread = sum(session.unread > 0 for session in overview.sessions)
-    is_partial = any(need.kind == UNCHECKED and not need.target for need in overview.needs or ())
+    is_partial = any(need.kind == UNCHECKED and not need.target for need in overview.needs)
     total = counted(len(sessions), "session") + (f", {counted(services, 'service')}" if services else "")
     paused = sum(bool(session.paused) or session.state == "paused" for session in sessions)
     stopped = f"{states['blocked']} blocked" + (f", {paused} paused" if paused else "")

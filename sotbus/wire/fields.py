@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform
 
-    from sotbus.errors import SotbusError
-
     R = TypeVar("R", bound="Result", covariant=True)
 else:
     R = None
@@ -129,10 +127,6 @@ class Request(Generic[R]):
         """Return whether this request may involve other nodes. If so, it gets a longer deadline."""
         return False
 
-    def for_older_node(self, refusal: SotbusError) -> Self | None:  # noqa: ARG002
-        """Return this request without a dispensable field that an older node has refused, or None."""
-        return None
-
     def replace(self, **changes: object) -> Self:
         """Return a copy with some fields changed."""
         return type(self)(**vars(self) | changes)
@@ -158,5 +152,5 @@ class Request(Generic[R]):
         return cls(**payload)
 
     def payload(self) -> dict[str, Any]:
-        """Return the payload to send. Defaults are omitted, because an older node rejects unknown fields."""
+        """Return the payload to send. Defaults are omitted, so that a node refuses only what it cannot do."""
         return {name: value for name, value in vars(self).items() if value != getattr(type(self), name, ...)}

@@ -1,4 +1,4 @@
-"""Filters for a list of recipients. The node applies them; with an older node, the caller does."""
+"""Filters for a list of recipients, which the node applies."""
 
 from __future__ import annotations
 

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from typing import Any
 
-    from sotbus.errors import SotbusError
 
 NOTICE = "agent.send"
 """The name of the operation that sends a notification to people. It takes any payload and is never stored as mail."""
@@ -345,14 +344,6 @@ class SendRequest(Request[results.SendResult], op="send", is_mail=True):
     def may_cross(self) -> bool:
         return not self.to.startswith("@")
 
-    def for_older_node(self, refusal: "SotbusError") -> "SendRequest | None":
-        unknown = getattr(refusal, "unknown_field", "")  # a waiting send of 0.3.0 has its own errors
-        if self.wait_s and unknown == "wait_s":
-            return self.replace(wait_s=0) if self.sender is None else None  # it would not give a script its reply
-        if self.describe and unknown == "describe":
-            return self.replace(describe=False)
-        return None
-
 
 class HeldRequest(Request[results.HeldPage], op="held"):
     """A request to list the mail that waits for other nodes, or for ``node``. ``after`` is the last page's ``next``."""
@@ -566,7 +557,7 @@ class SuperviseRequest(Request[results.Supervised], op="supervise"):
         return bool(self.to)
 
 
-class CheckJobRequest(Request[results.JobCheck], op="check_job"):
+class CheckJobRequest(Request[Result], op="check_job"):
     """A request to check that a job of this scheduler could be tracked, before the caller submits it."""
 
     scheduler: str

@@ -244,8 +244,8 @@ class NodeStatus(Result):
     unused_deliveries: dict[str, str] = {}
     restarts: dict[str, int]
     reloaded_at: float | None = None
-    plugin_faults: list[PluginFault] | None = None
-    stalls: list[Stall] | None = None
+    plugin_faults: list[PluginFault] = []
+    stalls: list[Stall] = []
 
 
 class Status(Result):
@@ -601,9 +601,9 @@ class Receipt(Result):
 
 
 class Acknowledged(Result):
-    """The IDs of the acknowledged messages. A node of release 0.1.0 does not send them, so ``ids`` is then empty."""
+    """The IDs of the acknowledged messages."""
 
-    ids: list[str] = []
+    ids: list[str]
 
 
 class Message(Result):
@@ -666,13 +666,13 @@ class Thread(Result):
 
     ``copies`` says where the message named in the request is stored. There can be several copies, for example in the
     mailboxes of a subagent and of its parent. It maps each copy's ID to a description of its location, such as "the
-    mailbox of NAME". A node of release 0.1.0 omits ``copies``.
+    mailbox of NAME".
     """
 
     thread: str
     lines: list[str]
     more: bool
-    copies: dict[str, str] | None = None
+    copies: dict[str, str]
 
 
 class Mute(Result):
@@ -745,12 +745,6 @@ class Job(Result):
     log_age_s: int | None = None
     parent: int = 0
     summary_follows: bool = False
-
-
-class JobCheck(Result):
-    """The answer that a job could be tracked. ``takes_time`` is true if ``track`` accepts ``submitted_at``."""
-
-    takes_time: bool = False
 
 
 class Jobs(Result):
@@ -873,7 +867,7 @@ class Overview(Result):
     ``messages`` is a running count of messages, and ``pid`` is the node's process ID. If two overviews have the same
     ``pid``, the difference between their counts is the number of messages that arrived in between.
 
-    ``needs`` covers the user's own ``boxes``, which are counted with this one. An older node gives neither.
+    ``needs`` covers the user's own ``boxes``, which are counted with this one.
     """
 
     node: str
@@ -883,8 +877,8 @@ class Overview(Result):
     links: list[LinkStatus]
     messages: int
     events: list[Event]
-    needs: list[Need] | None = None
-    boxes: int = 1
+    needs: list[Need]
+    boxes: int
 
 
 class PastMessage(Message):
@@ -894,12 +888,11 @@ class PastMessage(Message):
     address as verified by a node, or empty if no node verified it. Unlike ``from``, it does not include the sender's
     label (display name).
 
-    In the feed, every message has ``to``, and ``to_label`` is the name of a local session that ``to`` gives by its ID.
+    In the feed, every message has ``to``.
     ``from_name`` and ``to_name`` are the names that people know. ``state`` is as in :class:`StoredLine`.
     """
 
     to: str = ""
-    to_label: str = ""
     sender: str = ""
     unread: bool = False
     from_name: str = ""

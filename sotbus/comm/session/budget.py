@@ -79,6 +79,6 @@ def passes_pause(fields: Mapping[str, object], reason: str) -> bool:
     """
     notice = fields.get("notice")
     if reason == SPENT and is_from_node(fields) and "via" not in fields and isinstance(notice, dict):
-        took_s = notice.get("tracked_s", notice.get("duration_s"))  # an older node writes only the latter
+        took_s = notice.get("tracked_s")
         return notice.get("own") is True and isinstance(took_s, (int, float)) and took_s >= REFILL_S
     return is_from_person(fields)

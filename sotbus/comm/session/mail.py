@@ -72,7 +72,7 @@ def claim_path(state: str, name: str) -> str:
 def read_claim(state: str, name: str) -> str | None:
     """Return the line that says which process may read a service's mailbox (its claim).
 
-    Return None if the service has no claim file; older nodes write none.
+    Return None if the service has no claim file.
     """
     try:
         return read_whole(claim_path(state, name)).partition(b"\n")[0].decode("ascii", "replace").strip()

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from sotbus.comm.mailbox.state_folder import FOLDERS, find_state_folder
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.autostart import refusal
-from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
+from sotbus.comm.session.budget import PAUSE_REASONS
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.record import BLOCKED, Record, Records
 from sotbus.comm.session.session import describe_row, is_closed_to
@@ -17,7 +17,7 @@ from sotbus.comm.session.status import FAILURES, SILENT, SUSPENDED, UNREAD
 from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
-from sotbus.errors import ConfigError, NeedsNode, Refused
+from sotbus.errors import ConfigError, NeedsNode
 from sotbus.machine import system
 from sotbus.machine.installation import install_hint
 from sotbus.machine.processes import environ_at_start, pid_namespace
@@ -213,10 +213,6 @@ def _ask_node(place: Place) -> dict[str, WakeCheck]:
         return {row.id: row for row in place.node_client.call(WakesRequest()).sessions}
     except NeedsNode as error:
         raise NotChecked("the node stopped during the checks") from error
-    except Refused as error:
-        if error.code == "unknown_op":
-            raise NotChecked("the running node is too old for this check") from error
-        raise
 
 
 def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:
@@ -239,8 +235,7 @@ def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -
 
 def _describe_pause(row: WakeCheck) -> Problem:
     text = f"{_name(row.handle, row.id)} is {PAUSE_REASONS.get(row.paused, 'paused')}"
-    if row.status is None:  # an older node
-        return text, how_to_resume(row.handle or row.id)
+    assert row.status is not None  # a pause is an obstacle
     return text, row.status.remedy
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.connection import RESTART_HINT
 from sotbus.client.inbox import InboxClient
 from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
-from sotbus.errors import NeedsNode, Refused
+from sotbus.errors import NeedsNode
 from sotbus.text import counted
 from sotbus.wire.message import shown
 from sotbus.wire.operations import ResolveRequest
@@ -26,10 +26,6 @@ def person_inbox(place: Place) -> Check:
         return _ask_node(place, configured)
     except NeedsNode as error:
         raise NotChecked("the node stopped during the checks") from error
-    except Refused as error:
-        if error.code == "unknown_op":
-            return fault("the running node is too old to have an inbox", RESTART_HINT)
-        raise
 
 
 def _ask_node(place: Place, configured: str) -> Check:

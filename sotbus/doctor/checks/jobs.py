@@ -49,8 +49,6 @@ def jobs(place: Place) -> Check:
     except NeedsNode as error:
         raise NotChecked("the node stopped during the checks") from error
     except Refused as error:
-        if error.code == "unknown_op":
-            return ok("the running node is too old to track jobs")
         raise NotChecked(f"the node does not list its jobs: {error}") from error
     return judge(listed, place.clock())
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import shlex
 
+from sotbus.client.connection import RESTART_HINT
 from sotbus.client.served_folder import SECOND_NODE
 from sotbus.comm.lock import gate
 from sotbus.comm.session.autostart import start_hint
 from sotbus.comm.session.relay import has_boxes
 from sotbus.comm.settings import ENDPOINT, HUB, LINK
 from sotbus.config.loader import setup_record
-from sotbus.doctor.boxes import UPGRADE, hand_over_fault, roaming_remedy
+from sotbus.doctor.boxes import hand_over_fault, roaming_remedy
 from sotbus.doctor.check import FAULT, Check, NotChecked, fault, ok, some, warning
 from sotbus.doctor.checks.hooks import programs_with_hooks
 from sotbus.doctor.checks.node_start import misplaced, obstacle
@@ -20,7 +21,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine import NO_NODE, system
 from sotbus.text import clock_difference, counted
 from sotbus.times import DAY_S
-from sotbus.wire.boxes import DOWN, TOO_OLD, BoxesRequest
+from sotbus.wire.boxes import DOWN, BoxesRequest
 from sotbus.wire.message import shown
 from sotbus.wire.operations import PeersRequest
 from sotbus.wire.results import LinkStatus
@@ -104,12 +105,9 @@ def hub_obstacle(place: Place, text: str) -> Check | None:
         return None
     try:
         boxes = place.node_client.call(BoxesRequest(hub_only=True))
-    except SotbusError:  # the node check reports a node that is older or does not answer
+    except SotbusError:  # the node check reports a node that does not answer
         return None
     for hub in boxes.contacts:
-        if hub.outcome == TOO_OLD and hub.allow is not None:
-            old = f"{text}, and the sotbus of {hub.node} is too old to file its mail by address"
-            return warning(old, UPGRADE.format(node=hub.node))
         if hub.outcome == DOWN:
             silent = f"{text}, and its hub {hub.node} does not answer: {hub.detail}"
             return fault(silent, hub.hint or f"run 'sotbus doctor' on {hub.node}")
@@ -134,7 +132,7 @@ def link_clocks(place: Place) -> Check:
         for node, ahead_s in known.items()
         if abs(ahead_s) > MAX_CLOCK_DIFFERENCE_S
     ]:
-        text = f"{some(wrong)}; times in receipts, and expiry times on older nodes, are off by as much"
+        text = f"{some(wrong)}; times in receipts are off by as much"
         return warning(text, "on the box whose clock is wrong, run: timedatectl set-ntp true")
     return ok(f"within {MAX_CLOCK_DIFFERENCE_S:g}s of {counted(len(known), 'peer')}")
 
@@ -164,8 +162,6 @@ def _check_running(place: Place) -> Check:
     if view.problem:
         return fault(view.problem, AGAIN)
     if view.version_problem:
-        from sotbus.client.node import RESTART_HINT
-
         return fault(view.version_problem, RESTART_HINT)
     if view.folder_trouble:
         return fault(f"running (pid {view.pid}), but its comm folder has a problem: {view.folder_trouble}", FOLDER)

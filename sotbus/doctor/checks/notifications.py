@@ -33,8 +33,6 @@ def notifications(place: Place) -> Check:
     except NeedsNode as error:
         raise NotChecked("the node stopped during the checks") from error
     except Refused as error:
-        if error.code == "unknown_op":
-            return ok("the running node is too old to send notifications")
         raise NotChecked(f"the node does not report on its notifications: {error}") from error
     found = [f"{each.name}: {text}" for each in notifiers for text in (each.problem, each.warning) if text]
     if not found:

@@ -27,15 +27,13 @@ def plugin_faults(place: Place) -> Check:
         return fault(_listed(current), "; ".join(hints))
     if found:
         return warning(f"working again, after: {_listed(found)}", "send this to the plugin's author")
-    if place.node.status is not None and place.node.status.plugin_faults is None:
-        raise NotChecked("the running node is too old to report the faults of its plugins")
     return ok("no plugin has failed")
 
 
 def _in_node(place: Place) -> list[PluginFault]:
     """Return the faults that the node has recorded. If it gives no record, call here the hooks that it would call."""
     view = place.node
-    if view.status is not None and view.status.plugin_faults is not None:
+    if view.status is not None:
         return view.status.plugin_faults
     if view.problem:
         from sotbus.node.plugin_hangs import read_hangs

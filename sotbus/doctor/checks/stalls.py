@@ -30,8 +30,6 @@ def stalls(place: Place) -> Check:
         raise NotChecked("the node gives no valid response (see node)")
     if place.node.status is None or not place.node.serves(place.folder.root):
         return ok("no node is watching for stalls")
-    if place.node.status.stalls is None:
-        return ok("the running node is too old to watch for stalls")
     return summarize(place.node.status.stalls)
 
 

@@ -22,7 +22,7 @@ from sotbus.doctor import checkup, signals
 from sotbus.doctor.check import Check, NotChecked, ok
 from sotbus.doctor.checks.node import AGAIN
 from sotbus.doctor.place import Place
-from sotbus.errors import Refused, SotbusError
+from sotbus.errors import SotbusError
 from sotbus.plugin.assembly import assemble
 from sotbus.wire.operations import PROBE, EndProbeRequest, SendRequest
 
@@ -76,26 +76,16 @@ def _require_node(place: Place) -> None:
 
 @contextmanager
 def _removed_afterwards(session: _ProbeSession) -> Iterator[None]:
-    """Have the node remove this process's test sessions when the block ends.
-
-    The same request is also sent before the block. A node that is too old to remove sessions rejects it, so the check
-    is skipped before any session is created.
-    """
+    """Have the node remove this process's test sessions when the block ends."""
 
     def remove() -> None:
         with _step("remove the test sessions"):
-            try:
-                session.node.call(EndProbeRequest())
-            except Refused as error:
-                if error.code == "unknown_op":
-                    raise NotChecked(f"the running node is too old for this check; {RESTART_HINT}") from error
-                raise
+            session.node.call(EndProbeRequest())
 
-    remove()
     try:
         yield
     except BaseException:
-        with suppress(SotbusError, NotChecked):  # the node removes them itself once this process has ended
+        with suppress(SotbusError):  # the node removes them itself once this process has ended
             remove()
         raise
     remove()

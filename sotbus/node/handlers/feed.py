@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from sotbus.address import UUID
 from sotbus.feed.naming import Naming
 from sotbus.feed.reader import FeedReader
 from sotbus.node.messages.stored_mail import read_page
@@ -82,9 +81,6 @@ class FeedService:
         return (peer.nickname if peer else "") or node
 
     def _for_top(self, data: PastMessage) -> PastMessage:
-        key, _, node = data.to.partition("@")
-        if node == self._receipts.node and UUID.match(key) and "/" not in key:
-            data["to_label"] = self._names.of(key)
         cut_text(data, MAX_FEED_TEXT)
         for name, value in data.items():
             if isinstance(value, str):

@@ -27,6 +27,7 @@ from sotbus.resolve.local import HANDLE, INSTANCE, REMOTE
 from sotbus.text import quoted
 from sotbus.wire import operations as ops
 from sotbus.wire import results
+from sotbus.wire.fields import Result
 
 if TYPE_CHECKING:
     from sotbus.machine.processes import ProcessId
@@ -90,13 +91,13 @@ class JobService:
             self._late.changed()
         return results.Supervised(job=self._entry(job), state_folder=self._local.folder.state)
 
-    async def check(self, request: ops.CheckJobRequest, caller: Caller, bound_s: float) -> results.JobCheck:
+    async def check(self, request: ops.CheckJobRequest, caller: Caller, bound_s: float) -> Result:
         """Check that a job could be tracked, before the caller submits it."""
         self._scheduled.require(request.scheduler)
         await self._new_job(
             request.scheduler, ops.TrackRequest("", to=request.to, expect_s=request.expect_s), caller, bound_s
         )
-        return results.JobCheck(takes_time=True)
+        return Result()
 
     async def track(self, request: ops.TrackRequest, caller: Caller, bound_s: float) -> results.Job:
         """Track a process or a scheduler's job, or set a new time for a job that is tracked."""

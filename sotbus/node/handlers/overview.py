@@ -307,7 +307,7 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
     """Yield an event, without a timestamp, for each current problem with the shared mail folder or a link to a node."""
     if status.folder_trouble:
         yield Event(code="folder", subject="comm folder", detail=status.folder_trouble, hint=DOCTOR_HINT)
-    for fault in status.plugin_faults or ():
+    for fault in status.plugin_faults:
         if fault.current and fault.method == "serve":  # as when another program has taken the port
             yield Event(code="link", subject=fault.plugin, detail=fault.text, hint=fault.hint or DOCTOR_HINT)
     away = sorted(node for node, listing in listed.items() if listing.colleague and listing.answer.detail)

@@ -141,15 +141,8 @@ def test_without_a_node_it_is_skipped_and_starts_none(box):
 
 
 @pytest.mark.slow_variants
-@pytest.mark.parametrize(
-    "older",
-    [
-        "from sotbus.node.handlers import table\ndel table.OPERATIONS['end_probe']",
-        "from sotbus.node.handlers import table\ntable.__version__ = '0.2.0'",
-    ],
-)
-def test_an_older_node_gets_no_sessions(box, older):
-    box.node_program = program(box, older)
+def test_a_node_of_another_release_gets_no_sessions(box):
+    box.node_program = program(box, "from sotbus.node.handlers import table\ntable.__version__ = '0.0.1'")
     box.serve()
     before, row = traces(box), probed(box)
     assert (row["status"], "restart" in row["text"]) == ("skipped", True)

@@ -146,9 +146,6 @@ def test_a_job_passes_a_budget_pause_only_if_its_owner_has_waited_three_minutes_
     assert [fields["notice"]["own"] for fields in mail] == [True] * 5 + [False]
     assert [passes_pause(fields, SPENT) for fields in mail] == [True] * 3 + [False] * 3
     assert not any(passes_pause(fields, MANUAL) or passes_pause({**fields, "via": "hub"}, SPENT) for fields in mail)
-    for fields in mail:
-        del fields["notice"]["tracked_s"]  # as from an older node
-    assert [passes_pause(fields, SPENT) for fields in mail[:4]] == [True, False, False, False]
 
 
 def test_notices_are_not_rate_limited_and_keep_their_order(node, monkeypatch):

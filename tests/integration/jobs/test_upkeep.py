@@ -155,15 +155,6 @@ def test_doctor_reports_a_pending_notice_after_ten_minutes_and_failing_queries_a
     assert found.text.endswith("and 94 more cannot be followed: queries have failed")
 
 
-def test_doctor_is_quiet_with_a_node_that_has_no_jobs_operation():
-    def refuse():
-        raise Refused("unknown op: jobs", "unknown_op")
-
-    node, client = SimpleNamespace(problem="", status={}, serves=bool), SimpleNamespace(jobs=refuse)
-    found = job_checks.jobs(SimpleNamespace(node=node, folder=SimpleNamespace(root="comm"), node_client=client))
-    assert (found.status, found.remedy) == ("ok", "")
-
-
 @pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_node", [True, False])

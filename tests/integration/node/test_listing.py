@@ -7,23 +7,20 @@ import re
 from uuid import UUID
 
 import pytest
-from support.agents import NODE, Bench, U, V
+from support.agents import Bench, U, V
 from support.federation import Federation
 from support.http_client import HttpClient
 from support.instances import Node, node
 from support.raw_client import Wire
 from support.world import until
 
-from sotbus.client.node import NodeClient
 from sotbus.comm.session.selection import select
-from sotbus.errors import BadRequest, Refused
+from sotbus.errors import BadRequest
 from sotbus.node.sessions import directory
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
 from sotbus.wire.listing import STATUSES, Filter
 from sotbus.wire.message import stamp
-from sotbus.wire.operations import RecipientsRequest
-from sotbus.wire.results import Listed, Recipients
 
 __all__ = ["node"]
 
@@ -131,17 +128,3 @@ def test_filters_cross_links_and_do_not_count_hidden_recipients(federation: Fede
     far.trust(near, targets=(worker.id,))
     until(lambda: listed("") == (["worker", "before"], 0))
     assert listed("status=live") == (["worker"], 1)
-
-
-def test_an_older_nodes_list_is_filtered_by_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
-    rows = [
-        Listed(kind="instance", address=f"{one}@{NODE}", label="", live=one == V, parked=one == U) for one in (U, V)
-    ]
-
-    def call(_: NodeClient, request: RecipientsRequest) -> Recipients:
-        if request.payload():
-            raise Refused("recipients has no field 'status'", "bad_request")
-        return Recipients(recipients=rows)
-
-    monkeypatch.setattr(NodeClient, "call", call)
-    assert NodeClient({}, "vm").listing(status="live") == {"recipients": rows[1:], "omitted": 1}

@@ -7,13 +7,8 @@ import shlex
 import shutil
 import sys
 
-import pytest
 from support.federation import Federation
 from support.world import ENTRY, until
-
-from sotbus.client.node import NodeClient
-from sotbus.errors import Refused
-from sotbus.wire.operations import SendRequest
 
 DIFF = "--- a\r\n+++ b\n\t\x1b[1m größe \u202e\n\n    no newline at the end "
 
@@ -60,15 +55,3 @@ def test_every_listed_address_resolves_and_senders_learn_the_state(federation: F
     status, out, errors = api.run("send", "@web", "x")
     assert (status, out) == (0, "  filed -> @web\n")
     assert errors.startswith("note: @web is paused by its user, and nothing can wake it: no node runs")
-
-
-def test_an_older_node_sends_without_describing_the_recipient(monkeypatch: pytest.MonkeyPatch) -> None:
-    def call(_: NodeClient, request: SendRequest) -> object:
-        if "describe" in request.payload():
-            refusal = Refused("unknown field", "bad_request")
-            refusal.unknown_field = "describe"
-            raise refusal
-        return request.payload()
-
-    monkeypatch.setattr(NodeClient, "call", call)
-    assert NodeClient({}, "vm").send(SendRequest("api", "x", describe=True)) == {"to": "api", "text": "x"}

@@ -9,18 +9,21 @@ import socket
 import tempfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 from support.fake_daemon import FakeDaemon, Script, accepted_filings, answering, only_protocol_4
 from support.node_world import FILE, HELLO
 
 from sotbus.client import connection as daemon
 from sotbus.client.connection import NoDaemonError
+from sotbus.client.kept import KeptConnections
 from sotbus.client.node import NodeClient
-from sotbus.errors import BadRequest, NeedsNode, Refused, TooLarge
+from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError, TooLarge
 from sotbus.machine import runtime_folder
 from sotbus.machine.runtime_folder import TMP, PeerProcess
 from sotbus.package import __version__
@@ -228,40 +231,77 @@ def test_an_error_field_means_failure_and_keeps_its_message(fake: Start, what: s
     assert shown(answer) == (expected[0], expected[1] or "file_failed", *expected[2:])
 
 
+def send_once(node: NodeClient) -> None:
+    node.call(SendRequest("@b", "x"), PATIENT_S)
+
+
+def send_on_kept_connection(node: NodeClient) -> None:
+    async def send() -> None:
+        with closing(KeptConnections(node, trio.to_thread.run_sync)) as kept:
+            await kept.call(SendRequest("@b", "x"))
+
+    trio.run(send)
+
+
+def refusal_by(fake: Start, version: str, payload: str, send: Callable[[NodeClient], None] = send_once) -> SotbusError:
+    fake(answering(res(f'{{"app_version":"sotbus {version}"}}', "0") + res(payload, op="send")))
+    with pytest.raises(SotbusError) as caught:
+        send(NodeClient({}, "vm", agent_socket=str(fake.path)))
+    return caught.value
+
+
 @pytest.mark.parametrize(
     ("payload", "expected"),
     [
-        ('{"error":"e","code":"busy"}', ("busy", 75, False, False)),
-        ('{"error":"e","code":"bad_request"}', ("bad_request", 1, False, True)),
-        ('{"ok":true}', ("internal", 1, True, False)),
+        ('{"error":"e","code":"busy"}', ("busy", 75, False)),
+        ('{"error":"e","code":"bad_request"}', ("bad_request", 1, False)),
+        ('{"ok":true}', ("internal", 1, True)),
     ],
 )
-def test_failures_at_the_agent_socket_of_an_older_node(fake: Start, payload: str, expected: object) -> None:
-    fake(answering(res('{"app_version":"sotbus 0.1.0"}', "0") + res(payload, op="send")))
-    with pytest.raises(Refused) as caught:
-        NodeClient({}, "vm", agent_socket=str(fake.path)).call(SendRequest("@b", "x"), PATIENT_S)
-    error = caught.value
-    assert (error.code, error.exit_status, error.outcome_unknown, daemon.RESTART_HINT in error.hint) == expected
+def test_failures_at_the_agent_socket(fake: Start, payload: str, expected: object) -> None:
+    error = refusal_by(fake, __version__, payload)
+    assert (error.code, error.exit_status, error.outcome_unknown) == expected
+
+
+@pytest.mark.parametrize("send", [send_once, send_on_kept_connection])
+@pytest.mark.parametrize(
+    "payload",
+    [
+        '{"error":"e","code":"unknown_op"}',
+        '{"error":"e","code":"bad_request","unknown_field":"wait_s"}',
+        '{"ok":true}',
+    ],
+    ids=["operation", "field of the request", "field of the result"],
+)
+def test_what_a_node_of_another_release_lacks_gets_both_versions_and_the_remedy(fake, payload, send):
+    hint = refusal_by(fake, "0.0.1", payload, send).hint
+    assert "0.0.1" in hint
+    assert __version__ in hint
+    assert daemon.RESTART_HINT in hint
 
 
 @pytest.mark.parametrize(
-    ("version", "payload", "fields"),
+    ("version", "payload"),
     [
-        ("0.5.0", '{"error":"the node is stopping; nothing was done","code":"busy"}', (True, "")),
-        ("0.5.0", r'{"error":"send: unknown field \"wait_s\"; valid fields: describe"}', (False, "wait_s")),
-        ("0.1.0", r'{"error":"send has no field \"describe\"; it has to"}', (False, "describe")),
-        (__version__, '{"error":"the node is stopping; nothing was done","code":"busy"}', (False, "")),
-        (__version__, '{"error":"e","subcode":"stopping"}', (True, "")),
-        (__version__, '{"error":"e","subcode":"stopping","raised_by":"ann.hub"}', (False, "")),
-        (__version__, '{"error":"e","unknown_field":"wait_s"}', (False, "wait_s")),
+        ("0.0.1", '{"error":"e","code":"bad_request","hint":"its own"}'),
+        ("0.0.1", '{"error":"e","code":"unknown_op","raised_by":"ann.hub","hint":"its own"}'),
+        (__version__, '{"error":"e","code":"unknown_op","hint":"its own"}'),
     ],
 )
-def test_only_an_older_nodes_error_is_read_by_its_words(fake, version, payload, fields):
-    fake(answering(res(f'{{"app_version":"sotbus {version}"}}', "0") + res(payload, op="send")))
-    with pytest.raises((Refused, NeedsNode)) as caught:
-        NodeClient({}, "vm", agent_socket=str(fake.path)).call(SendRequest("@b", "x"), PATIENT_S)
-    needs_new_node = isinstance(caught.value, NeedsNode)
-    assert (needs_new_node, caught.value.unknown_field) == fields
+def test_a_refusal_that_a_restart_cannot_cure_keeps_its_hint(fake, version, payload):
+    assert refusal_by(fake, version, payload).hint == "its own"
+
+
+@pytest.mark.parametrize(
+    ("payload", "needs_new_node"),
+    [
+        ('{"error":"the node is stopping; nothing was done","code":"busy"}', False),
+        ('{"error":"e","subcode":"stopping"}', True),
+        ('{"error":"e","subcode":"stopping","raised_by":"ann.hub"}', False),
+    ],
+)
+def test_only_its_subcode_says_that_this_boxs_node_is_stopping(fake, payload, needs_new_node):
+    assert isinstance(refusal_by(fake, __version__, payload), NeedsNode) == needs_new_node
 
 
 # A refused hello

@@ -10,7 +10,6 @@ from sotbus.client.connection import NoDaemonError
 from sotbus.client.kept import ReplyWaits
 from sotbus.client.node import NodeClient
 from sotbus.errors import Busy, NeedsNode, Refused
-from sotbus.wire import legacy
 from sotbus.wire.operations import MessageRequest, SendRequest
 from sotbus.wire.results import Fact, Receipt, Thread
 
@@ -43,20 +42,13 @@ def reply_to(request, monkeypatch):
     return lambda node: trio.run(ReplyWaits(node, trio.to_thread.run_sync).first, "m1", 60)
 
 
-def expired_on_older_node():
-    error = Refused("request expired: it may be 40s old; nothing was filed", "file_failed")
-    legacy.add_fields(error)
-    return error
-
-
 @pytest.mark.parametrize(
     "make_error",
     [
         lambda: Busy("request expired: it may be 40s old"),
-        expired_on_older_node,
         lambda: NeedsNode("this request needs the node, which is not running"),
     ],
-    ids=["stopped", "older node, stopped", "down"],
+    ids=["stopped", "down"],
 )
 def test_the_wait_outlasts_a_temporary_failure(reply_to, make_error):
     assert reply_to(FailingNode(make_error)) == REPLY

@@ -88,4 +88,4 @@ def test_a_dismissal_is_built_only_from_plain_words(fields, command):
 def test_each_command_has_its_own_line_and_the_screen_shows_whole_entries():
     need = Need(kind="stall", text="died", command="sotbus spawn --resume api", dismiss="sotbus human dismiss api")
     assert [line.strip() for line in listing([need], 30)[1:]] == [need.command, need.dismiss]
-    assert [len(summary(Overview(needs=[need] * 3), room)) for room in (3, 4, 6, 7)] == [1, 4, 4, 7]
+    assert [len(summary(Overview(needs=[need] * 3, boxes=1), room)) for room in (3, 4, 6, 7)] == [1, 4, 4, 7]

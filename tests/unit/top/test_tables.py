@@ -83,4 +83,4 @@ def test_a_colleagues_session_comes_last_and_is_not_counted_as_ones_own():
     own = Session(kind="instance", box="gpu", state="idle", handle="train")
     assert [display_name(session) for session in in_order([theirs, own])] == ["@train", "train"]
     expected = "1 session: 0 working, 0 blocked, 0 with unread mail; colleagues have 1 more"
-    assert headline(Overview(sessions=[theirs, own])) == expected
+    assert headline(Overview(sessions=[theirs, own], needs=[])) == expected

@@ -13,7 +13,7 @@ from sotbus.wire.results import MailboxStatus, Replies, SendResult
 SENT = {"outcome": "delivered", "id": "m", "to": {"kind": "service", "address": "a", "live": True, "new": 1}, "new": 2}
 
 
-def test_defaults_are_not_sent_so_that_an_older_node_accepts_the_request():
+def test_defaults_are_not_sent():
     assert RepliesRequest("m", wait_s=0).payload() == {"id": "m"}
     assert SendRequest("", "x", None).replace(re="m").payload() == {"to": "", "text": "x", "re": "m"}
     assert RegisterRequest(label="", handle=None).payload() == {"label": ""}
