@@ -8,7 +8,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from sotbus.api import JobOutcome
+from sotbus.api import JobOutcome, JobStatus
+from sotbus_slurm import migrations
 from sotbus_slurm.ids import format_tasks, parse_tasks
 from sotbus_slurm.records import OUTCOMES, SlurmRecord
 
@@ -37,8 +38,6 @@ class Submission(NamedTuple):
 class JobHistory:
     """A job's identity, which tells it from a later job with the same ID, and the states of an array's tasks.
 
-    Earlier releases read this memo to cancel a job, and refuse a field that they do not know. So add none.
-
     :param uid: the owner, or None if the job has not been seen yet.
     :param first_submitted, last_submitted: the range of its records' submit times when it was first seen. Before
         that, the period in which this user has submitted it, by this machine's clock, or 0 if that is unknown.
@@ -46,6 +45,8 @@ class JobHistory:
     :param started, ended: the earliest start and the latest end of those tasks.
     :param is_partial: whether tasks may have been purged before the array was first seen.
     :param waiting_since: when the controller was first found to lack a result that accounting may still supply.
+    :param obstacle: why the job would not go on unless somebody acts, as the last query found, or ``""``.
+    :param error_file: the error file that the last status named, or ``""``. Accounting lacks the path.
     """
 
     uid: int | None = None
@@ -57,11 +58,15 @@ class JobHistory:
     ended: int | None = None
     is_partial: bool = False
     waiting_since: int | None = None
+    obstacle: str = ""
+    error_file: str = ""
 
     @classmethod
-    def load(cls, memo: str) -> JobHistory:
-        """Read a ``JobStatus.memo``, which is empty for a job that has no history."""
-        saved = json.loads(memo or "{}")
+    def load(cls, status: JobStatus) -> JobHistory:
+        """Read a status's memo, which is empty for a job that has no history."""
+        saved = json.loads(status.memo or "{}")
+        if "error_file" not in saved:
+            saved |= migrations.read_detail(status.detail)
         ranges_by_state = saved.pop("tasks", {})
         history = cls(**saved)
         for state, ranges in ranges_by_state.items():

@@ -150,7 +150,7 @@ class SlurmInquiry:
 
     def _load_job(self, status: JobStatus) -> SlurmJob:
         """Create a job's record from the status that the node has stored."""
-        history = JobHistory.load(status.memo)
+        history = JobHistory.load(status)
         job = SlurmJob(id=SlurmId.parse(status.id), last_status=status, history=history)
         # Until a job is seen, the history's times are those of the command that submitted it, if there was one.
         if history.last_submitted and not history.is_identified:

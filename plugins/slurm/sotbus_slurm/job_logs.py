@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from sotbus_slurm.detail import read_error_file
 from sotbus_slurm.log_path import LogFiles, expand_log_files, needs_task_record
 from sotbus_slurm.records import SlurmRecord
 from sotbus_slurm.tracking import SlurmJob
@@ -34,7 +33,7 @@ def choose_log_files(job: SlurmJob, release: tuple[int, int] | None, prefix: str
 
 def _read_last_files(job: SlurmJob) -> LogFiles:
     """Return the output and error files that a job's last status named."""
-    return LogFiles(output=job.last_status.log, errors=read_error_file(job.last_status.detail))
+    return LogFiles(output=job.last_status.log, errors=job.history.error_file)
 
 
 def _expand_for_first_failed_task(job: SlurmJob, patterns: LogFiles, release: tuple[int, int] | None) -> LogFiles:

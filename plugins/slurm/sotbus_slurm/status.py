@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 from sotbus.api import JobOutcome, JobStatus
 from sotbus_slurm.array_status import describe_active_array, describe_ended_array
-from sotbus_slurm.detail import append_error_file, format_reason, has_reason, join_notes, read_error_file
+from sotbus_slurm.detail import append_error_file, format_reason, join_notes
+from sotbus_slurm.history import JobHistory
 from sotbus_slurm.job_logs import choose_log_files
 from sotbus_slurm.log_path import depends_on_release
 from sotbus_slurm.obstacles import BUDGET, NEVER_SATISFIED
@@ -67,15 +68,16 @@ def build_status(job: SlurmJob, cluster: ClusterFacts) -> JobStatus:
         detail = join_notes([detail, "too little of that budget is left, but it may be renewed"])
     detail = append_error_file(detail, files.errors)
 
-    stuck = obstacle if _is_lasting(obstacle, job.last_status) else ""
-    return replace(status, log=files.output, detail=detail, stuck=stuck, memo=job.dump_memo())
+    stuck = obstacle if _is_lasting(obstacle, job.history) else ""
+    memo = job.dump_memo(obstacle=obstacle, error_file=files.errors)
+    return replace(status, log=files.output, detail=detail, stuck=stuck, memo=memo)
 
 
 def build_unanswered_status(last_status: JobStatus, why: str) -> JobStatus:
     """Return the status of a job whose cluster gave no answer, while other clusters did. It keeps its error file."""
-    error_file = read_error_file(last_status.detail)
-    detail = append_error_file(f"its cluster did not answer: {why}", error_file)
-    return replace(last_status, detail=detail)
+    history = JobHistory.load(last_status)
+    detail = append_error_file(f"its cluster did not answer: {why}", history.error_file)
+    return replace(last_status, detail=detail, memo=history.dump())
 
 
 def _find_obstacle(job: SlurmJob, obstacles: Mapping[int, str]) -> str:
@@ -94,12 +96,12 @@ def _find_obstacle(job: SlurmJob, obstacles: Mapping[int, str]) -> str:
     return obstacles[blocked[0].raw_id]
 
 
-def _is_lasting(obstacle: str, last_status: JobStatus) -> bool:
+def _is_lasting(obstacle: str, history: JobHistory) -> bool:
     """Return whether an obstacle is permanent, or the previous query saw it too.
 
     One query is not enough, since a hold may be brief, and a new job's reason may be provisional.
     """
-    return NEVER_SATISFIED in obstacle or has_reason(last_status.detail, obstacle)
+    return NEVER_SATISFIED in obstacle or obstacle == history.obstacle
 
 
 def _describe_progress(job: SlurmJob, obstacle: str, release: tuple[int, int] | None) -> JobStatus:

@@ -142,9 +142,9 @@ class SlurmJob:
         if not is_single_task:
             self.history.note_tasks(records)
 
-    def dump_memo(self) -> str:
+    def dump_memo(self, *, obstacle: str, error_file: str) -> str:
         """Return the ``JobStatus.memo`` from which the next query loads the job's history."""
-        return replace(self.history, waiting_since=self.waiting_since).dump()
+        return replace(self.history, waiting_since=self.waiting_since, obstacle=obstacle, error_file=error_file).dump()
 
     def _owns(self, record: SlurmRecord) -> bool:
         """Return whether a record of the queue is of this job, and not of another that has the same ID."""

@@ -8,6 +8,7 @@ import json
 import os
 import subprocess
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -484,11 +485,13 @@ def test_an_assumed_id_without_times_is_resolved_like_a_lookup(slurm):
     assert (missing.outcome, missing.detail[:21]) == (UNKNOWN, "Slurm has no such job")
 
 
-def test_a_memo_has_only_the_fields_that_earlier_releases_accept(slurm):
-    released = {"uid", "folder", "first_submitted", "last_submitted", "tasks", "started", "ended"}
-    job = slurm.plugin.assume("7", T, T)
-    for status in (job, slurm.update(job, queued("PENDING", Reason="JobHeldUser"))):
-        assert json.loads(status.memo).keys() == {*released, "is_partial", "waiting_since"}
+def test_the_obstacle_and_the_error_file_do_not_depend_on_the_words_of_the_last_status(slurm):
+    held = queued("PENDING", Reason="JobHeldUser", STDERR="/l/reason: %j.err")
+    first = slurm.update(JobStatus("7"), held)
+    assert first.stuck == ""
+    reworded = replace(first, detail="error file: another")
+    assert slurm.update(reworded, held).stuck == "JobHeldUser"
+    assert slurm.update(reworded).detail.endswith("; error file: /l/reason: 7.err")
 
 
 def test_a_status_that_a_release_has_stored_keeps_its_tasks_reason_and_error_file(slurm):
@@ -501,7 +504,8 @@ def test_a_status_that_a_release_has_stored_keeps_its_tasks_reason_and_error_fil
     stored = JobStatus("7", "PENDING", name="train", log="/w/slurm-7_%a.out", detail=detail, memo=memo)
 
     held = slurm.update(stored, queued("PENDING", "2-3", Reason="JobHeldUser", STDERR="%a.err"))
-    assert (held.stuck, held.detail, held.memo) == ("JobHeldUser", detail, memo)
+    assert (held.stuck, held.detail) == ("JobHeldUser", detail)
+    assert json.loads(held.memo) == json.loads(memo) | {"obstacle": "JobHeldUser", "error_file": "/w/%a.err"}
 
     purged = slurm.update(stored)
     assert (purged.outcome, purged.log, purged.duration_s) == (FAILED, stored.log, 60)
