@@ -42,7 +42,7 @@ SETUP_WAKE = """[wake]
 text = true
 budget = 30
 """
-"""The wake settings that ``sotbus setup`` writes."""
+"""The default wake settings, written out so that every installation in a comparison has the same."""
 
 INHERITED = ("SOT", "XDG", "CLAUDE", "TMUX")
 """The prefixes of the variables that would connect a node or its sessions to the user's own files or terminal."""

@@ -46,9 +46,9 @@ def start(stack: ExitStack, box: Path, name: str, harness: str, *events: str, st
 def start_boxes(base: Path, stack: ExitStack) -> tuple[Path, Path]:
     """Start the linked nodes of one person, whose inbox is on the first."""
     desk, gpu = (new_box(base / host) for host in ("desk", "gpu"))
-    for box, more in ((desk, '[human]\ninbox = "human"\n'), (gpu, "")):
+    for box in (desk, gpu):
         config = box / "config" / "sotbus" / f"{box.name}.toml"
-        config.write_text(config.read_text().replace("[node]\n", "", 1) + f'\n[node]\nuser = "lab"\n{more}')
+        config.write_text(config.read_text().replace("[node]\n", "", 1) + '\n[node]\nuser = "lab"\n')
     link_on_loopback(desk, gpu, "--same-user")
     for box in (desk, gpu):
         stack.enter_context(node(box))

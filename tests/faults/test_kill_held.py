@@ -38,7 +38,7 @@ def kill_at(listener, site, steps):
 @pytest.mark.parametrize("victim", STEPS)
 def test_a_kill_during_delivery_neither_loses_nor_doubles_held_mail(federation, victim):
     sites = desk, laptop = federation.site("ann.desk"), federation.site("ann.laptop")
-    federation.link(desk, laptop, hold="7d")
+    federation.link(desk, laptop)
     path, site = desk.runtime / "steps", sites[victim == "laptop"]
     site.node_program = (sys.executable, str(TESTS / "support" / "stepping_node.py"))
     site.begin = partial(site.begin, env={"TEST_STEPS": str(path)})

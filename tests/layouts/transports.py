@@ -44,7 +44,7 @@ class OverTransport(People):
             shell.run(SETUP)
 
     def _trust(self, shells, box, peer, options):
-        shells[box].run(f"sotbus keys trust {peer} {self.reach(box, peer)} {options} --hold 7d")
+        shells[box].run(f"sotbus keys trust {peer} {self.reach(box, peer)} {options}")
 
     def configure(self, shell, plugin, table):
         hub = self.find_hub(f"{shell.user}.{shell.box.name}").split(".")[1]

@@ -190,7 +190,7 @@ class Federation:
         for hub in hubs:
             others = [other for other in hubs if other is not hub]
             for other in others:
-                hub.trust(other, view=False, hold="7d")
+                hub.trust(other, view=False)
             hub.grant_all_boxes(*others)
 
     def share_folder(self, owner: Site, mounts: dict[Site, str]) -> None:

@@ -8,7 +8,7 @@ from support.federation import TALK
 from support.world import until
 
 
-def linked(federation, config="", far_config="", hold="7d"):
+def linked(federation, config="", far_config="", hold=None):
     """Two running nodes, a desk and a laptop, that hold mail for each other."""
     desk, laptop = federation.site("ann.desk"), federation.site("ann.laptop")
     desk.more_config, laptop.more_config = config, far_config
@@ -22,8 +22,8 @@ def behind_a_hub(federation):
     desk, hub, laptop = map(federation.site, ("ann.desk", "ann.hub", "ann.laptop"))
     federation.star(hub, desk, laptop)
     for spoke in (desk, laptop):
-        hub.trust(spoke, role="linked", allow=(*TALK, "forward"), same_user=True, hold="7d")
-        spoke.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True, hold="7d")
+        hub.trust(spoke, role="linked", allow=(*TALK, "forward"), same_user=True)
+        spoke.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True)
     federation.start()
     return desk, hub, laptop
 

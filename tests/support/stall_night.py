@@ -40,7 +40,7 @@ class Night:
     def __init__(self, nodes, monkeypatch, clock):
         self.nodes, self.clock, self.slept_s, self.began = nodes, clock, 0.0, time.time() // 1
         self.alerts, self.agents, self.peers, self.parts, self.looks = [], {}, [], None, 0
-        self.text = '[wake]\nbudget = 30\nretry = true\n[human]\ninbox = "human"\n'
+        self.text = ""
         monkeypatch.setattr(time, "time", lambda: self.began + clock.current_time() + self.slept_s)
         monkeypatch.setattr(standstill, "asleep_s", lambda: self.slept_s)
         monkeypatch.setattr(standstill, "elapsed_s", lambda: HOUR + clock.current_time() + self.slept_s)

@@ -26,9 +26,9 @@ def findings(site):
 def test_colleagues_who_are_down_frozen_or_yet_to_accept_are_no_fault_and_a_refused_key_is_a_warning(federation):
     hub, spoke, down, frozen, invited = map(federation.site, ("ann.fs", "ann.ws", "bob.fs", "cy.fs", "di.fs"))
     colleagues = (down, frozen, invited)
-    federation.star(hub, spoke, hold="7d")
+    federation.star(hub, spoke)
     for colleague in colleagues:
-        hub.trust(colleague, view=False, hold="7d")
+        hub.trust(colleague, view=False)
     hub.grant_all_boxes(*colleagues)
     frozen.trust(hub, view=False)
     frozen.grant_all_boxes(hub)

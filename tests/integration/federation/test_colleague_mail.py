@@ -17,8 +17,8 @@ LIMIT = f"[mail]\nmax_unread = {MAX_UNREAD}\n"
 def lab(federation):
     """Two people with a hub and a spoke each. Bob's inbox is on his spoke. The nodes are not started."""
     ann_fs, ann_ws, bob_fs, bob_laptop = map(federation.site, ("ann.fs", "ann.ws", "bob.fs", "bob.laptop"))
-    federation.star(ann_fs, ann_ws, hold="7d")
-    federation.star(bob_fs, bob_laptop, hold="7d")
+    federation.star(ann_fs, ann_ws)
+    federation.star(bob_fs, bob_laptop)
     federation.join_people(ann_fs, bob_fs)
     for site in (bob_fs, bob_laptop):
         site.more_config += f'{LIMIT}[human]\ninbox = "human@bob.laptop"\n'
@@ -132,7 +132,7 @@ def test_a_moved_inbox_keeps_room_for_its_persons_agents(federation, lab):
 def test_an_own_spoke_learns_that_a_moved_inbox_has_its_mail(federation, lab):
     spoke = federation.site("bob.gpu")
     config = lab.bob_fs.more_config
-    federation.star(lab.bob_fs, spoke, hold="7d")
+    federation.star(lab.bob_fs, spoke)
     lab.bob_fs.more_config = config
     federation.start()
     converser = spoke.agent("own")

@@ -20,7 +20,7 @@ PRIVATE = {"project", "summary", "status", "unread", "unread_since"}
 def person(federation, user, *hosts, role="linked"):
     """One user's hub, on the first host, and spokes."""
     sites = [federation.site(f"{user}.{host}") for host in hosts]
-    federation.star(*sites, role=role, hold="7d")
+    federation.star(*sites, role=role)
     return sites
 
 
@@ -36,7 +36,7 @@ def lab(federation):
 def add_spoke(federation, hub, name):
     spoke = federation.site(name)
     config = hub.more_config
-    federation.star(hub, spoke, hold="7d")
+    federation.star(hub, spoke)
     hub.more_config = config
     return spoke
 
@@ -60,7 +60,6 @@ def refusal(member, to):
 
 @pytest.mark.promise("peer rights")
 def test_spokes_of_two_people_converse_and_stay_colleagues(federation, lab):
-    lab.ann_ws.more_config += '[human]\ninbox = "human"\n'
     federation.start()
     web, train = lab.ann_ws.agent("web"), lab.bob_gpu.agent("train")
     converse(web, "train@bob.gpu", train)

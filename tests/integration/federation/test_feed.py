@@ -13,13 +13,10 @@ from support.federation import NFS4
 from support.subagents import Parent
 from support.world import until
 
-INBOX = '[human]\ninbox = "human"\n'
-
 
 @pytest.fixture
 def site(federation):
     made = federation.site("ann.desk")
-    made.more_config = INBOX
     federation.start()
     return made
 
@@ -27,7 +24,7 @@ def site(federation):
 @pytest.fixture
 def boxes(federation):
     desk, gpu = federation.site("ann.desk"), federation.site("ann.gpu")
-    federation.star(desk, gpu, hold="7d")
+    federation.star(desk, gpu)
     federation.start()
     return desk, gpu
 

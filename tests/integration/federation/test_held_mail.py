@@ -246,7 +246,7 @@ def test_an_expectation_that_runs_out_says_that_the_message_is_still_held(federa
 
 
 def test_the_limits_refuse_new_mail_and_cancelling_makes_room(federation):
-    desk, laptop = linked(federation, '[mail]\nmax_held = 2\nmax_held_bytes = 2000\n[human]\ninbox = "human"\n')
+    desk, laptop = linked(federation, "[mail]\nmax_held = 2\nmax_held_bytes = 2000\n")
     stop(laptop, desk)
 
     def send(text):
@@ -263,7 +263,7 @@ def test_the_limits_refuse_new_mail_and_cancelling_makes_room(federation):
 
 @pytest.mark.slow
 def test_the_person_sees_when_held_mail_was_written(federation):
-    desk, laptop = linked(federation, '[human]\ninbox = "human@laptop"\n', '[human]\ninbox = "human"\n')
+    desk, laptop = linked(federation, '[human]\ninbox = "human@laptop"\n')
     stop(laptop, desk)
     assert desk.agent("writer").send("human", "the run is done")["outcome"] == "held"
     start(laptop)

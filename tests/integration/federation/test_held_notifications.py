@@ -19,7 +19,7 @@ def until_saved(site, count):
 def test_the_holding_node_notifies_and_the_laptop_does_not_repeat_it(federation, inbox, has_hub):
     cluster, laptop = federation.site("ann.cluster"), federation.site("ann.laptop")
     hub = federation.site("ann.hub") if has_hub else cluster
-    federation.star(hub, laptop, *[cluster] * has_hub, hold="7d")
+    federation.star(hub, laptop, *[cluster] * has_hub)
     near, far = with_phone(cluster, inbox), with_phone(laptop)
     federation.start()
     api = cluster.agent("api")
@@ -48,7 +48,7 @@ def test_the_holding_node_notifies_and_the_laptop_does_not_repeat_it(federation,
 
 def test_the_laptop_takes_over_a_notification_that_the_holding_node_cannot_send(federation):
     cluster, laptop = federation.site("ann.cluster"), federation.site("ann.laptop")
-    federation.star(cluster, laptop, hold="7d")
+    federation.star(cluster, laptop)
     near, far = with_phone(cluster), with_phone(laptop)
     near.offline.touch()
     start(cluster)

@@ -30,7 +30,7 @@ def collect(agent, count):
 
 def start_pool(federation):
     hub, one, two = (federation.site(f"ann.{host}") for host in ("hub", "one", "two"))
-    federation.star(hub, one, two, role="guest", hold="7d")
+    federation.star(hub, one, two, role="guest")
     federation.share_folder(hub, {one: NFS4, two: NFS4})
     federation.start()
     return hub, one, two
@@ -129,7 +129,7 @@ def test_such_an_answer_counts_before_the_new_host_has_announced_the_move(federa
 
 
 def test_a_held_reply_from_another_node_reaches_the_successor_which_answers_it(federation):
-    desk, laptop = held.linked(federation, '[human]\ninbox = "human"\n')
+    desk, laptop = held.linked(federation)
     replier, agent = desk.agent("replier"), resume(laptop)
     asked = agent.send(replier.address, "question", "--expect", "1h")["id"]
     held.stop(laptop, desk)

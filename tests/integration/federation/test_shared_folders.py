@@ -11,7 +11,7 @@ from support.federation import NFS3, NFS4, TALK, converse
 def lab(federation):
     """A file server as the hub of two guests, which therefore cannot append. Its nodes are not started."""
     hub, one, two = (federation.site(f"ann.{host}") for host in ("hub", "one", "two"))
-    federation.star(hub, one, two, role="guest", hold="7d")
+    federation.star(hub, one, two, role="guest")
     federation.share_folder(hub, {one: NFS4, two: NFS3})
     return hub, one, two
 
@@ -71,7 +71,7 @@ def test_a_guest_decides_who_reaches_its_sessions_and_whose_user_they_are(federa
 def test_mail_for_a_guest_is_held_while_its_hub_is_down(federation, lab):
     hub, one, two = lab
     bob = federation.site("bob.desk")
-    federation.link(bob, two, hold="7d", view=False)
+    federation.link(bob, two, view=False)
     federation.start()
     first, second, direct = one.agent("first"), two.agent("second"), bob.agent("direct")
     held.stop(hub, two)

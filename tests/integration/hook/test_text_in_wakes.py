@@ -58,7 +58,7 @@ class Reader(Claude):
 @pytest.fixture
 def desk(nodes):
     (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
-    (nodes.config / "sotbus/vm.toml").write_text('[wake]\ntext = true\nbudget = 3\n[human]\ninbox = "human"\n')
+    (nodes.config / "sotbus/vm.toml").write_text("[wake]\nbudget = 3\n")
     made = Desk(nodes)
     yield made
     for agent in made.agents:

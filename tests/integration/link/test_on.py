@@ -116,7 +116,6 @@ def test_a_command_runs_there_with_pipes_or_the_terminal(federation, tmp_path):
     require_terminals()
     here, gpu = map(federation.site, ("ann.vm", "ann.gpu"))
     federation.star(gpu, here)
-    gpu.more_config += '[human]\ninbox = "human"\n'
     here.configure()
     gpu.start()
     gpu.process.until_said("READY=1")

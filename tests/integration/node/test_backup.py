@@ -12,9 +12,7 @@ from support.world import until
 @pytest.mark.never_rerun
 def test_three_folders_and_a_new_lock_record_restore_mail_and_links(federation, tmp_path):
     ann, bob = map(federation.site, ("ann.vm", "bob.lab"))
-    ann.more_config = '[human]\ninbox = "human"\n'
-    bob.more_config = ann.more_config
-    federation.link(ann, bob, hold="7d", view=False)
+    federation.link(ann, bob, view=False)
     ann.start()
     ann.process.until_said("READY=1")
     agent = ann.agent("api")

@@ -11,8 +11,6 @@ from support.world import until
 
 @pytest.fixture
 def desk(nodes):
-    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
-    (nodes.config / "sotbus/vm.toml").write_text('[human]\ninbox = "human"\n')
     made = Desk(nodes)
     yield made
     for agent in made.agents:

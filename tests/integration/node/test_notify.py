@@ -49,7 +49,7 @@ def diagnosis(nodes: NodeWorld, name: str = "notifications") -> dict[str, str]:
 
 @pytest.mark.quick
 def test_the_wake_command_announces_the_persons_mail_and_its_failure_shows_in_doctor(nodes):
-    calls = with_command(nodes, '[human]\ninbox = "human"\n')
+    calls = with_command(nodes)
     node = nodes.serve()
     assert nodes.command("send", "--from", "ci", "human", "private").returncode == 0
     until(lambda: node.events("notified"))
@@ -95,7 +95,7 @@ def spend_budget(nodes: NodeWorld) -> None:
 
 @pytest.mark.never_rerun
 def test_a_pause_is_pushed_once_despite_its_notice_and_doctor_lists_it(nodes, claude):
-    calls = with_command(nodes, 'budget = 1\n[human]\ninbox = "human"\n')
+    calls = with_command(nodes, "budget = 1\n")
     node = nodes.serve()
     claude.start()
     name = claude.whoami()["handle"]
@@ -135,7 +135,7 @@ def test_urls_in_the_config_are_refused_and_not_shown(nodes):
 @pytest.mark.slow
 def test_mail_is_pushed_through_apprise_and_the_url_is_never_shown(nodes, push_server):
     require_module("apprise", "apprise")
-    configure(nodes, 'plugins = ["filesystem", "apprise"]\n[human]\ninbox = "human"\n[notify]\ntext = true\n')
+    configure(nodes, 'plugins = ["filesystem", "apprise"]\n[notify]\ntext = true\n')
     urls = nodes.config / "sotbus" / "notify.urls"
     urls.write_text(f"{push_server.ntfy}\n")
     urls.chmod(0o644)

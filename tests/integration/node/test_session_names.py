@@ -66,7 +66,7 @@ def test_log_of_a_name_has_the_services_that_its_session_holds(nodes, desk):
 
 
 def test_log_never_reaches_the_persons_inbox_by_a_forged_record(nodes):
-    place = Place(nodes, '[human]\ninbox = "human"\n')
+    place = Place(nodes)
     agent = Parent(nodes, "one", conversation(1))
     try:
         place.send("human", "secret")
@@ -251,7 +251,7 @@ def test_an_ending_matches_only_what_the_caller_may_see(nodes, desk):
 
 
 def test_http_takes_no_ending_and_the_person_does(nodes):
-    place = Place(nodes, '[human]\ninbox = "human"\n')
+    place = Place(nodes)
     question = place.send("human", "may I?")
     assert place.anybody.get(f"/v1/messages/{question[-7:]}").status == 404
     assert nodes.command("human", "reply", question[-7:], "yes").returncode == 0

@@ -358,13 +358,13 @@ async def test_a_result_for_a_closed_session_gives_a_report_and_a_copy_but_one_a
     ]
 
 
-async def test_without_an_inbox_only_a_dialog_notifies_and_all_stalls_are_listed(unstarted, mock_clock):
+async def test_without_an_inbox_every_stall_notifies_and_is_listed(unstarted, mock_clock):
     night = unstarted
-    night.text = ""
+    night.text = '[human]\ninbox = "anon"\n'  # a reserved name
     await night.start()
     night.agent("api").hook(BLOCKED)
     night.agent("web").mail()
-    assert await night.wait(15 * MINUTE) == [("api", "blocked")]
+    assert await night.wait(15 * MINUTE) == [("api", "blocked"), ("web", "unread")]
     assert (night.store.read("SELECT 1 FROM notices"), len(night.stalls.open_stalls())) == ([], 2)
 
 
@@ -386,7 +386,7 @@ def break_links(night, hint="", cause=""):
 @pytest.mark.never_rerun
 async def test_a_link_that_needs_a_login_is_reported_once_something_waits_on_it(night, mock_clock):
     night.peers = [Peer("u", "gpu", allow=("send",), view=False)]
-    night.text = night.text.replace('"human"', '"human@gpu"')
+    night.text = '[human]\ninbox = "human@gpu"\n'
     await night.start()
     break_links(night, "run 'kinit'")
     pause(api := night.agent("api"), "budget")  # its report waits on the link, and causes no other

@@ -288,8 +288,6 @@ def test_the_notice_names_the_job_that_the_recipient_waits_for(desk):
 
 
 def test_the_person_hears_of_a_question_that_outlives_its_early_notice(nodes):
-    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
-    (nodes.config / "sotbus/vm.toml").write_text('[human]\ninbox = "human"\n')
     desk = Desk(nodes)
     try:
         answering, silent = (desk.claude(conversation(n), f"project{n}", lost=["wait"]) for n in (1, 2))

@@ -97,7 +97,6 @@ def test_a_delivery_is_unused_only_if_it_wants_local_mail_and_has_no_other_use(f
 @pytest.mark.slow
 def test_a_wrapper_sees_the_mail_that_the_reference_lists(federation):
     desk, gpu = federation.site("ann.desk"), federation.site("ann.gpu")
-    desk.more_config = '[human]\ninbox = "human"\n'
     federation.star(desk, gpu)
     install(desk, [])
     federation.start()

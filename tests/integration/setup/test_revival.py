@@ -13,7 +13,7 @@ from sotbus.comm.session import autostart
 from sotbus.setup import launch
 from sotbus.setup.record import SetupRecord
 
-CONFIG = f'[box]\nmachine_id = "{"a" * 32}"\n[node]\nautostart = true\n[human]\ninbox = "human"\n'
+CONFIG = f'[box]\nmachine_id = "{"a" * 32}"\n[node]\nautostart = true\n'
 
 SLEEP = '#!/bin/sh\nwhile [ -e "$XDG_RUNTIME_DIR/hold" ]; do /bin/sleep 0.02; done\n'
 """The keeper's ``sleep``, which lasts for as long as the test wants."""

@@ -18,8 +18,6 @@ def lab(federation):
     """A laptop, its hub, and another spoke."""
     laptop, hub, gpu = sites = [federation.site(f"ann.{host}") for host in ("laptop", "hub", "gpu")]
     federation.star(hub, laptop, gpu)
-    for site in sites:
-        site.more_config += '[human]\ninbox = "human"\n'
     federation.start()
     return sites
 

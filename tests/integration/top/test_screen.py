@@ -377,7 +377,6 @@ async def test_a_silent_node_is_reported_and_quitting_does_not_drop_a_message(bo
 @with_asyncio
 async def test_the_person_follows_the_feed_pauses_agents_and_gets_a_late_reply(federation, monkeypatch):
     here = federation.site("ann.vm")
-    here.more_config += '[human]\ninbox = "human"\n'
     federation.star(here, federation.site("ann.gpu"))
     federation.start()
     enter(here, monkeypatch)
