@@ -4,30 +4,27 @@ Parsing, ``--help``, shell completion and docs/commands.md are all derived from 
 is implemented by ``run_NAME(given)`` in the module that its declaration names.
 
 Only the declaration of the selected command is run. To keep start-up fast, a declaration therefore does its own
-imports. Even argparse is imported late, because :mod:`sotbus.cli.shortcut` parses most command lines without it.
+imports.
 """
 
 from __future__ import annotations
 
-import sys
 import time
+from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
+from itertools import takewhile
 
 from sotbus.cli import output
-from sotbus.cli.base_parser import LITERAL, InvalidArguments, is_help, may_be_option
+from sotbus.cli.message_text import SELECTING, AmbiguousText, looks_like_option, split_text
+from sotbus.cli.parser import LITERAL, InvalidArguments, Parser
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
 from sotbus.machine.harnesses import BUNDLED
 from sotbus.package import __version__
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from argparse import Namespace
     from collections.abc import Callable, Iterable
 
-    from sotbus.cli.parser import Parser
-
     Declare = Callable[[Parser], None]
-else:
-    Namespace = type(sys.implementation)  # types.SimpleNamespace, without the import
 
 EVERYDAY, MESSAGES, SESSIONS = "everyday commands", "messages", "sessions and addresses"
 JOBS, ADMINISTRATION, FOR_PROGRAMS = "jobs", "administration", "called by other programs"
@@ -84,8 +81,6 @@ def whole_tree(*, brief: bool = False) -> tuple[Parser, dict[str, Parser]]:
 
 
 def _root() -> Parser:
-    from sotbus.cli.parser import Parser
-
     parser = Parser(prog="sotbus")
     parser.set_defaults(config=None, script=False)
     _menu(parser, {name: entry.group for name, entry in COMMANDS.items()}, FIRST_STEPS)
@@ -143,6 +138,8 @@ def _read_command(parser: Parser, words: list[str], names: list[str]) -> Namespa
     branch = _add_branches(parser, rest[:1])[rest[0]]
     try:
         return parser.parse([*options, *(LITERAL + word for word in rest)])
+    except AmbiguousText:
+        raise  # it has its own advice
     except UsageError as error:
         if not parser.get_default("script") and rest[0] not in ("comm", "hook"):
             _add_advice(error, branch, rest)
@@ -167,11 +164,11 @@ def _hint(name: str, arguments: list[str]) -> str:
 def _add_branches(parent: Parser, names: Iterable[str]) -> dict[str, Parser]:
     branches = parent.add_subparsers(prog="sotbus")
     for name in names:
-        declare_branch(branches.add_parser(name), name, script=parent.get_default("script"))
+        _declare_branch(branches.add_parser(name), name, script=parent.get_default("script"))
     return branches.choices
 
 
-def declare_branch(parser: Parser, name: str, *, script: bool) -> None:
+def _declare_branch(parser: Parser, name: str, *, script: bool) -> None:
     """Declare a command's arguments on a new parser.
 
     :param script: whether the command is called as ``sotbus comm NAME``.
@@ -179,7 +176,7 @@ def declare_branch(parser: Parser, name: str, *, script: bool) -> None:
     parser.set_defaults(subcommand=name, module=COMMANDS[name].module)
     COMMANDS[name].declare(parser)
     if script:
-        parser.read = {"send": _read_comm_send, "join": _read_comm_join}.get(name, type(parser).parse)
+        parser.read = {"send": _read_comm_send, "join": _read_comm_join}.get(name, Parser.parse)
 
 
 def _unknown(name: str, program: str, names: list[str]) -> UsageError:
@@ -216,11 +213,8 @@ FEED_OPTIONS = {
 """The options of ``human`` that only ``feed`` takes, each with its attribute."""
 
 
-MANY_OPTIONS = ("--all", "--topic", "--node", "--colleagues")
-"""The options that select the recipients of a message to many."""
-
 FAN_OUT = "fan_out"
-"""The module that runs a command with those options."""
+"""The module that runs a command with ``--all`` or ``--topic``."""
 
 
 def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
@@ -230,8 +224,6 @@ def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
         try:
             return read(text)
         except ValueError as error:
-            from argparse import ArgumentTypeError
-
             raise ArgumentTypeError(str(error)) from None
 
     return convert
@@ -363,65 +355,22 @@ MESSAGE_FORMS = {
     "send": "run 'sotbus send NAME TEXT'; 'sotbus recipients' lists the names",
     "ask": "run 'sotbus ask NAME TEXT'; 'sotbus recipients' lists the names",
     "reply": "run 'sotbus reply ID TEXT'; 'sotbus poll' and 'sotbus log' show the IDs",
+    "human send": "run 'sotbus human send NAME TEXT'; 'sotbus recipients' lists the names",
+    "human reply": "run 'sotbus human reply NUMBER TEXT'; 'sotbus human log' shows the numbers",
 }
 
 
 def _read_message(parser: Parser, words: list[str]) -> Namespace:
     """Parse ``[OPTION ...] TARGET TEXT ...``, for ``ask`` and ``reply``."""
-    options, rest = parser.split_options(parser.config_first(words))
-    if _selects_many(parser, options):
-        return _read_many(parser, options, rest)
+    name = parser.get_default("subcommand")
+    options, rest = parser.split_options(words)
+    if _selections(parser, options):
+        return _read_many(parser, name, options, rest)
     _check_target_first(parser, rest)
     if not rest or rest[0].startswith("-") or _is_quoted_text(rest):
-        given = parser.parse(words)  # prints the help, or names an unknown option or the missing target
-        raise _not_sent(parser, "give a target and a text", MESSAGE_FORMS[given.subcommand])
-    return _with_text(parser, options, rest[:1], rest[1:], strict=True)
-
-
-def _selects_many(parser: Parser, options: list[str]) -> bool:
-    return any(parser.option(word) in MANY_OPTIONS for word in options)
-
-
-def _read_many(parser: Parser, options: list[str], text: list[str]) -> Namespace:
-    """Parse the options and the text of a message to many. In the result, ``targets`` has the option that selects."""
-    import shlex
-
-    _check_no_late_option(parser, text)
-    given = parser.parse_with_text([*options, LITERAL], text)
-    selections = [word for word in options if parser.option(word) in ("--all", "--topic")]
-    if not selections:
-        hint = "to reach one recipient on another box, write NAME@NODE"
-        raise _not_sent(parser, "--node and --colleagues need --all or --topic", hint)
-    if len(selections) > 1:
-        raise _not_sent(parser, "give either --all or one --topic")
-    if sum(parser.option(word) == "--node" for word in options) > 1:
-        raise _not_sent(parser, "give one --node")
-    selection = "--all" if given.all else f"--topic {shlex.quote(given.topic)}"
-    command = "sotbus human send" if given.subcommand == "human" else parser.prog
-    if given.id is not None:
-        raise _not_sent(parser, "--id cannot be used, since each copy has its own", "for a safe retry, use --key KEY")
-    if given.node == "":
-        raise _not_sent(parser, "--node is empty")
-    if not given.text:
-        raise _not_sent(parser, "missing message text", f"run '{command} {selection} TEXT'")
-    if may_be_option(text[0]):
-        hint = f"run '{command} --help' for usage; to send a text that begins with an option, put -- before it"
-        raise _not_sent(parser, f"{text[0].partition('=')[0]} is not an option of a message to many", hint)
-    if text[0].startswith("@") and " " not in text[0]:
-        raise _not_sent(parser, f"give a target or {selection}, not both; put -- before a text that begins with @")
-    _note_unknown_option(parser, given.subcommand, text)
-    given.module = FAN_OUT
-    given.targets = [selection]
-    given.text = None if given.text == text[:1] == ["-"] else " ".join(given.text)
-    return given
-
-
-def _check_no_late_option(parser: Parser, text: list[str]) -> None:
-    """Refuse an option after a quoted text if it counts only before it. As text, ``--node`` would narrow nothing."""
-    late, rest = parser.split_options(text[1:])
-    names = [name for name in map(parser.option, late) if name in parser.leading_options]
-    if names and not rest and (text[0] == "-" or " " in text[0]):
-        raise _not_sent(parser, f"{names[0]} must come before the text", "to send it as text, put -- before the text")
+        parser.parse(words)  # prints the help, or names an unknown option or the missing target
+        raise _not_sent(parser, "give a target and a text", MESSAGE_FORMS[name])
+    return _read_addressed(parser, name, options, rest[:1], rest[1:])
 
 
 def _read_ask(parser: Parser, words: list[str]) -> Namespace:
@@ -429,6 +378,109 @@ def _read_ask(parser: Parser, words: list[str]) -> Namespace:
     if given.body and given.json:
         raise _not_sent(parser, "give --body or --json, not both")
     _check_one_sender(parser, given)
+    return given
+
+
+def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Namespace:
+    """Parse the arguments of ``sotbus send``: options, a target and a text.
+
+    The target may also be an option that selects recipients, or several recipients before ``--``.
+
+    :param script: true for ``sotbus comm send``. In that case a leading ``--`` is not reported as a misplaced target,
+        because :func:`_read_comm_send` inserted it, not the user.
+    """
+    options, rest = parser.split_options(words)
+    if _selections(parser, options):
+        given = _read_many(parser, "send", options, rest)
+    else:
+        if not script:
+            _check_target_first(parser, rest)
+        if rest in ([], [""]) or rest[0].startswith("-") or (_is_quoted_text(rest) and not rest[0].startswith("@")):
+            parser.parse([*options, "", ""])  # prints the help, or names an invalid option
+            raise _no_target(parser, rest, script=script)
+        dash = next((at for at, word in enumerate(rest) if word.startswith("-")), 0)
+        end = dash if rest[dash] == "--" else 1
+        given = _read_addressed(parser, "send", options, rest[:end], rest[end:])
+        if not given.has_separator:
+            _note_further_recipients(rest[0], given.words)
+    _check_one_sender(parser, given)
+    return given
+
+
+def _read_addressed(parser: Parser, name: str, options: list[str], to: list[str], words: list[str]) -> Namespace:
+    """Parse a message to named recipients. See :func:`_read_text` for the parameters."""
+    given = _read_text(parser, name, options, to[0], words)
+    if getattr(given, "node", None) is not None or getattr(given, "colleagues", False):
+        hint = "to reach one recipient on another box, write NAME@NODE"
+        raise _not_sent(parser, "--node and --colleagues need --all or --topic", hint)
+    given.targets = to
+    return given
+
+
+def _selections(parser: Parser, options: list[str]) -> list[str]:
+    """Return the names of those options that select recipients instead of a target."""
+    return [name for name in map(parser.option, options) if name in SELECTING]
+
+
+def _read_many(parser: Parser, name: str, options: list[str], words: list[str]) -> Namespace:
+    """Parse a message to many. In the result, ``targets`` has the option that selects."""
+    import shlex
+
+    first = words[0] if words else ""
+    selection, *others = _selections(parser, options)
+    given = _read_text(parser, name, options, selection, words)
+    if others:
+        raise _not_sent(parser, f"{selection} cannot be combined with {others[0]}")
+    if looks_like_option(first):
+        hint = f"run 'sotbus {name} --help' for usage; to send a text that begins with an option, put -- before it"
+        raise _not_sent(parser, f"{first.partition('=')[0]} is not an option of a message to many", hint)
+    if first.startswith("@") and " " not in first:
+        raise _not_sent(parser, f"give a target or {selection}, not both; put -- before a text that begins with @")
+    given.targets = [f"--topic {shlex.quote(given.topic)}" if selection == "--topic" else selection]
+    if selection == "--broadcast":
+        _check_broadcast(parser, given)
+        return given
+    if given.id is not None:
+        raise _not_sent(parser, "--id cannot be used, since each copy has its own", "for a safe retry, use --key KEY")
+    if given.node == "":
+        raise _not_sent(parser, "--node is empty")
+    given.module = FAN_OUT
+    return given
+
+
+def _check_broadcast(parser: Parser, given: Namespace) -> None:
+    if given.id is not None:
+        raise UsageError(
+            "sotbus send: --id cannot be combined with --broadcast; nothing was sent",
+            hint="omit --id, or run 'sotbus send --id ID @HANDLE TEXT' for each handle",
+        )
+    values = {given.key, given.child, given.expires, given.expect, given.sender, given.node}
+    if given.quiet or given.colleagues or values != {None}:
+        raise _not_sent(parser, "--broadcast can only be combined with --json")
+
+
+def _read_text(parser: Parser, name: str, options: list[str], to: str, words: list[str]) -> Namespace:
+    """Parse a command line that sends a message.
+
+    In the result, ``text`` is one string, or None if the text is to be read from standard input.
+
+    :param name: the command, such as ``send`` or ``human reply``.
+    :param options: the options before the target.
+    :param to: the first target, or the option that replaces it.
+    :param words: the text, and any options after it.
+    """
+    text, later = split_text(parser, name, words)
+    action = name.split()[1:]
+    given = parser.parse([*options, *later, *action, *(LITERAL + word for word in (to, *text))])
+    if sum(parser.option(word) == "--node" for word in (*options, *later)) > 1:
+        raise _not_sent(parser, "give one --node")
+    if not text:
+        target = "--topic TOPIC" if to == "--topic" else to
+        hint = f"run 'sotbus {name} {target} TEXT'; '-' as TEXT reads standard input"
+        raise _not_sent(parser, f"missing message text for {to}", hint)
+    given.words = text
+    given.has_separator = words[:1] == ["--"]
+    given.text = None if text == ["-"] and not given.has_separator else " ".join(text)
     return given
 
 
@@ -441,77 +493,15 @@ def _is_quoted_text(words: list[str]) -> bool:
     return len(words) == 1 and " " in words[0]
 
 
-def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Namespace:
-    """Parse the arguments of ``sotbus send``: options, a target and a text.
-
-    The target may also be ``--broadcast``, or several recipients before ``--``.
-
-    :param script: true for ``sotbus comm send``. In that case a leading ``--`` is not reported as a misplaced target,
-        because :func:`_read_comm_send` inserted it, not the user.
-    """
-    options, rest = parser.split_options(words, until="--broadcast")
-    if _selects_many(parser, options):
-        given = _read_many(parser, options, rest)
-        if given.broadcast:
-            raise _not_sent(parser, "--broadcast can only be combined with --json")
-        _check_one_sender(parser, given)
-        return given
-    to, first = [*rest, "", ""][:2]
-    if not script:
-        _check_target_first(parser, rest)
-    is_address = to != "--broadcast" and not to.startswith("@")
-    lacks_target = to.startswith("-") or rest in ([], [""]) or _is_quoted_text(rest)
-    if is_address and lacks_target:
-        parser.parse([*options, "", ""])  # prints the help, or names an invalid option
-        raise _no_target(parser, rest, script=script)
-    if to == "--broadcast":
-        if "--id" in map(parser.option, [*options, first]):
-            raise UsageError(
-                "sotbus send: --id cannot be combined with --broadcast; nothing was sent",
-                hint="omit --id, or run 'sotbus send --id ID @HANDLE TEXT' for each handle",
-            )
-        options.append(to)
-    dash = next((at for at, word in enumerate(rest) if word.startswith("-")), 0)
-    end = dash if is_address and rest[dash] == "--" else 1
-    given = _with_text(parser, options, rest[:end], rest[end:], strict=is_address)
-    if given.broadcast and (to != "--broadcast" or first.startswith("@")):
-        raise _not_sent(parser, "give a target or --broadcast, not both; put -- before a text that begins with @")
-    with_values = {given.id, given.key, given.child, given.expires, given.expect, given.sender}
-    if given.broadcast and (given.quiet or with_values != {None}):
-        raise _not_sent(parser, "--broadcast can only be combined with --json")
-    _check_one_sender(parser, given)
-    if not given.broadcast and len(given.targets) == 1:
-        _note_further_recipients(parser, to, rest[1:])
-    return given
-
-
-def _note_further_recipients(parser: Parser, to: str, text: list[str]) -> None:
+def _note_further_recipients(to: str, text: list[str]) -> None:
     """Print a note if the text begins with words that look like recipients."""
-    others = []
-    for word in text[:-1]:
-        if "@" not in word or " " in word:
-            break
-        others.append(word)
+    others = " ".join(takewhile(lambda word: "@" in word, text[:-1]))
     if others:
-        parser.note(
-            f"only {to} is a recipient, and the words after it are sent as text; to send to several recipients, "
-            f"run 'sotbus send {to.removeprefix('@')} {' '.join(others)} -- TEXT'"
+        note = (
+            f"note: only {to} is a recipient, and the words after it are sent as text; to send to several recipients, "
+            f"run 'sotbus send {to} {others} -- TEXT'"
         )
-
-
-def _note_unknown_option(parser: Parser, name: str, text: list[str]) -> None:
-    """Print a note if a word of a message was probably meant as an option, which the command ``name`` lacks."""
-    if text[0] in ("-", "--") or any(map(parser.option, text)):
-        return  # parse_with_text has judged these
-    after_quoted_text = 1 if " " in text[0] else 0
-    for position, word in enumerate(text):
-        if " " in word or not may_be_option(word):
-            continue
-        hint = _hint(name, [word])
-        if hint or position == after_quoted_text:
-            hint = hint or f"'sotbus {name} --help' lists the options"
-            parser.note(f"{word.partition('=')[0]} is not an option, and is sent as text; {hint}")
-            return
+        output.err(output.shown(note))
 
 
 def _check_target_first(parser: Parser, words: list[str]) -> None:
@@ -519,30 +509,6 @@ def _check_target_first(parser: Parser, words: list[str]) -> None:
     if words[:1] == ["--"] and len(words) > 1:
         hint = f"run '{parser.prog} {words[1] if words[1].startswith('@') else 'TARGET'} -- TEXT'"
         raise _not_sent(parser, "the target must come before --, because every word after it is text", hint)
-
-
-def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str], *, strict: bool) -> Namespace:
-    """Parse the options, recipients and text of a command that sends a message.
-
-    In the result, ``text`` is one string, or None if the text is to be read from standard input.
-
-    :param strict: if true, a text that begins with an option's name is a usage error. If false, such a text is accepted
-        as the message, as in sot-comm.
-    """
-    if strict and text and (name := parser.trailing_option(text[0])):
-        parser.parse([*options, "", ""])
-        raise _not_sent(
-            parser, f"{name} must come before {to[0]}", f"to send a text that begins with {name}, put -- before it"
-        )
-    given = parser.parse_with_text([*options, LITERAL + to[0]], text)
-    if not given.text:
-        hint = f"run '{parser.prog} {to[0]} TEXT'; '-' as TEXT reads standard input"
-        raise _not_sent(parser, f"missing message text for {to[0]}", hint)
-    _note_unknown_option(parser, given.subcommand, text)
-    given.words = given.text
-    given.has_separator = text[:1] == ["--"]
-    given.targets, given.text = to, None if given.text == text[:1] == ["-"] else " ".join(given.text)
-    return given
 
 
 def _not_sent(parser: Parser, text: str, hint: str = "") -> UsageError:
@@ -566,21 +532,12 @@ def _no_target(parser: Parser, words: list[str], *, script: bool) -> UsageError:
 
 
 def _read_note(parser: Parser, words: list[str]) -> Namespace:
-    """Parse the arguments of ``status`` or ``ack``: a work state or message ID, then an optional text.
-
-    Options may precede or follow the text.
-    """
-    before, rest = parser.split_options(parser.config_first(words))
-    between, text = parser.split_options(rest[1:])
-    if any(parser.option(word) in parser.leading_options for word in between):
-        between, text = [], rest[1:]
-    words_of_text = text[: [*text, "--"].index("--")]
-    # As in a message, --help counts as text here.
-    mentions_option = any(is_help(word) or parser.option(word) in parser.leading_options for word in words_of_text)
-    if not mentions_option and (given := parser.try_parse(words)):
-        return given
-    parser.parse([*before, *rest[:1], *between])  # reports an error that is not about the text
-    return parser.parse_with_text([*before, *between, *rest[:1]], text)
+    """Parse the arguments of ``status`` or ``ack``: a work state or message ID, then an optional text."""
+    options, rest = parser.split_options(words)
+    if not rest or rest[0].startswith("-"):
+        return parser.parse(words)
+    text, later = split_text(parser, parser.get_default("subcommand"), rest[1:])
+    return parser.parse([*options, *later, rest[0], *(LITERAL + word for word in text)])
 
 
 def _read_status(parser: Parser, words: list[str]) -> Namespace:
@@ -608,27 +565,20 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
     between, after = parser.split_options(rest[1:])
     if rest[:1] == ["feed"]:
         return _read_feed(parser, words)
-    if rest[:1] == ["send"] and _selects_many(parser, [*before, *between]):
-        given = _read_many(parser, [*before, *between, "send"], after)
+    if rest[:1] == ["send"] and _selections(parser, [*before, *between]):
+        given = _read_many(parser, "human send", [*before, *between], after)
     elif rest[:1] not in (["send"], ["reply"]):
         given = parser.parse([*before, *between, *rest[:1], *after] if rest[:1] == ["dismiss"] else words)
         if given.action == "dismiss" and given.target is None:
             raise UsageError("sotbus human dismiss: missing name", hint="run 'sotbus top --once' to see the commands")
         if given.action != "dismiss" and given.target is not None:
             raise UsageError(f"sotbus human: unexpected argument {given.target!r}")
-    elif not after or after[0].startswith("-"):
+    elif not after or after[0].startswith("-") or _is_quoted_text(after):
         parser.parse(words)  # prints the help, or names an unknown option
-        raise _not_sent(parser, f"give {'a target' if rest[0] == 'send' else 'the number of a message'} and a text")
-    elif rest[0] == "send" and "--" in after[2:] and after[1] != "--":
-        raise _not_sent(parser, "give one target", "send to each recipient in turn, or quote a text that contains --")
+        target = "a target" if rest[0] == "send" else "the number of a message"
+        raise _not_sent(parser, f"give {target} and a text", MESSAGE_FORMS[f"human {rest[0]}"])
     else:
-        given = parser.parse_with_text([*before, *between, rest[0], LITERAL + after[0]], after[1:])
-        if not given.text:
-            target = "NAME" if rest[0] == "send" else "NUMBER"
-            hint = f"run 'sotbus human {rest[0]} {target} TEXT'; '-' as TEXT reads standard input"
-            raise _not_sent(parser, "missing message text", hint)
-        _note_unknown_option(parser, "human", after[1:])
-        given.text = None if given.text == after[1:2] == ["-"] else " ".join(given.text)
+        given = _read_addressed(parser, f"human {rest[0]}", [*before, *between], after[:1], after[1:])
     if given.n is not None and given.action != "log":
         raise UsageError("sotbus human: -n works only with log and feed", hint="run 'sotbus human log -n COUNT'")
     _check_only_for_many(given)
@@ -668,8 +618,7 @@ def _read_message_number(parser: Parser, word: str) -> int | str:
         return int(digits)
     if len(word) >= SHOWN_ENDING and word.isascii() and word.isalnum():
         return word
-    hint = "run 'sotbus human reply NUMBER TEXT'; 'sotbus human log' shows the numbers"
-    raise _not_sent(parser, f"{word!r} is not the number of a message", hint)
+    raise _not_sent(parser, f"{word!r} is not the number of a message", MESSAGE_FORMS["human reply"])
 
 
 def _read_comm_send(parser: Parser, words: list[str]) -> Namespace:
@@ -740,8 +689,6 @@ def _host_patterns(text: str) -> str:
 
 @command(EVERYDAY, "setup", "connect your coding agents and start the node")
 def _setup(parser: Parser) -> None:
-    from argparse import SUPPRESS, BooleanOptionalAction
-
     parser.describe(
         "Connect your coding agents to sotbus, and keep the node running. Shows its plan and asks before it changes "
         "anything. Run it again after you upgrade or move sotbus, or install another agent.",
@@ -827,7 +774,7 @@ def _ask(parser: Parser) -> None:
         "Send a message, wait for the first reply, and print it. A reply that arrives after the timeout is delivered "
         "as ordinary mail. In a coding agent's session, it also stops waiting if the recipient is waiting for that "
         "agent's reply; 'sotbus send --expect' does not wait at all. A script can ask without joining, and is then "
-        "anonymous. --body and --from must come before the target.\n\n"
+        "anonymous.\n\n"
         "With --all or --topic in place of the target, it prints each recipient's reply as it comes, and at the "
         "timeout names those that have not answered.",
         "  sotbus ask --wait 10m guard 'may I deploy?'\n"
@@ -842,7 +789,6 @@ def _ask(parser: Parser) -> None:
     parser.flag("--all", ALL_HELP)
     _add_audience(parser)
     parser.usage = "%(prog)s [OPTION ...] TARGET TEXT ...\n       %(prog)s [OPTION ...] --all|--topic TOPIC TEXT ..."
-    parser.leading_options = ("--body", "--from", *MANY_OPTIONS)
     parser.read = _read_ask
 
 
@@ -862,8 +808,8 @@ def _send(parser: Parser) -> None:
     parser.describe(
         "Send a message, and print one result line per recipient: 'delivered' (it is on disk), 'queued' (the "
         "conversation is parked), 'held' (its node is unreachable; see 'sotbus held') or 'FAILED'. A script can send "
-        "without joining. To send to several recipients, list them before --, starting with one that is not a @handle. "
-        "Options go before the target, or after a text that is '-' or one quoted argument containing a space.\n\n"
+        "without joining. To send to several recipients, list them before --. "
+        "Options go before the target, or after a text of one argument, so quote the text.\n\n"
         "@handle is sot-comm's form of a target. Its result is 'filed' or 'FAILED', and nothing is queued or retried. "
         "The sender must have joined, or give --from. It needs no node, except with --id, --key, --as, --expect, "
         "--expires and, without --from, --quiet.",
@@ -882,10 +828,9 @@ def _send(parser: Parser) -> None:
     parser.flag("--all", ALL_HELP)
     _add_audience(parser)
     parser.flag("--broadcast", "send a copy to every other live handle in this comm folder; it wakes nobody")
-    parser.leading_options = MANY_OPTIONS
     parser.usage = (
         "%(prog)s [OPTION ...] TARGET TEXT ...\n"
-        "       %(prog)s [OPTION ...] ADDRESS TARGET ... -- TEXT ...\n"
+        "       %(prog)s [OPTION ...] TARGET TARGET ... -- TEXT ...\n"
         "       %(prog)s [OPTION ...] --all|--topic TOPIC TEXT ...\n"
         "       %(prog)s [--json] --broadcast TEXT ..."
     )
@@ -936,7 +881,6 @@ def _human(parser: Parser) -> None:
         "       %(prog)s [--json] dismiss NAME ..."
     )
     parser.read = _read_human
-    parser.leading_options = (*FEED_OPTIONS, *MANY_OPTIONS)
     parser.set_defaults(id=None, key=None, child=None, expires=None, expect=None)
     parser.set_defaults(quiet=False, no_hold=False, body=False)
     actions = ("reply", "send", "log", "dismiss", "feed")
@@ -1260,7 +1204,7 @@ def _status(parser: Parser) -> None:
     parser.describe(
         "Set this session's work state, which 'sotbus recipients' shows. The summary is one line of at most "
         f"{work_state.MAX_SUMMARY_CHARACTERS} characters; its words are joined by spaces. Omitting it clears the "
-        "previous summary. --topics must come first, and needs no state.",
+        "previous summary. --topics needs no state.",
         "  sotbus status working 'moving the parser to its own crate'\n"
         "  sotbus status blocked 'which database? see my mail'\n"
         "  sotbus status idle\n"
@@ -1272,7 +1216,6 @@ def _status(parser: Parser) -> None:
     about = "replace this session's topics, at which 'sotbus send --topic' reaches it; '' removes them"
     parser.add("--topics", about, metavar="LIST")
     parser.flag("--json", "print the new state as one JSON object")
-    parser.leading_options = ("--topics",)
     parser.read = _read_status
 
 
@@ -1377,8 +1320,6 @@ def _service(parser: Parser) -> None:
 
 @command(ADMINISTRATION, "node", "show, stop or restart the node")
 def _node(parser: Parser) -> None:
-    from argparse import SUPPRESS
-
     parser.describe(
         "Show the status of this box's node: its links with their state and round-trip time, message rates, filings "
         "by outcome, and queue depths. With an action, stop or restart the node.",
@@ -1412,8 +1353,6 @@ def _notify(parser: Parser) -> None:
 
 @command(ADMINISTRATION, "serve", "run the node in the foreground")
 def _serve(parser: Parser) -> None:
-    from argparse import SUPPRESS
-
     parser.describe(
         "Run this box's node. It listens on a private socket, files mail for sessions that cannot do so themselves, "
         "keeps this box's sessions live, and maintains the links to other boxes. Only one node can run per user, box "
@@ -1559,8 +1498,6 @@ def _add_remote(parser: Parser) -> None:
 
 @command(ADMINISTRATION, "link", "link this box with another one")
 def _link(parser: Parser) -> None:
-    from argparse import SUPPRESS, BooleanOptionalAction
-
     parser.describe(
         "Link this box with another of yours over ssh, or with another person's by invitation. Shows the rights that "
         "each side grants and the port that will be opened, asks for confirmation, updates the nodes and checks the "
@@ -1630,8 +1567,6 @@ def _unlink(parser: Parser) -> None:
 
 @command(ADMINISTRATION, "on", "run a sotbus command on another of your boxes")
 def _on(parser: Parser) -> None:
-    from argparse import SUPPRESS
-
     parser.describe(
         "Run sotbus on one of your own boxes, over your ssh, with the destination and path that 'sotbus link' found. "
         "Everything after BOX is passed on unchanged, as are standard input and the terminal. It is for you, so setup "
@@ -1665,8 +1600,6 @@ def _peers(parser: Parser) -> None:
 
 @command(ADMINISTRATION, "keys", "manage this node's key and its trusted peers")
 def _keys(parser: Parser) -> None:
-    from argparse import BooleanOptionalAction
-
     from sotbus.config import peers
 
     parser.describe(

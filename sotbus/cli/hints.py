@@ -151,6 +151,11 @@ def find(command: str, arguments: list[str], table: dict[str, str] = HINTS) -> s
     return ""
 
 
+def for_option(command: str, option: str) -> str:
+    """Return the hint for an option that a command lacks, or ``""``."""
+    return find(command, [option], {guess: hint for guess, hint in HINTS.items() if "-" in guess})
+
+
 def _matches(guessed: list[str], arguments: list[str]) -> bool:
     for position, word in enumerate(arguments):
         if word == "--":

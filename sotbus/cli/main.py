@@ -6,7 +6,7 @@ import gc
 import os
 import sys
 
-from sotbus.cli import commands, context, shortcut
+from sotbus.cli import commands, context
 from sotbus.cli.watchdog import interrupts, watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 
@@ -45,7 +45,7 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
     # A guess before parsing, which selects the format of usage errors.
     as_json = "--json" in words[: words.index("--") if "--" in words else None]
     try:
-        given = shortcut.parse(words) or commands.parse(words)
+        given = commands.parse(words)
         name, as_json, is_script = given.subcommand, getattr(given, "json", False), given.script
         return _run(given, box, as_json=as_json)
     except (SotbusError, OSError) as error:

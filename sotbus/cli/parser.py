@@ -1,4 +1,4 @@
-"""The argparse-based command-line parser. It supports free text, and raises usage errors instead of exiting."""
+"""The command-line parser: argparse, with support for free text, and with usage errors instead of exits."""
 
 from __future__ import annotations
 
@@ -7,12 +7,29 @@ import os
 import re
 
 from sotbus.cli import output
-from sotbus.cli.base_parser import LITERAL, BaseParser, InvalidArguments
-from sotbus.errors import EX_USAGE
+from sotbus.errors import EX_USAGE, UsageError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any, NoReturn
+
+LITERAL = "\0"
+"""Prefix that marks a command-line word as plain text, so that argparse does not read it as an option or as ``--``.
+
+It is a NUL, which no real argument can contain.
+"""
+
+
+class InvalidArguments(UsageError):
+    """A usage error with its own exit status, because commands differ in the status that they use for usage errors.
+
+    ``usage``, if given, is a synopsis to print before the error.
+    """
+
+    def __init__(self, text: str, status: int, hint: str = "", usage: str = "") -> None:
+        super().__init__(text, hint=hint)
+        self.exit_status, self.usage = status, usage
 
 
 class Formatter(argparse.RawDescriptionHelpFormatter):
@@ -27,8 +44,18 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
         return wrapped(super()._fill_text(text, width, indent), width)
 
 
-class Parser(BaseParser, argparse.ArgumentParser):
-    """The parser of one command. Every command accepts ``--config``; the last one on the line wins."""
+class Parser(argparse.ArgumentParser):
+    """The parser of one command. Every command accepts ``--config``; the last one on the line wins.
+
+    The attribute ``read`` is the function that turns the command's words into arguments. A command replaces it if
+    argparse would misread its words, such as message text that looks like an option. The replacement reorders the words
+    or marks them as plain text, and then calls :meth:`parse`.
+    """
+
+    usage_status = EX_USAGE
+    """Exit status of a usage error. The sot-comm specification requires 1 for ``send`` and ``leave``."""
+
+    read: Callable[[Parser, list[str]], argparse.Namespace]
 
     def __init__(self, *, allow_abbrev: bool = False, **settings: Any) -> None:
         super().__init__(formatter_class=Formatter, allow_abbrev=allow_abbrev, **settings)
@@ -37,8 +64,64 @@ class Parser(BaseParser, argparse.ArgumentParser):
             "--config", "read this config file", "file", metavar="FILE", type=self._file, default=argparse.SUPPRESS
         )
 
+    def describe(self, description: str, examples: str) -> None:
+        self.description, self.epilog = description, f"examples:\n{examples}"
+
+    def add(self, name: str, help: str, complete: str = "", **settings: Any) -> None:
+        """Declare an argument.
+
+        :param complete: the kind of shell completion: ``file``, ``directory`` or ``handle``.
+        """
+        action = settings.pop("group", self).add_argument(name, help=help, **settings)
+        if complete:
+            action.complete = complete
+
+    def flag(self, name: str, help: str, **settings: Any) -> None:
+        self.add(name, help, action="store_true", **settings)
+
+    def try_parse(self, words: list[str]) -> argparse.Namespace | None:
+        try:
+            return self.parse(words)
+        except InvalidArguments:
+            return None
+
+    def option(self, word: str) -> str:
+        """Return ``--name`` for the word ``--name`` or ``--name=value``; ``""`` if this command has no such option."""
+        name = word.partition("=")[0]
+        return name if name in self._option_string_actions else ""
+
+    def split_options(self, words: list[str]) -> tuple[list[str], list[str]]:
+        """Split command-line words into the leading options and the remaining words.
+
+        An option and its value are joined into one word, ``--name=value``.
+        """
+        options, rest = [], list(words)
+        while rest and self.option(rest[0]):
+            word = rest.pop(0)
+            action = self._option_string_actions.get(word)
+            if action and action.nargs != 0 and rest and rest[0] != "--" and not self.option(rest[0]).startswith("--"):
+                word += f"={rest.pop(0)}"
+            options.append(word)
+        return options, rest
+
+    def config_first(self, words: list[str]) -> list[str]:
+        """Return the words with ``--config FILE`` moved to the front.
+
+        argparse fails to parse an option that stands between two positional arguments that may both be omitted.
+        """
+        config, others, rest = [], [], iter(words)
+        for word in rest:
+            if self.option(word) == "--config":
+                config.append(word if "=" in word else f"--config={next(rest, '')}")
+            else:
+                others += [word, *rest] if word == "--" else [word]
+        return config + others
+
     def parse(self, words: list[str]) -> argparse.Namespace:
-        """Parse command-line words with argparse. *Errors*: UsageError; SystemExit after printing the help."""
+        """Parse words into arguments. A word with the prefix ``LITERAL`` is read as text, never as an option.
+
+        *Errors*: UsageError; SystemExit after printing the help.
+        """
         words = self.config_first(words)
         end = words.index("--") + 1 if "--" in words else len(words)
         # Some versions of argparse drop the value of "--name=--", and a second "--".
@@ -70,9 +153,6 @@ class Parser(BaseParser, argparse.ArgumentParser):
             more, rest = self.split_options(rest[1:])
             options += more
         return [*options, *others, *rest]
-
-    def note(self, text: str) -> None:
-        output.err(f"note: {output.shown(text)}")
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:  # noqa: ARG002
         """Parse a subcommand's arguments with the function in ``self.read``.

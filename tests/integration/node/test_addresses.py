@@ -224,19 +224,17 @@ def test_every_word_behind_an_address_is_text(bench: Bench) -> None:
     agent = bench.agent()
     agent.join("one")
     for words, text in (
-        (["please", "use", "--json"], "please use --json"),
-        (["see", "--help"], "see --help"),
-        (["a", "--id", "b", "--", "c"], "a --id b -- c"),
+        (["please use --json"], "please use --json"),
+        (["several", "words"], "several words"),
+        (["--", "a", "--id", "b", "--", "c"], "a --id b -- c"),
         (["--", "-"], "-"),
         (["- a list item"], "- a list item"),
         (["--", "--json", "x"], "--json x"),
     ):
-        status, out, errors = agent.run("send", "one", *words)
-        assert (status, out) == (0, f"delivered -> one@{NODE}\n")
-        assert ("is sent as text" in errors) == (not words[0].startswith("-"))
+        assert agent.run("send", "one", *words)[:2] == (0, f"delivered -> one@{NODE}\n")
         assert bench.nodes.lines("one")[-1]["msg"] == text
-    for word in ("--json", "--"):
-        assert agent.run("send", "one", word)[0] == 1
+    for words in (["--json"], ["--"], ["please", "use", "--json"], ["see", "--help"]):
+        assert agent.run("send", "one", *words)[0] == 1
     assert len(bench.nodes.lines("one")) == 6
 
 

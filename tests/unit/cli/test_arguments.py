@@ -5,7 +5,7 @@ from importlib import import_module
 
 import pytest
 
-from sotbus.cli import commands, shortcut
+from sotbus.cli import commands
 from sotbus.cli.main import main
 from sotbus.errors import UsageError
 
@@ -19,7 +19,7 @@ def parsed(line):
     [
         ("send --expires=2h --json @b x", {"targets": ["@b"], "text": "x", "expires": 7200, "json": True}),
         ("send a b @c -- - x", {"targets": ["a", "b", "@c"], "text": "- x"}),
-        ("send @a ask @b -- x", {"targets": ["@a"], "text": "ask @b -- x"}),
+        ("send @a @b -- x", {"targets": ["@a", "@b"], "text": "x"}),
         ("comm send @a @b -- x", {"targets": ["@a"], "text": "@b -- x"}),
         ("send @b -5 degrees", {"text": "-5 degrees"}),
         ("send --id -1 @b x", {"id": "-1"}),
@@ -28,8 +28,14 @@ def parsed(line):
         ("--config a send --quiet --config b @b 'x y' --config=c", {"config": "c"}),
         ("hooks install --config f claude", {"harness": "claude", "config": "f"}),
         ("status working tests --json", {"summary": ["tests"], "json": True}),
-        ("status working --json tests", {"summary": ["tests"], "json": True}),
-        ("status working on --force", {"summary": ["on", "--force"]}),
+        ("status working --topics x", {"summary": (), "topics": "x"}),
+        ("status working tests --topics x", {"summary": ["tests"], "topics": "x"}),
+        ("ask stage where --body --from ci", {"text": "where", "body": True, "sender": "ci"}),
+        ("send --broadcast --json x", {"text": "x", "json": True}),
+        ("send b -", {"text": None}),
+        ("send b - --quiet", {"text": None, "quiet": True}),
+        ("send b -- -", {"text": "-"}),
+        ("comm send @b 'two words' --help more", {"text": "two words --help more"}),
         ("ack ID", {"note": []}),
         ("ack ID 'all done' --as c", {"note": ["all done"], "child": "c"}),
         ("service run s -- git log -- f", {"command": ["git", "log", "--", "f"]}),
@@ -48,53 +54,68 @@ def test_arguments(line, expected, capsys):
     assert capsys.readouterr().err == ""
 
 
-@pytest.mark.parametrize("start", ["send @b", "send boss", "ask boss", "reply ID"])
+WITH_TEXT = [
+    "send @b", "send b", "send --all", "send --topic t", "send --broadcast", "ask b", "ask --all", "reply ID",
+    "human send b", "human send --all", "human reply 3", "status working", "ack ID",
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("start", WITH_TEXT)
 @pytest.mark.parametrize(
-    ("words", "text", "quiet", "noted"),
+    ("words", "text", "config"),
     [
-        ("- --quiet", None, True, False),
-        ("'two words' --key k --quiet --expires=2h", "two words", True, False),
-        ("try --quiet", "try --quiet", False, True),
-        ("two words --quiet", "two words --quiet", False, True),
-        ("'two words' --quiet please", "two words --quiet please", False, True),
-        ("'two words' --quiet --expires soon", "two words --quiet --expires soon", False, True),
-        ("'two words' --key", "two words --key", False, True),
-        ("'two words' --force", "two words --force", False, True),
-        ("-- 'two words' --quiet", "two words --quiet", False, False),
-        ("-- -", "-", False, False),
-        ("- --quite", "- --quite", False, True),
-        ("'run it again with' --help", "run it again with --help", False, True),
-        ("'two words' --quiet -h", "two words --quiet -h", False, True),
-        ("- --help", "- --help", False, True),
+        ("word --config f", "word", "f"),
+        ("'two words' --config=f", "two words", "f"),
+        ("'--json is broken' --config f", "--json is broken", "f"),
+        ("-5 --config f", "-5", "f"),
+        ("it is -5 degrees", "it is -5 degrees", None),
+        ("-- 'two words' --config f -- -h", "two words --config f -- -h", None),
     ],
 )
-def test_options_after_the_text(start, words, text, quiet, noted, capsys):
+def test_every_command_separates_its_text_from_options_alike(start, words, text, config, capsys):
     given = parsed(f"{start} {words}")
-    assert (given["text"], given["quiet"], bool(capsys.readouterr().err)) == (text, quiet, noted)
+    found = given.get("text") or " ".join(given.get("summary") or given["note"])
+    assert (found, given["config"], capsys.readouterr().err) == (text, config, "")
 
 
+@pytest.mark.parametrize("start", WITH_TEXT)
 @pytest.mark.parametrize(
-    "text", ["--body x", "--from ci x", "'two words' --body", "'a b' --wait 1m --from=ci", "- --body"]
+    "words",
+    [
+        "two words --config f",
+        "'two words' --config f please",
+        "web 'stop now'",
+        "use git push --force",
+        "try ls -l",
+        "- --quite",
+        "'run it with' --help",
+        "word --all",
+        "word --topic t",
+        "word --broadcast",
+    ],
 )
-def test_the_newer_options_of_ask_are_text_after_the_target(text, capsys):
-    given = parsed(f"ask boss {text}")
-    assert (given["text"], given["body"], given["sender"]) == (text.replace("'", ""), False, None)
-    assert capsys.readouterr().err.startswith("note:")
+def test_an_ambiguous_text_is_refused_with_the_right_form(start, words):
+    with pytest.raises(UsageError) as raised:
+        parsed(f"{start} {words}")
+    assert raised.value.exit_status == (2 if start in ("status working", "ack ID") else 1)
+    assert f"sotbus {start.split()[0]} " in raised.value.hint
 
 
-@pytest.mark.parametrize(
-    ("line", "name"), [("send @b --id m y", "--id"), ("status idle a --json b", "--json"), ("ack ID a --as", "--as")]
-)
-def test_an_option_inside_the_text_is_noted(line, name, capsys):
-    assert name in str(parsed(line).values())
-    assert name in capsys.readouterr().err
+@pytest.mark.parametrize("start", ["send", "ask", "human send"])
+def test_the_refusal_shows_the_form_for_several_recipients(start):
+    with pytest.raises(UsageError) as raised:
+        parsed(f"{start} api web 'stop now'")
+    assert "for several recipients" in raised.value.hint
 
 
-@pytest.mark.parametrize(("start", "field"), [("status working", "summary"), ("ack ID", "note")])
-@pytest.mark.parametrize("words", [["fixing", "--help"], ["two words", "-h"], ["two words", "--help", "too"]])
-def test_help_after_a_note_is_text(start, field, words, capsys):
-    assert parsed(f"{start} {shlex.join(words)}")[field] == words
-    assert "is sent as text" in capsys.readouterr().err
+@pytest.mark.parametrize("name", ["send", "reply", "ask"])
+def test_each_option_means_the_same_before_the_target_and_after_the_text(name):
+    for option, action in commands.whole_tree()[1][name]._option_string_actions.items():
+        if option in ("-h", "--help", "--all", "--topic", "--broadcast"):
+            continue
+        to = "--all" if option in ("--node", "--colleagues") else "b"
+        words = option if action.nargs == 0 else f"{option} 5"
+        assert parsed(f"{name} {to} x {words}") == parsed(f"{name} {words} {to} x")
 
 
 @pytest.mark.parametrize("line", ["send --help", "status working --help", "ack ID -h"])
@@ -102,17 +123,6 @@ def test_help_before_any_text_prints_the_help(line, capsys):
     with pytest.raises(SystemExit):
         parsed(line)
     assert capsys.readouterr().out.startswith("usage:")
-
-
-@pytest.mark.parametrize("others", ["@b", "b@gpu @c"])
-def test_recipients_after_a_handle_are_text_with_a_note(others, capsys):
-    line = f"send @a {others} -- x"
-    assert shortcut.parse(line.split()) is None, "only the full parser prints notes"
-    assert {"targets": ["@a"], "text": f"{others} -- x"}.items() <= parsed(line).items()
-    note = capsys.readouterr().err
-    assert note.startswith("note: only @a is a recipient")
-    suggested = note.split("'")[1].removeprefix("sotbus ")
-    assert parsed(suggested)["targets"] == ["a", *others.split()]
 
 
 @pytest.mark.parametrize(
@@ -143,33 +153,15 @@ def test_a_misplaced_target_or_a_missing_text_is_explained(line, problem, exampl
         (f"keys trust a.b --role hub {'A' * 40}", f"keys trust --role hub a.b {'A' * 40}"),
         ("config check a --config f b", "config check --config f a b"),
         ("human reply --json 3 yes", "human --json reply 3 yes"),
-        ("ack ID --as child seen", "ack --as child ID seen"),
     ],
 )
 def test_options_may_stand_between_positional_arguments(line, usual):
     assert parsed(line) == parsed(usual)
 
 
-def test_an_option_is_not_taken_out_of_a_text_or_a_programs_arguments():
-    assert parsed("status working on --json output")["summary"] == ["on", "--json", "output"]
+def test_an_option_is_not_taken_out_of_a_programs_arguments():
     with pytest.raises(UsageError):
         parsed("service run guard prog --token abc")
-
-
-AFTER_TEXT = {"--config", "--id", "--key", "--as", "--expires", "--quiet", "--no-hold", "--json"}
-
-
-@pytest.mark.parametrize(
-    ("name", "more"), [("send", {"--expect", "--from"}), ("reply", {"--expect"}), ("ask", {"--wait"})]
-)
-def test_the_options_after_a_text_are_those_of_0_3_0(name, more):
-    """A new option must stay text there, or it would take words out of the messages of existing scripts."""
-    recognised = set()
-    for option, action in commands.whole_tree()[1][name]._option_string_actions.items():
-        if option != "--broadcast":  # it replaces the target
-            value = "" if action.nargs == 0 else "5"
-            recognised |= {option} if parsed(f"{name} @b 'x y' {option} {value}")["text"] == "x y" else set()
-    assert recognised == AFTER_TEXT | more
 
 
 INVALID = {
@@ -178,12 +170,12 @@ INVALID = {
         "send", "send @b", "send b --", "send --id", "send --id @b x", "send --id --json @b x", "send --urgent @b x",
         "send b --json x", "send --broadcast", "send --broadcast @b x", "send @b - --broadcast",
         "send --quiet --broadcast x", "ask b", "reply", "comm send x @b", "comm send @b ''", "comm send --json @b x",
-        "leave x", "send --expires=-- b x",
+        "leave x", "send --expires=-- b x", "send b --json", "send b --help", "ask a b -- x", "human send a b -- x",
     ],
     2: [
         "sned", "--json list", "--config", "list --config=", "comm doctor", "keys", "config", "status busy x",
         "ack ID --as -- x", "log --grep (", "log -n 0", "doctor --peer --wait=nan", "send --id m --broadcast x",
-        "send --broadcast --id m x", "comm join -5", "comm join -- a",
+        "send --broadcast --id m x", "comm join -5", "comm join -- a", "status working --json tests",
     ],
 }  # fmt: skip
 

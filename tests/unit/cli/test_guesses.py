@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from sotbus.cli import commands, hints, shortcut
+from sotbus.cli import commands, hints
 from sotbus.cli.main import main
 from sotbus.errors import SotbusError
 
@@ -79,23 +79,25 @@ def test_a_missing_text_is_the_same_error_for_a_name_and_a_handle(capsys):
 
 
 @pytest.mark.parametrize(
-    ("line", "text", "noted"),
+    ("line", "advice"),
     [
-        ("send bob --file notes", "--file notes", "'- < FILE'"),
-        ("send @bob -m hi", "-m hi", "needs no option"),
-        ("send bob --urgent hi", "--urgent hi", "'sotbus send --help'"),
-        ("human send bob -m hi", "-m hi", "needs no option"),
-        ("ask bob are you there --timeout 5", "are you there --timeout 5", "--wait"),
-        ("send @bob @alice hi", "@alice hi", "'sotbus send bob @alice -- TEXT'"),
-        ("send bob alice@gpu hi", "alice@gpu hi", "'sotbus send bob alice@gpu -- TEXT'"),
+        ("send bob --file notes", "'- < FILE'"),
+        ("send @bob -m hi", "needs no option"),
+        ("send bob --urgent hi", "quote the whole text"),
+        ("human send bob -m hi", "needs no option"),
+        ("ask bob are you there --timeout 5", "--wait"),
+        ("status working --topic gpu", "--topics LIST"),
     ],
 )
-def test_a_guessed_option_or_recipient_is_still_text_but_is_noted(line, text, noted, capsys):
-    assert shortcut.parse(line.split()) is None
-    assert commands.parse(line.split()).text == text
-    [note] = capsys.readouterr().err.splitlines()
-    assert "sent as text" in note
-    assert noted in note
+def test_a_guessed_option_in_a_text_is_refused_with_advice(line, advice, capsys):
+    assert main(line.split()) != 0
+    assert advice in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("to", "other"), [("@bob", "@alice"), ("bob", "alice@gpu")])
+def test_a_guessed_recipient_is_text_but_is_noted(to, other, capsys):
+    assert commands.parse(["send", to, other, "hi"]).text == f"{other} hi"
+    assert f"'sotbus send {to} {other} -- TEXT'" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -104,7 +106,7 @@ def test_a_guessed_option_or_recipient_is_still_text_but_is_noted(line, text, no
         "send bob -- -m hi",
         "send bob '-m is missing'",
         "send bob '--file=x is wrong'",
-        "send bob try ls -l",
+        "send bob --force",
         "send bob '@alice said so'",
         "send bob ann@example.org",
         "send bob -- @alice said so",

@@ -1,4 +1,4 @@
-"""The options of a message to many count only before the text."""
+"""The options of a message to many."""
 
 import shlex
 
@@ -9,30 +9,21 @@ from sotbus.errors import UsageError
 
 
 @pytest.mark.parametrize(
-    ("line", "is_for_many", "text"),
+    ("line", "text", "node"),
     [
-        ("send --all stop now", True, "stop now"),
-        ("send --all stop --node gpu", True, "stop --node gpu"),
-        ("send --topic gpu -- 'is it free' --colleagues", True, "is it free --colleagues"),
-        ("send --topic gpu 'is it free' --quiet", True, "is it free"),
-        ("send --all -- @web is down", True, "@web is down"),
-        ("ask --wait 5m --all -", True, None),
-        ("human send --all stop", True, "stop"),
-        ("human --json send --topic=gpu stop it", True, "stop it"),
-        ("send web --all of it", False, "--all of it"),
-        ("send web 'which one' --topic gpu", False, "which one --topic gpu"),
-        ("ask web --node gpu", False, "--node gpu"),
-        ("human send web --colleagues first", False, "--colleagues first"),
+        ("send --all stop now", "stop now", None),
+        ("send --all stop --node gpu", "stop", "gpu"),
+        ("send --topic gpu -- 'is it free' --node gpu", "is it free --node gpu", None),
+        ("send --topic gpu 'is it free' --quiet", "is it free", None),
+        ("send --all -- @web is down", "@web is down", None),
+        ("ask --wait 5m --all -", None, None),
+        ("human send --all stop", "stop", None),
+        ("human --json send --topic=gpu stop it", "stop it", None),
     ],
 )
-def test_no_word_of_a_message_becomes_an_option(line, is_for_many, text):
+def test_an_option_replaces_the_target(line, text, node):
     given = commands.parse(shlex.split(line))
-    assert (given.module == commands.FAN_OUT, given.text, given.node, given.colleagues) == (
-        is_for_many,
-        text,
-        None,
-        False,
-    )
+    assert (given.module, given.text, given.node) == (commands.FAN_OUT, text, node)
 
 
 @pytest.mark.parametrize(
@@ -42,8 +33,10 @@ def test_no_word_of_a_message_becomes_an_option(line, is_for_many, text):
         "send --all --topic gpu text",
         "send --topic a --topic b text",
         "send --all --node a --node b text",
-        "send --all 'stop now' --node gpu",
-        "ask --all 'what now?' --from me --wait 1s",
+        "send --all --node a text --node b",
+        "send web text --node gpu",
+        "send web --all of it",
+        "human send web text --colleagues",
         "send --node gpu web text",
         "send --colleagues web text",
         "send --all --node '' text",
@@ -64,9 +57,3 @@ def test_no_word_of_a_message_becomes_an_option(line, is_for_many, text):
 def test_a_contradiction_is_a_usage_error(line):
     with pytest.raises(UsageError):
         commands.parse(shlex.split(line))
-
-
-@pytest.mark.parametrize("line", ["status working --topics are next", "status working 'the new' --topics list"])
-def test_topics_after_the_state_stay_in_the_summary(line):
-    given = commands.parse(shlex.split(line))
-    assert (given.topics, "--topics" in given.summary) == (None, True)

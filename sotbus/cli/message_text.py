@@ -1,0 +1,90 @@
+"""The rule that separates a text from options, for every command that takes one (docs/command-line.md, Message text).
+
+``sotbus comm`` does not follow it, since sot-comm sends every word after the target.
+"""
+
+from __future__ import annotations
+
+from sotbus.cli.parser import InvalidArguments
+from sotbus.errors import EX_FAILED
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.cli.parser import Parser
+
+SELECTING = ("--all", "--topic", "--broadcast")
+"""The options that replace the target. They cannot follow the text, since it would then be read as the target."""
+
+HELP = ("-h", "--help")
+"""These cannot follow the text either: the command would succeed without having sent it."""
+
+FORMS = {
+    "send": "sotbus send NAME 'TEXT' [OPTION ...]; for several recipients, sotbus send NAME NAME -- 'TEXT'",
+    "ask": "sotbus ask NAME 'TEXT' [OPTION ...]; for several recipients, sotbus ask --all|--topic TOPIC 'TEXT'",
+    "reply": "sotbus reply ID 'TEXT' [OPTION ...]",
+    "human send": "sotbus human send NAME 'TEXT' [OPTION ...]; for several recipients, run it for each, or "
+    "sotbus human send --all|--topic TOPIC 'TEXT'",
+    "human reply": "sotbus human reply NUMBER 'TEXT' [OPTION ...]",
+    "status": "sotbus status STATE 'SUMMARY' [OPTION ...]",
+    "ack": "sotbus ack ID 'NOTE' [OPTION ...]",
+}
+"""The forms that an error shows, for each command."""
+
+NOTES = ("status", "ack")
+"""The commands whose text is optional, and is no message."""
+
+
+class AmbiguousText(InvalidArguments):
+    """A usage error for words that could be meant as text, or as options or recipients."""
+
+
+def split_text(parser: Parser, command: str, words: list[str]) -> tuple[list[str], list[str]]:
+    """Split the words after a target into the arguments of the text, and the options that follow it.
+
+    :param command: a key of ``FORMS``.
+
+    *Errors*: :class:`AmbiguousText`.
+    """
+    if words[:1] == ["--"]:
+        return words[1:], []
+    options, rest = parser.split_options(words)
+    if not rest and (command in NOTES or not options):
+        return [], options
+    if options:
+        name = parser.option(words[0])
+        raise _refusal(parser, command, f"the option {name} stands where the text begins", name)
+    options, rest = parser.split_options(words[1:])
+    if rest:
+        _check_several(parser, command, words)
+        return words, []
+    for name in map(parser.option, options):
+        if name in (*SELECTING, *HELP):
+            raise _refusal(parser, command, f"{name} cannot follow the text", name)
+    return words[:1], options
+
+
+def looks_like_option(word: str) -> bool:
+    """Check whether a word has the form ``-x``, ``--name`` or ``--name=value``, even if no command has that option."""
+    name = word.partition("=")[0]
+    is_short = len(name) == 2 and name[0] == "-" and name[1].isalpha()
+    return is_short or (name.startswith("--") and name[2:3].isalpha() and " " not in name)
+
+
+def _check_several(parser: Parser, command: str, text: list[str]) -> None:
+    for word in text:
+        if word == "--" or looks_like_option(word):
+            name = word.partition("=")[0]
+            raise _refusal(parser, command, f"a text of several arguments cannot contain {name}", name)
+    if any(" " in word for word in text):
+        raise _refusal(parser, command, "the text has several arguments, and one of them contains a space")
+
+
+def _refusal(parser: Parser, command: str, problem: str, option: str = "") -> AmbiguousText:
+    from sotbus.cli import hints
+
+    hint = f"quote the whole text, or put -- before it: {FORMS[command]}"
+    if guess := hints.for_option(command.split()[0], option):
+        hint = f"{guess}; otherwise {hint}"
+    if command in NOTES:
+        return AmbiguousText(f"{parser.prog}: {problem}", parser.usage_status, hint)
+    return AmbiguousText(f"{problem}; nothing was sent", EX_FAILED, hint)
