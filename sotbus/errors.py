@@ -59,6 +59,12 @@ class BadHandle(SotbusError):
     code = "bad_handle"
 
 
+class BadSender(SotbusError):
+    """An anonymous sender's name is unusable: it looks like a verified address, or is empty once cleaned."""
+
+    code = "bad_sender"
+
+
 class TooLarge(SotbusError):
     """A text exceeds the configured size limit; the message gives both sizes."""
 

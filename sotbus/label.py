@@ -6,17 +6,13 @@ label contains ``@`` or ``·``, so the text after the last ``·`` is always the 
 
 from __future__ import annotations
 
-from sotbus.errors import SotbusError
-from sotbus.text import quoted
+from sotbus.errors import BadSender
+from sotbus.text import SEPARATOR, is_control, quoted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
-
-# A waiting poll or ask of 0.1.0 imports this module beside its own sotbus.text, so these two cannot come from there.
-SEPARATOR = " · "
-CONTROLS = frozenset(map(chr, (*range(0x20), *range(0x7F, 0xA0), 0x2028, 0x2029)))
 
 MAX_LABEL = 64
 """Maximum length of a sender's label, in characters. The address shown after the label is never truncated."""
@@ -36,12 +32,6 @@ USER = "user"
 """The ``proof`` in an anonymous sender's origin if it is a process of the node's user, not an HTTP client."""
 
 
-class BadSender(SotbusError):
-    """An anonymous sender's name is unusable: it looks like a verified address, or is empty once cleaned."""
-
-    code = "bad_sender"
-
-
 def clean(raw: object) -> str | None:
     """Reduce a sender's self-chosen label to short, printable ASCII. Return None if no usable label remains.
 
@@ -52,7 +42,7 @@ def clean(raw: object) -> str | None:
     """
     if not isinstance(raw, str) or not IMITATING.isdisjoint(raw):
         return None
-    kept = (character for character in raw if character not in REMOVED and character not in CONTROLS)
+    kept = (character for character in raw if character not in REMOVED and not is_control(character))
     text = "".join(character if character.isascii() else "_" for character in kept)
     return " ".join(part for part in text.split(" ") if part)[:MAX_LABEL].rstrip() or None
 

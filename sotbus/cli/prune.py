@@ -27,7 +27,6 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import old_rows
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailbox, own_mailboxes
-from sotbus.comm.session.session import describe_row, is_foreign_row
 from sotbus.comm.session.subagent_mail import subagent_mailboxes
 from sotbus.display import layout
 from sotbus.errors import (
@@ -170,7 +169,7 @@ def _prune_mailbox(
             plan = prune.survey(box.client, box.key, progress)
             plan.pruned = 0
             plan.freed = 0
-            plan.skipped = f"it belongs to {describe_row(entry)}; prune it from inside that row"
+            plan.skipped = f"it belongs to {entry.describe_row()}; prune it from inside that row"
             return plan
         if yes:
             return prune.prune(box.client, box.key, progress, sweep=sweep)
@@ -210,7 +209,7 @@ def _entries_or_none(client: Client) -> dict[str, Any]:
 
 def _is_read_by_another_daemon(client: Client, entry: Entry) -> bool:
     """Check whether an inbox is that of a live row that sot-comm joined, whose daemon also searches read lines."""
-    return not entry.has_slot and is_foreign_row(entry) and client.session.is_kept_from(entry)
+    return not entry.has_slot and entry.is_foreign_row and client.session.is_kept_from(entry)
 
 
 def _prune_one(client: Client, message_id: str, *, yes: bool, as_json: bool) -> int:

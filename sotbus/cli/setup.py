@@ -26,7 +26,6 @@ from sotbus.setup import (
     agent_steps,
     cluster_steps,
     kept_host_name,
-    legacy,
     libraries,
     mcp_steps,
     node_steps,
@@ -136,7 +135,6 @@ def _plan_installation(node: NodeControl, given: Namespace, *, in_container: boo
     mcp_steps.choose(plan, agents, wanted=given.mcp)
     agent_steps.install(plan, record, agents)
     if has_node:
-        legacy.remember_old_servers(record)
         if hub:  # after the steps that save this process's copy of the record
             guest_steps.install(plan, node, hub, partial(_line, "link"), group="test")
         description = "send a message and a reply through the node, between two temporary sessions"

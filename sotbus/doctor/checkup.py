@@ -88,7 +88,6 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("registry-lock-age", lock_checks.registry_lock_age),
         ("self-files", self_checks.self_files),
         ("self-handles", self_checks.self_handles),
-        ("shared-sessions", self_checks.shared_sessions),
         ("former-host", box_checks.former_host),
         ("inbox-sizes", mail_checks.inbox_sizes),
         ("inbox-lines", mail_checks.inbox_lines),

@@ -32,7 +32,6 @@ class SetupRecord:
     :param systemd: False if the user declined the systemd unit.
     :param pool: the stamp of the login pool when this host last enrolled in it.
     :param enrolled: whether the pool set this host up, and so keeps its config and removes it in the end.
-    :param old_servers: the pid and the start time of each MCP server that :mod:`sotbus.setup.legacy` has found.
     """
 
     path: str
@@ -52,7 +51,6 @@ class SetupRecord:
     systemd: bool = True
     pool: str = ""
     enrolled: bool = False
-    old_servers: list[list[int]] = field(default_factory=list)
 
     @classmethod
     def load(cls, path: str) -> SetupRecord:

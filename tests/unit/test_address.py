@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from support.paths import VECTORS
 
 from sotbus.address import Address, Instance, Name, Subagent, is_service, parse
-from sotbus.errors import BadRequest
-from sotbus.label import BadSender, clean, clean_from, shown
+from sotbus.errors import BadRequest, BadSender
+from sotbus.label import clean, clean_from, shown
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 

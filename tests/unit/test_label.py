@@ -3,10 +3,8 @@
 import pytest
 from support.agents import U, V
 
-from sotbus import label
 from sotbus.address import parse_target
 from sotbus.label import is_from
-from sotbus.text import SEPARATOR, is_control
 
 
 @pytest.mark.parametrize(
@@ -36,8 +34,3 @@ def test_a_label_is_dropped_and_never_chooses_the_target(text, target):
 def test_a_line_matches_each_name_of_its_sender(identity, matching, others):
     line = {"from": "h", "repo": "r", "sotbus": {"origin": {"id": identity, "node": "u.vm", "label": "k"}}}
     assert [name for name in matching + others if is_from(line, name)] == matching
-
-
-def test_the_copies_of_the_text_rules_agree():
-    assert label.SEPARATOR == SEPARATOR
-    assert set(filter(is_control, map(chr, range(0x10000)))) == label.CONTROLS

@@ -9,8 +9,7 @@ from sotbus import api
 
 DISK_TYPES = {"linux": ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"], "darwin": ["apfs", "hfs"]}
 
-# A watcher of 0.2.0 that runs during an upgrade imports this module with its own api, which has no "system".
-LOCAL_FILE_SYSTEMS = frozenset(DISK_TYPES[api.system.NAME if hasattr(api, "system") else "linux"])
+LOCAL_FILE_SYSTEMS = frozenset(DISK_TYPES[api.system.NAME])
 
 
 class Disk(api.FileSystem):

@@ -2,8 +2,6 @@
 
 Nothing remains in a handle of a name such as ``论文``. All such folders would be ``x-HOST`` in turn, and read each
 other's mail, so they get only the hash form. With ``as_sot_comm``, the functions make no such exception.
-
-This is not part of :mod:`.handles`, because a program that runs during an upgrade may have an older copy of that.
 """
 
 from __future__ import annotations

@@ -46,6 +46,15 @@ SPAWNING = "spawning"
 PROCESS_FIELDS = ("conversation", "pid", "pidns", "shared_pid", "shared_start", "start")
 """The fields that describe the session's process."""
 
+ROW_PREFIX, ROW_DIGITS = "ws-", 12
+"""The form of the workspace IDs that a node gives: this prefix, and so many hex digits.
+
+sot-comm's daemon puts the row's name and another dash after the same prefix.
+"""
+
+OWN_FIELDS = frozenset(("harness", "instance", "slot", "conversation", "pid", "shared_pid"))
+"""Fields of a registry entry that only sotbus writes. Each of its other fields comes with one of these."""
+
 MAX_TICK_DIGITS = 20
 """Maximum number of digits in a process's start time, which is a 64-bit count of clock ticks.
 
@@ -155,6 +164,30 @@ class Entry:
     def is_spawning(self) -> bool:
         """Whether ``sotbus spawn`` has reserved the handle for a session that has not joined yet."""
         return self.status == SPAWNING and self.has_slot
+
+    @property
+    def is_foreign_row(self) -> bool:
+        """Whether the entry is of another daemon's row: it has a workspace ID that no sotbus node gave.
+
+        An entry without any field of sotbus is so, whatever the form of its ID.
+        """
+        row = self.workspace_id
+        digits = row[len(ROW_PREFIX) :]
+        is_hex = not digits.strip("0123456789abcdef")
+        has_our_form = row.startswith(ROW_PREFIX) and len(digits) == ROW_DIGITS and is_hex
+        return bool(row) and (not has_our_form or OWN_FIELDS.isdisjoint(self.fields))
+
+    def is_closed_to(self, row: str) -> bool:
+        """Check whether the entry is of another daemon's row, and a session with the workspace ID ``row`` is outside.
+
+        Such a session must not use the handle. While the entry is live, it must not take or remove it either: a row
+        keeps its handle when its agent exits, so no process proves that the handle is free.
+        """
+        return self.workspace_id != row and self.is_foreign_row
+
+    def describe_row(self) -> str:
+        """Format another daemon's row for an error message."""
+        return f"another daemon's row ({shown(self.workspace_id)[:64]} on {shown(self.host)[:64] or '?'})"
 
     @property
     def is_conversation(self) -> bool:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 RECORD_VERSION = 1
 """The format version of the file in which ``sotbus setup`` records what it did.
 
-Release 0.2.0 wrote no version, which counts as 0.
+A record without a version counts as 0.
 """
 
 RECORD_ENDING = ".setup.json"
@@ -84,21 +84,20 @@ def make_node_client(
 
     settings = client.settings
     named = (client.environ.get(name, "") for name in harnesses.shared_variables())
-    # A waiting process of 0.3.0 may import this module beside its own Folder and Settings, which lack some attributes.
     return NodeClient(
         client.environ if environ is None else environ,
         client.box.declared_host,
         socket=settings.node_socket,
         agent_socket=settings.agent_socket,
         comm_home=client.folder.root,
-        is_named=getattr(client.folder, "is_named", False),
+        is_named=client.folder.is_named,
         notify=client.notify,
         name=name,
         conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
         start=lambda wait_s: starts and _start_for_request(client, wait_s),
         start_hint=lambda: _hint(client),
-        elsewhere=lambda: [*getattr(settings, "possible_sockets", ()), *_sockets_of_login_session(client)],
-        possible_agent_socket=getattr(settings, "possible_agent_socket", None),
+        elsewhere=lambda: [*settings.possible_sockets, *_sockets_of_login_session(client)],
+        possible_agent_socket=settings.possible_agent_socket,
     )
 
 
@@ -358,7 +357,7 @@ def _not_started(client: Client) -> tuple[str, str]:
 def wrong_place(launch: Mapping[str, Any], client: Client) -> tuple[str, str] | None:
     """Return the cause and the remedy if the caller is outside the namespaces that ``sotbus setup`` saw, or else None.
 
-    The records of older releases do not name them, and allow any.
+    A record that does not name them allows any.
     """
     from sotbus.machine import confinement
 

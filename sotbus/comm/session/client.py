@@ -11,7 +11,7 @@ import time
 from sotbus.comm.context import Context, on_first_use
 from sotbus.comm.session import self_file
 from sotbus.comm.session.self_file import SelfFile
-from sotbus.comm.session.session import Project, Session, describe_row, project_here, session_here
+from sotbus.comm.session.session import Project, Session, project_here, session_here
 from sotbus.comm.settings import NO_TOPOLOGY
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there
@@ -273,17 +273,13 @@ class Client(Context):
         if shared is not None and shared.root == root and agents is not None:
             entry = Entry.find(agents, shared.handle)
             if entry is not None and session.is_outside(entry):
-                problem = f"@{shared.handle}, the handle last joined on this machine, belongs to {describe_row(entry)}"
+                problem = f"@{shared.handle}, the handle last joined on this machine, belongs to {entry.describe_row()}"
                 refusal = NotJoined(f"Not joined: {problem}", hint="run 'sotbus join' to take another handle")
                 raise _without_handle(refusal)
             if entry is not None and session.may_adopt(entry):
                 self._check_still_ours(shared, entry)
                 if not entry.has_slot or session.recorded_by(entry) or not adopt or self._adopt(shared):
                     return shared
-        if session.retired:
-            from sotbus.comm.session import legacy
-
-            legacy.warn_of_shared_self_file(session, self.notify)
         raise _without_handle(self.not_joined(self))
 
     def _shared(self) -> SelfFile | None:
@@ -304,7 +300,7 @@ class Client(Context):
         """Check that the handle was not taken by another project, a live session on this box or a foreign row."""
         if entry is not None and self.session.is_outside(entry):
             raise NotJoined(
-                f"@{identity.handle} belongs to {describe_row(entry)}, so this session cannot use it",
+                f"@{identity.handle} belongs to {entry.describe_row()}, so this session cannot use it",
                 hint="run 'sotbus join' to take a handle for this session",
             )
         root = entry.root if entry else ""

@@ -16,7 +16,6 @@ from sotbus.comm.registry.entry import LIVE_S, PROCESS_FIELDS, Entry, age_s
 from sotbus.comm.session import node_presence
 from sotbus.comm.session.pool import members, pool_path
 from sotbus.comm.session.self_file import row_leaf
-from sotbus.comm.session.session import is_foreign_row
 from sotbus.comm.settings import GUEST
 from sotbus.files import is_there
 from sotbus.machine import mounts, system
@@ -209,7 +208,7 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
     new = box.declared_host
 
     def stays(entry: Entry) -> bool:
-        return is_foreign_row(entry) and not entry.has_slot and entry.is_live()
+        return entry.is_foreign_row and not entry.has_slot and entry.is_live()
 
     def change(document: dict[str, Any]) -> bool:
         entries = [entry for _, entry in Entry.items(document["agents"])]

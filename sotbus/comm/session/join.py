@@ -14,7 +14,7 @@ from sotbus.comm.mailbox import reader
 from sotbus.comm.registry import default_handles, handles
 from sotbus.comm.registry.entry import LIVE_S, Entry
 from sotbus.comm.registry.json_text import PROTOCOL_VERSION
-from sotbus.comm.session import legacy, self_file, service_mark
+from sotbus.comm.session import self_file, service_mark
 from sotbus.comm.session.record import (
     OwnRecordEditor,
     Records,
@@ -24,7 +24,6 @@ from sotbus.comm.session.record import (
     previous_handle,
 )
 from sotbus.comm.session.self_file import SelfFile
-from sotbus.comm.session.session import describe_row
 from sotbus.errors import (
     FilingFailed,
     FolderError,
@@ -141,7 +140,7 @@ def _check_wanted(client: Client, agents: dict[str, Any], wanted: str, *, repin:
         if entry.may_be_alive(client.session):
             holder = f"another live session on this box ({entry.describe_process()}, in {shown(entry.root)})"
         else:
-            holder = describe_row(entry)
+            holder = entry.describe_row()
         raise SlotTaken(
             f"@{wanted} is held by {holder}; nothing was written",
             hint="choose another name, or take this one with --repin",
@@ -440,7 +439,6 @@ def join(
     _write_identity(client, SelfFile(claim.handle, project.repo, project.root))
     with suppress(FilingFailed):  # the join is valid; a send reports why this box may not append
         client.writer_gate.manager()
-    legacy.remove_shared_self_file(session, client.notify)
 
     # Report the unread mail under the released handles and the new one.
     unread_counts = {handle: reader.count_unread_mail(client, handle) for handle in claim.released}
@@ -520,7 +518,6 @@ class _Claim:
     def _choose(self, agents: dict[str, Any]) -> None:
         """Set ``handle`` and ``beside`` to the best available choice, and note whether the daemon must confirm it."""
         session = self._client.session
-        legacy.release_shared_entry(session, agents)
         self.handle, self.beside = choose_handle(
             self._client,
             agents,
@@ -730,7 +727,7 @@ def leave(
         client.session.check_not_barred(handle, entry)
         if identity is None and not repin and client.session.is_kept_from(entry) and not superseded(agents, handle):
             raise SlotTaken(
-                f"@{shown(handle)} is held by {describe_row(entry)}; nothing was removed",
+                f"@{shown(handle)} is held by {entry.describe_row()}; nothing was removed",
                 hint="end that row with the program that started it, or add --repin to remove the entry anyway",
             )
         if identity is not None and (

@@ -6,8 +6,6 @@ same mail.
 
 from __future__ import annotations
 
-from sotbus.comm.session.session import is_closed_to
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -50,6 +48,6 @@ def _has_handle(record: Record, handle: str, entry: Entry | None) -> bool:
 def owns_entry(record: Record, entry: Entry) -> bool:
     """Check whether a registry entry belongs to a session."""
     if not entry.instance and not entry.has_slot:  # another sot-comm program wrote it, and named only the project
-        return entry.root in ("", *record.handles) and not is_closed_to(entry, record.row)
+        return entry.root in ("", *record.handles) and not entry.is_closed_to(record.row)
     process = record.process if record.harness else None
     return bool(entry.belongs_to(instance=record.instance, process=process, conversation=record.native))

@@ -425,7 +425,7 @@ def load_own_record(client: RecordOwner) -> Record:
 
 
 def _completed(client: RecordOwner, stored: Record | None) -> Record:
-    """Return the calling session's stored or rebuilt state, with its row, which older releases drop from the file."""
+    """Return the calling session's stored or rebuilt state, with its current row."""
     record = stored or _rebuild(client)
     record.row = client.session.row
     return record
@@ -473,9 +473,9 @@ class OwnRecordEditor:
 def _rebuild(client: RecordOwner) -> Record:
     """Reconstruct the state of a session whose record file is missing.
 
-    The state comes from the session's registry entries and, if release 0.1.0 left any, its files for the session.
+    The state comes from the session's registry entries and any files that :mod:`.migrations` finds for it.
     """
-    from sotbus.comm.session import legacy
+    from sotbus.comm.session import migrations
 
     session, record, state = client.session, Record(), find_state_folder(client)[0]
     describe_process(client, record)
@@ -489,8 +489,8 @@ def _rebuild(client: RecordOwner) -> Record:
         record.instance = entry.instance
         if not entry.has_process(session.running_in.pid, session.running_in.start):
             record.pid = record.start = 0
-    record.instance = record.instance or legacy.read_id(state, session)
-    record.services = dict.fromkeys(legacy.read_services(state, session), "")
+    record.instance = record.instance or migrations.read_id(state, session)
+    record.services = dict.fromkeys(migrations.read_services(state, session), "")
     record.conversation = session.conversation.lower() or record.instance.partition("~")[0]
     return record
 
@@ -578,8 +578,8 @@ def choose_id(client: RecordOwner, agents: dict[str, Any]) -> str:
         if all(other.instance != named for other in others) and not is_held:
             return named
     else:
-        from sotbus.comm.session import legacy
+        from sotbus.comm.session import migrations
 
-        if registered := record.instance if record else legacy.read_id(find_state_folder(client)[0], session):
+        if registered := record.instance if record else migrations.read_id(find_state_folder(client)[0], session):
             return registered
     return format_uuid4(os.urandom(16).hex())

@@ -65,9 +65,7 @@ MAX_PREDECESSORS = 16
 def has_socket(client: Client) -> bool:
     """Check whether a daemon's socket is configured or exists. This is cheaper than importing the node client."""
     environ = client.environ
-    named = (
-        environ.get("SOT_SOCKET") or client.settings.node_socket or getattr(client.settings, "possible_sockets", None)
-    )
+    named = environ.get("SOT_SOCKET") or client.settings.node_socket or client.settings.possible_sockets
     return bool(named) or os.path.exists(socket_path(environ)) or any(find_node_sockets(environ, client.folder.root))
 
 

@@ -103,7 +103,7 @@ class Relay:
         """
         client = self._client
         is_set = self.is_named or is_sotd_socket(client.environ.get(SOCKET, ""))
-        if is_set or not getattr(client.folder, "is_named", False):  # a waiting process of 0.3.0 has its own Folder
+        if is_set or not client.folder.is_named:
             return
         connection = daemon.connect()
         pid = peer_credentials(connection.sock).pid

@@ -53,15 +53,6 @@ SHARED_PID = "SOTBUS_SHARED_PID"
 It is needed for agent programs in which only some processes run several.
 """
 
-ROW_PREFIX, ROW_DIGITS = "ws-", 12
-"""The form of the workspace IDs that a node of any release gives: this prefix, and so many hex digits.
-
-sot-comm's daemon puts the row's name and another dash after the same prefix.
-"""
-
-OWN_FIELDS = frozenset(("harness", "instance", "slot", "conversation", "pid", "shared_pid"))
-"""Fields of a registry entry that only sotbus writes. Each of its other fields comes with one of these."""
-
 
 class Project:
     """The project that a process works in: the enclosing git checkout, or else the process's working directory.
@@ -143,34 +134,6 @@ def namespace_mark(pidns: str) -> str:
     return "" if pidns in ("", INITIAL_PID_NAMESPACE) else f"ns{pidns}"
 
 
-# These three are no methods of Entry, because an idle MCP server of 0.3.0 imports this module beside its own Entry.
-
-
-def is_foreign_row(entry: Entry) -> bool:
-    """Check whether a registry entry is of another daemon's row: it has a workspace ID that no sotbus node gave.
-
-    An entry without any field of sotbus is so, whatever the form of its ID.
-    """
-    row = entry.workspace_id
-    digits = row[len(ROW_PREFIX) :]
-    has_our_form = row.startswith(ROW_PREFIX) and len(digits) == ROW_DIGITS and not digits.strip("0123456789abcdef")
-    return bool(row) and (not has_our_form or OWN_FIELDS.isdisjoint(entry.fields))
-
-
-def is_closed_to(entry: Entry, row: str) -> bool:
-    """Check whether an entry is of another daemon's row, and a session with the workspace ID ``row`` is outside it.
-
-    Such a session must not use the handle. While the entry is live, it must not take or remove it either: a row keeps
-    its handle when its agent exits, so no process proves that the handle is free.
-    """
-    return entry.workspace_id != row and is_foreign_row(entry)
-
-
-def describe_row(entry: Entry) -> str:
-    """Format another daemon's row for an error message."""
-    return f"another daemon's row ({shown(entry.workspace_id)[:64]} on {shown(entry.host)[:64] or '?'})"
-
-
 class Session:
     """The identity of the calling session, and the checks that decide which registry entries it may use.
 
@@ -184,8 +147,6 @@ class Session:
     :param harness: the name of the nearest agent program among this process's ancestors, or ``""``.
     :param conversation: the calling conversation's ID if the agent's process runs several conversations, else ``""``.
     :param shared: the PID and start time of that process, or ``(0, "")``.
-    :param retired: the path of the single self file that old releases used for all conversations of that process, or
-        ``""``.
     :param is_apart: true for a job, and for a process that has only inherited an agent's variables. It must not take
         over the handle that was last joined on this machine, so ``shared_path`` is ignored.
     :param mark: the :func:`namespace_mark` in the names of the session's files.
@@ -203,7 +164,6 @@ class Session:
         *,
         conversation: str = "",
         shared: tuple[int, str] = (0, ""),
-        retired: str = "",
         is_apart: bool = False,
         mark: str = "",
     ) -> None:
@@ -223,7 +183,6 @@ class Session:
         self.conversation = conversation
         self.shared = self.identify(*shared)
         """The process that this session shares with other conversations; the PID is 0 if there is none."""
-        self.retired = retired
         self.subagent = ""
         """The ID of the calling subagent, if the agent program provides it; else ``""``."""
         self.find_elsewhere: Callable[[Session, ProcessId], bool | None] = lambda *_: None
@@ -365,7 +324,7 @@ class Session:
 
     def is_outside(self, entry: Entry | None) -> bool:
         """Check whether a registry entry is of another daemon's row, live or not, that this session is not in."""
-        return entry is not None and is_closed_to(entry, self.row) and not self.recorded_by(entry)
+        return entry is not None and entry.is_closed_to(self.row) and not self.recorded_by(entry)
 
     def is_kept_from(self, entry: Entry | None) -> bool:
         """Check whether this session is outside an entry's row, and the entry is live.
@@ -511,21 +470,18 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     def self_file_path(name: str) -> str:
         return f"{prefix}sotbus-{name}-{root_checksum:08x}.txt"
 
-    shared_pid, shared_start = caller.shared
+    shared_pid, _ = caller.shared
     if shared_pid:
         own_path = ""  # an unknown conversation has no self file
         if caller.conversation:
             own_path = self_file_path(f"{caller.harness}-thread-{caller.conversation}")
-        retired = self_file_path(f"{caller.harness}-{shared_pid}-{shared_start}")
-        return caller.make_session(own_path, shared_path=machine_wide_path, retired=retired)
+        return caller.make_session(own_path, shared_path=machine_wide_path)
     if caller.job_key:
         return caller.make_session(self_file_path(caller.job_key), shared_path=machine_wide_path)
 
     # The session is an agent's process, a tmux pane or a terminal.
     mark = namespace_mark(pid_namespace(os.getpid(), box.proc) or "")
     key = _session_key(environ, caller.ancestors, caller.session_leader, box.proc)
-    if mark and _has_unmarked_files(folder, box, key, self_file_path(key)):
-        mark = ""
     if not key:
         own_path = machine_wide_path
     elif mark:
@@ -556,9 +512,7 @@ class _Caller:
         self.job_key = ""
         """The session's name in its self file's path, if the caller is a job or a batch task without an agent."""
 
-    def make_session(
-        self, own_path: str, *, shared_path: str | None = None, row: str = "", retired: str = "", mark: str = ""
-    ) -> Session:
+    def make_session(self, own_path: str, *, shared_path: str | None = None, row: str = "", mark: str = "") -> Session:
         """Build the caller's session with these self files; see :class:`Session` for the parameters."""
         return Session(
             own_path=own_path,
@@ -570,7 +524,6 @@ class _Caller:
             box=self.box,
             conversation=self.conversation,
             shared=self.shared,
-            retired=retired,
             is_apart=self.is_apart,
             mark=mark,
         )
@@ -642,11 +595,6 @@ def _own_pin_and_row(caller: _Caller, environ: Mapping[str, str]) -> tuple[str, 
     if row == inherited.get("SOT_WORKSPACE_ID"):
         row = ""
     return pin, row
-
-
-def _has_unmarked_files(folder: Folder, box: Box, key: str, own_path: str) -> bool:
-    """Check whether a session joined under a release whose file names had no :func:`namespace_mark`."""
-    return os.path.lexists(own_path) or os.path.lexists(f"{folder.records(box.declared_host)}/current/{key}.json")
 
 
 def _has_inherited_conversation(environ: Mapping[str, str]) -> bool:

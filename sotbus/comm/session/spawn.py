@@ -22,7 +22,6 @@ from sotbus.comm.session.join import check_spelling, other_spelling, remove_expi
 from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.session.register import register_session
 from sotbus.comm.session.self_file import SelfFile
-from sotbus.comm.session.session import describe_row
 from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
 from sotbus.wire import message
 from sotbus.wire.message import stamp
@@ -85,7 +84,7 @@ class Spawn:
             is_rows = name is not None and client.session.is_kept_from(held)
             is_taken = is_rows or (name in agents and not _is_vacant(client, held, is_resume=bool(resumed)))
             if is_taken and is_exact:
-                holder = describe_row(held) if is_rows else "another session"
+                holder = held.describe_row() if is_rows else "another session"
                 release = "" if is_rows else f", or run 'sotbus leave --name {name}' to release this one"
                 raise SlotTaken(
                     f"@{name} is held by {holder}; nothing was started", hint=f"choose another name{release}"

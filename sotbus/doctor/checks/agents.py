@@ -12,19 +12,16 @@ from sotbus.comm.session.autostart import refusal
 from sotbus.comm.session.budget import PAUSE_REASONS
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.record import BLOCKED, Record, Records
-from sotbus.comm.session.session import describe_row, is_closed_to
 from sotbus.comm.session.status import FAILURES, SILENT, SUSPENDED, UNREAD
 from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
-from sotbus.errors import ConfigError, NeedsNode
+from sotbus.errors import NeedsNode
 from sotbus.machine import system
 from sotbus.machine.installation import install_hint
 from sotbus.machine.processes import environ_at_start, pid_namespace
 from sotbus.node.wake.wakers import RETURN_S
 from sotbus.plugin.harnesses import harness_named, sessions_in_all_profiles, shell_limits_in_all_profiles
-from sotbus.setup.legacy import old_server_problems
-from sotbus.setup.record import SetupRecord
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -115,11 +112,10 @@ def _first_prompt_notes(place: Place) -> list[str]:
 
 
 def _find_warnings(place: Place, sessions: list[WakeCheck], installed: list[Installer]) -> list[Problem]:
-    """Return the problems that are not faults: paused or stalled sessions, and outdated or omitted MCP servers."""
+    """Return the problems that are not faults: paused or stalled sessions, and omitted MCP servers."""
     warnings = [_describe_pause(session) for session in sessions if session.paused]
     for session in sessions:
         warnings += _other_obstacles(session)
-    warnings += _old_servers(place)
     for installer in installed:
         warnings += _needs_omitted_server(place, installer)
     return warnings
@@ -158,7 +154,7 @@ def _report_healthy(place: Place, sessions: list[WakeCheck], installed: list[Ins
 
 
 def after_upgrade(place: Place) -> list[Problem]:
-    """Return a problem for each idle agent that a node which has just started cannot wake, and for old MCP servers.
+    """Return a problem for each idle agent that a node which has just started cannot wake.
 
     This waits for the agents' watchers to reach that node, for at most ``RETURN_S``. *Errors*: NotChecked, SotbusError.
     """
@@ -168,16 +164,8 @@ def after_upgrade(place: Place) -> list[Problem]:
         problems = [problem for row in rows for problem in _wake_problems(place, row)]
         is_settled = not problems and all(row.waker or row.busy or row.unwakeable for row in rows)
         if is_settled or time.monotonic() >= deadline:
-            return problems + _old_servers(place)
+            return problems
         time.sleep(ASK_AGAIN_S)
-
-
-def _old_servers(place: Place) -> list[Problem]:
-    try:
-        record = SetupRecord.load(place.client.settings.setup_record or "")
-    except ConfigError:  # another check reports it
-        return []
-    return old_server_problems(record, place.agents, place.box.declared_host)
 
 
 def _limits(place: Place, installer: Installer) -> str:
@@ -227,8 +215,8 @@ def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -
             f"the node does not know {name}",
             f"see {place.folder.state}/hooks.log, then run 'sotbus join' in that session",
         )
-    elif not entry.has_slot and is_closed_to(entry, record.row) and entry.instance != record.instance:
-        yield f"{record.instance} has lost {name} to {describe_row(entry)}", "run 'sotbus join' in that session"
+    elif not entry.has_slot and entry.is_closed_to(record.row) and entry.instance != record.instance:
+        yield f"{record.instance} has lost {name} to {entry.describe_row()}", "run 'sotbus join' in that session"
     elif entry.instance not in ("", record.instance) and entry.own_pid != record.pid:
         yield f"{record.instance} has lost {name} to another session", "run 'sotbus join' in that session"
 

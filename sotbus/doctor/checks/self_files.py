@@ -6,13 +6,11 @@ import os
 import re
 import shlex
 
-from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import self_file
 from sotbus.comm.session.self_file import NOPANE
 from sotbus.doctor.check import Check, fault, ok, some
 from sotbus.doctor.place import Place
 from sotbus.errors import FolderError
-from sotbus.machine.harnesses import is_shared
 from sotbus.machine.processes import is_alive, pid_namespace
 from sotbus.text import counted
 
@@ -28,13 +26,6 @@ CONVERSATION_FILE = re.compile(r"__sotbus-.+-thread-.+-[0-9a-f]{8}\.txt$")
 """Pattern for the names of self files (which store a session's handle) that belong to an agent's conversation.
 
 A conversation can be resumed after its process has ended.
-"""
-
-
-SHARED = re.compile(r"__sotbus-(.+)-(\d+)-(\d+)-[0-9a-f]{8}\.txt$")
-"""Pattern for the names of self files (which store a session's handle) in a format of earlier releases.
-
-All conversations of one agent process shared such a file, and so one handle.
 """
 
 
@@ -82,31 +73,6 @@ def self_handles(place: Place) -> Check:
             f"run 'sotbus join --name {unlisted[0][0]}' in the session; if the session has exited, run: rm {paths}",
         )
     return ok("every handle is listed" + (f"; {counted(ended, 'file')} left by exited sessions" if ended else ""))
-
-
-def shared_sessions(place: Place) -> Check:
-    """Check that no running agent process on this box uses one handle for all its conversations.
-
-    Earlier releases of sotbus gave one handle to the whole process. The remedy is to run ``sotbus join`` in each
-    conversation. The first join deletes the file that stores the old handle, and removes the reference to the process
-    from that handle's registry entry.
-    """
-    slots = {handle: Entry.find_or_empty(place.agents, handle).slot for handle in place.agents}
-    shared: dict[str, str] = {}
-    for name in sorted({*_names(place), *slots.values()}):
-        match = SHARED.search(name)
-        if match is None or not is_shared(match[1]):
-            continue
-        if not _is_of_this_box(place, name) or not is_alive(int(match[2]), match[3], place.box.proc):
-            continue
-        handles = {handle for handle, slot in slots.items() if slot == name} | _named_by(place, name)
-        shared[name] = f"{name} ({', '.join(f'@{handle}' for handle in sorted(handles)) or 'no handle'})"
-    if shared:
-        return fault(
-            f"all conversations of one process share a handle: {some(list(shared.values()))}",
-            "run 'sotbus join' in each of these conversations; the first join removes the shared handle",
-        )
-    return ok("every conversation has its own handle")
 
 
 def _named_by(place: Place, name: str) -> set[str]:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import UUID
-from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.session import record as records
 from sotbus.comm.session.mailboxes import list_mailboxes
 from sotbus.comm.session.record import Record, Records
@@ -20,7 +20,6 @@ from sotbus.files import file_version
 from sotbus.label import clean
 from sotbus.machine import harnesses
 from sotbus.machine.processes import ProcessId, read_process
-from sotbus.node.sessions import legacy
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.tasks import Step
 from sotbus.resolve.directory import RegisteredSession
@@ -209,14 +208,13 @@ class Reconciler:
     def _recover_unrecorded(self, agents: Mapping[str, Any]) -> None:
         """Add the running sessions that have a registry entry but no record file.
 
-        These are terminals that joined while no node ran, and sessions of older releases.
+        These are terminals that joined while no node ran.
         """
         recorded = {instance for instance, _ in self._latest}
         for handle, entry in Entry.items(agents):
             if entry.instance not in recorded and (process := entry.process) and entry.is_alive(self._processes):
                 here = self._processes.named(process.pid, process.start, process.pidns)
-                self._apply(legacy.build_record(handle, entry, here, self._client.clock()))
-        legacy.park_departed_conversations(self._instances, agents, recorded)
+                self._apply(_build_record(handle, entry, here, self._client.clock()))
 
     def _apply_file(self, path: str) -> Record | None:
         with self._mutex:
@@ -314,3 +312,20 @@ def _process(record: Record) -> ProcessId:
 
 def _mail_facts(record: Record) -> object:
     return list_mailboxes(record, (), record.services, None), record.unfinished_reads
+
+
+def _build_record(handle: str, entry: Entry, process: ProcessId, now_s: float) -> Record:
+    """Build a record for a session that has only a registry entry.
+
+    :param process: the entry's process, with the PID namespace and boot ID that the entry may lack.
+    :param now_s: the current time, in seconds since the epoch.
+    """
+    record = Record()
+    record.instance = entry.instance
+    record.harness = entry.harness
+    record.pid, record.start, record.pidns, record.boot = process.pid, process.start, process.pidns, process.boot
+    record.shared = entry.is_conversation
+    record.conversation = entry.conversation
+    record.handle = record.handles[entry.root] = handle
+    record.since = now_s - (age_s(entry.joined) or 0)
+    return record

@@ -24,11 +24,10 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.registry import handles
-from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.entry import ROW_DIGITS, ROW_PREFIX, Entry
 from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.session import node_presence, service_mark
 from sotbus.comm.session.join import has_moved, moved_rows, superseded
-from sotbus.comm.session.session import ROW_DIGITS, ROW_PREFIX, describe_row, is_closed_to
 from sotbus.errors import BadHandle, FolderError, Refused, SotbusError
 from sotbus.files import is_there
 from sotbus.machine.process_watch import Processes
@@ -171,8 +170,8 @@ class Rows:
         if holder and holder != own_row:
             raise Refused(f"@{handle} is held by a row of this box ({holder})", "held_by_row")
         entry = Entry.find_or_empty(agents, handle)
-        if is_closed_to(entry, own_row) and entry.is_live() and not entry.has_slot:
-            raise Refused(f"@{handle} is held by {describe_row(entry)}", "held_by_row")
+        if entry.is_closed_to(own_row) and entry.is_live() and not entry.has_slot:
+            raise Refused(f"@{handle} is held by {entry.describe_row()}", "held_by_row")
 
     def holder(self, handle: str, agents: Mapping[str, Any]) -> str:
         """Return the workspace ID of the running session on this box that holds a handle.
@@ -199,7 +198,7 @@ class Rows:
             return declared not in self._listed
         self._listed.add(declared)
         is_own = entry.belongs_to(process=row.process)
-        return not is_closed_to(entry, row.workspace_id) if is_own is None else is_own
+        return not entry.is_closed_to(row.workspace_id) if is_own is None else is_own
 
     def _adopted(self, workspace_id: str, agents: Mapping[str, Any]) -> WatchedRow | None:
         """Build the record for monitoring a session that got its workspace ID from another program, not from this node.

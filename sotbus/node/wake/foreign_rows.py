@@ -6,7 +6,6 @@ import socket
 from typing import TYPE_CHECKING
 
 from sotbus.client.node import SOCKET, is_sotd_socket
-from sotbus.comm.session.session import is_foreign_row
 from sotbus.machine import harnesses
 
 if TYPE_CHECKING:
@@ -21,7 +20,7 @@ def is_woken_by_sotd(harness: str, entry: Entry | None, environ: Mapping[str, st
     :param entry: that handle's registry entry.
     :param environ: the agent's environment.
     """
-    if entry is None or not is_foreign_row(entry):
+    if entry is None or not entry.is_foreign_row:
         return False
     kind = harnesses.named(harness)
     if kind is None or not kind.harness.woken_by_sotd:

@@ -39,7 +39,6 @@ from sotbus.doctor.place import Place
 from sotbus.doctor.prove import peer, probe, round_trip
 from sotbus.errors import ConfigError, PluginError, RegistryUnreadable
 from sotbus.machine.box import Box
-from sotbus.machine.processes import start_ticks
 from sotbus.wire.message import stamp
 
 pytestmark = pytest.mark.quick
@@ -166,19 +165,6 @@ def stamps_ahead(world: World) -> None:
     edit_registry(world, lambda agents: agents["b-vm"].update(last_seen=stamp(time.time() + 3600)))
 
 
-def shared_slot() -> str:
-    """The self file that earlier releases gave to all conversations of one Codex process, here of this process."""
-    return f"vm__sotbus-codex-{os.getpid()}-{start_ticks(os.getpid())}-0011aabb.txt"
-
-
-def shared_by_conversations(world: World) -> None:
-    write(world.home / "self" / shared_slot(), "a-vm\nrepo=a\nroot=/a\n")
-
-
-def entry_of_a_shared_session(world: World) -> None:
-    edit_registry(world, lambda agents: agents["b-vm"].update(slot=shared_slot()))
-
-
 def put(name: str, text: str) -> Callable[[World], object]:
     """Writes a file of the comm folder."""
     return lambda world: write(world.home / name, text)
@@ -268,8 +254,6 @@ SEEDS: dict[str, tuple[Callable[[World], object], str, str]] = {
         "self-handles",
         "@nobody of",
     ),
-    "self file that two conversations share": (shared_by_conversations, "shared-sessions", "(@a-vm)"),
-    "entry that two conversations share": (entry_of_a_shared_session, "shared-sessions", "(@b-vm)"),
     "stamp an hour ahead": (stamps_ahead, "clock-skew", "last_seen of @b-vm (host vm) is 3"),
     "part missing": (lambda world: shutil.rmtree(world.home / "read"), "folder-parts", "read is missing"),
 }

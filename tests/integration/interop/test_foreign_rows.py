@@ -16,7 +16,6 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import former_hosts, join
 from sotbus.comm.session.mail import own_mailboxes
 from sotbus.comm.session.outbox import Outbox
-from sotbus.comm.session.session import is_foreign_row
 from sotbus.comm.session.spawn import Spawn
 from sotbus.errors import NotJoined, SlotTaken
 from sotbus.node.wake.decision import LEFT_TO_SOTD
@@ -93,7 +92,7 @@ def without_id(entry):
     ],
 )
 def test_an_entry_is_foreign_unless_a_node_gave_its_workspace_id(fields, is_foreign):
-    assert is_foreign_row(Entry(fields)) is is_foreign
+    assert Entry(fields).is_foreign_row is is_foreign
 
 
 @pytest.mark.parametrize("host", ["vm", "far"])

@@ -827,28 +827,6 @@ def test_a_conversations_handle_cannot_be_adopted_through_the_shared_file(world:
     assert client_in(world, proc, ONE).identity().handle == "proj-vm"
 
 
-def test_a_self_file_that_all_conversations_shared_is_retired_and_its_row_is_free(world: World, proc: Proc) -> None:
-    """As a release before this one left them: the process was the session."""
-    proc.chain(["codex"])
-    retired = Path(client_in(world, proc, ONE).session.retired)
-    root = world.project("proj")
-    world.folder.ensure()
-    retired.write_text(f"proj-vm\nrepo=proj\nroot={root}\n")
-    old = {"host": "vm", "root": str(root), "slot": retired.name, "pid": 1000, "start": 10000, "mine": 1}
-    (world.home / "registry.json").write_text(
-        json.dumps({"protocol_version": 1, "agents": {"proj-vm": old, "boss": old}})
-    )
-    with pytest.raises(NotJoined):
-        client_in(world, proc, ONE).identity()
-    assert "was shared by all conversations of this codex" in world.notes.pop()
-    assert join.join(client_in(world, proc, ONE)).handle == "proj-vm"
-    assert "(as @proj-vm) and was removed" in world.notes.pop()
-    assert not retired.exists()
-    assert entries(world)["boss"] == {"host": "vm", "root": str(root), "mine": 1}
-    assert join.join(client_in(world, proc, TWO)).handle == "proj-vm-2"
-    assert world.notes == []
-
-
 @pytest.mark.parametrize("name", ["SOT_COMM_SELF_FILE", "SOT_WORKSPACE_ID"])
 def test_a_daemons_environment_does_not_identify_its_conversations(world: World, proc: Proc, name: str) -> None:
     daemon = proc.chain(["codex", "app-server"])
@@ -890,12 +868,3 @@ def test_containers_with_equal_pids_and_start_times_have_different_sessions(worl
         session = client_in(world, proc, {}).session
         keys |= {session.key, session.own_path}
     assert len(keys) == 4
-
-
-def test_a_session_in_a_container_keeps_the_files_that_an_older_release_gave_it(world: World, proc: Proc) -> None:
-    proc.add(1000, LEADER, "claude")
-    proc.below(1000, OTHER_NAMESPACE)
-    record = Path(world.folder.records("vm"), "current/claude-1000-10000.json")
-    record.parent.mkdir(parents=True)
-    record.write_text("{}")
-    assert key_of(client_in(world, proc, {})) == "vm__sotbus-claude-1000-10000"
