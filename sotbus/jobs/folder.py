@@ -11,7 +11,7 @@ from sotbus.files import error_reason
 SNAPSHOT = signal.SIGURG
 """The signal that makes a supervisor write its command's output so far to the status file, and ring the bell.
 
-A process ignores it by default, so it does not harm the supervisor of an older release.
+A process ignores it by default, so it does not harm a supervisor that has no handler for it.
 """
 
 

@@ -14,7 +14,7 @@ command may have started, and is locked while anything can write to it. The stat
 process, and then holds its result. After writing that, the script writes the job's ID to the bell, a FIFO that a
 running node reads. If none does, it runs the command that the caller has named for starting one. ``CANCEL`` ends all of
 the job's processes. ``SNAPSHOT`` adds the output so far to the status file, and rings the bell too. While the
-result cannot be written, the script rings with ``ID:RETURNCODE:CANCELLED``, which an older node ignores.
+result cannot be written, the script rings with ``ID:RETURNCODE:CANCELLED``.
 """
 
 from __future__ import annotations

@@ -31,6 +31,7 @@ from sotbus.node.sockets.listener import LOOK_S, check_listener, is_left_over, i
 from sotbus.node.sockets.node_lock import NodeRunsError, check_unlocked, folder_lock_paths, is_locked, read_running
 from sotbus.node.store import database
 from sotbus.node.store.database import StoreError, check_folder, check_unheld
+from sotbus.node.store.migrations import MIGRATIONS
 from sotbus.wire.operations import StatusRequest
 
 if TYPE_CHECKING:
@@ -217,7 +218,7 @@ def check_store(path: str) -> None:
     except OSError as error:
         raise StoreError(f"cannot open the node's store {path}: {error.strerror or error}") from error
     with database.read_only(path) as connection:
-        database.check(connection, path, len(database.MIGRATIONS), whole=True)
+        database.check(connection, path, len(MIGRATIONS), whole=True)
 
 
 class Line(NamedTuple):

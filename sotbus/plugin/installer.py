@@ -24,6 +24,7 @@ from sotbus.package import __version__
 from sotbus.plugin.hook_events import BOUNDS_S
 from sotbus.plugin.installed import installer_folder, is_shell_only
 from sotbus.plugin.ledger import Ledger
+from sotbus.plugin.migrations import derive_profiles
 from sotbus.plugin.skill import read_skill
 
 T = TypeVar("T")
@@ -464,12 +465,8 @@ class Installer:
         return [path for path in paths if not Path(path).is_relative_to(self.folder)]
 
     def _profile_folders(self) -> list[str]:
-        """Return each of the agent's profiles (folders of settings) that sotbus may be installed in.
-
-        Version 0.2.0 recorded only the files that it wrote, so its profiles are derived from their paths.
-        """
-        ending = f"/{self.PROFILE_FILE}"
-        of_files = [path.removesuffix(ending) for path in self._ledger.files() if path.endswith(ending)]
+        """Return each of the agent's profiles (folders of settings) that sotbus may be installed in."""
+        of_files = derive_profiles(self._ledger.files(), self.PROFILE_FILE)
         known = (self.profile_folder, *self._ledger.profiles(), *of_files)
         return list(filter(None, dict.fromkeys((*known, *self._possible_profiles)))) if self.profile_folder else []
 

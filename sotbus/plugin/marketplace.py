@@ -178,7 +178,7 @@ class MarketplaceInstaller(Installer):
     def all_profiles(self) -> Sequence[Self]:
         """Return an installer for each of the agent's profiles (folders of settings) that setup and doctor must visit.
 
-        sotbus 0.2.0 did not record which profiles it was installed in, so the agent's default profile is checked too.
+        The installer's record need not name every profile, so the agent's default profile is checked too.
         That profile is added only if its settings name this installation's plugin marketplace. Otherwise it may belong
         to another installation of sotbus.
         """

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from sotbus.comm.session.autostart import RECORD_ENDING, hosts_set_up
 from sotbus.config import documents
-from sotbus.setup import systemd
+from sotbus.setup import migrations, systemd
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
 
@@ -27,8 +27,8 @@ def add_step(plan: SetupPlan, record: SetupRecord, unit: str) -> bool:
         return False
     common = f"{os.path.dirname(unit)}/{systemd.NAME}"
     former = [record.unit] if record.unit not in ("", unit) else []
-    if common != record.unit and not os.path.lexists(common):  # 0.3.0 renamed the unit, and left its drop-ins
-        former.append(common)
+    if renamed := migrations.find_renamed_unit(unit, record.unit):
+        former.append(renamed)
     folder, name = os.path.split(record.path)
     is_alone = set(hosts_set_up(folder)) <= {name.removesuffix(RECORD_ENDING)}
     found = {old: files for old in former if (files := _pending(old, unit))}

@@ -6,6 +6,7 @@ import os
 from collections.abc import Sequence
 
 from sotbus.config import variables
+from sotbus.setup import migrations
 from sotbus.setup.record import SetupRecord
 
 
@@ -14,9 +15,7 @@ def choose(record: SetupRecord, names: Sequence[str]) -> dict[str, str]:
 
     Without names, which may mean that a plugin cannot be loaded, nothing is forgotten.
     """
-    environ = record.node.get("environ", {})  # 0.3.0 saved them in the record
-    saved = {name: environ[name] for name in record.node.get("renewed", ()) if name in environ}
-    saved |= variables.read(record.path)
+    saved = migrations.read_variables(record.node) | variables.read(record.path)
     return variables.updated(saved, os.environ, names) if names else saved
 
 

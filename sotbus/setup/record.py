@@ -9,6 +9,7 @@ from typing import Any
 from sotbus.comm.session.autostart import RECORD_VERSION, read_record
 from sotbus.config import documents
 from sotbus.errors import ConfigError
+from sotbus.setup import migrations
 
 
 @dataclass
@@ -19,14 +20,14 @@ class SetupRecord:
     :param unit: the path of the node's systemd unit.
     :param link: the target of the symlink that setup made in ``~/.local/bin``.
     :param plugins: the plugins added to the config.
-    :param added_plugin_list: whether a setup before 0.4.0 added the key ``plugins`` to the config file.
+    :param added_plugin_list: whether setup added the key ``plugins`` to the config file.
     :param plugin_settings: the settings written to the tables of scheduler plugins, by plugin.
     :param clusters: the clusters added by ``--cluster``.
     :param defaults: the settings added in place of built-in defaults, such as ``human.inbox``, by dotted key.
-    :param default_tables: the tables that 0.3.0 added to the config file for those settings.
+    :param default_tables: the tables that setup added to the config file for those settings.
     :param replaced: the earlier values of keys in the config's ``[node]`` table, which ``--remove`` restores. None
         means that the key was not set.
-    :param added_table: whether a setup before 0.4.0 added the ``[node]`` table to the config file.
+    :param added_table: whether setup added the ``[node]`` table to the config file.
     :param rules: the permission rules added, by agent program and settings file.
     :param permissions: False if the user declined the permission rules.
     :param systemd: False if the user declined the systemd unit.
@@ -57,16 +58,12 @@ class SetupRecord:
         """Read the record, which is empty if setup has not run. *Errors*: ConfigError."""
         record = cls(path)
         try:
-            saved = read_record(path)
+            saved = migrations.complete_record(read_record(path))
             for name, default in record._values().items():
                 value = saved.get(name, default)
                 if not isinstance(value, type(default)):
                     raise ValueError(f"invalid '{name}'")
                 setattr(record, name, value)
-            if record.node and "version" not in saved:
-                # Records without a version lack "replaced". The releases that wrote them always deleted node.autostart
-                # on --remove.
-                record.replaced = {"autostart": None}
             if not all(map(_is_rule_table, record.rules.values())):
                 raise ValueError("invalid 'rules'")
             if not all(isinstance(table, dict) for table in record.plugin_settings.values()):

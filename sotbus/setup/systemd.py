@@ -49,7 +49,7 @@ settings that imply it, would break host-based ssh logins, which need the setuid
 """
 
 NAME = "sotbus.service"
-"""The name of a unit that the user wrote, or that an older release wrote for a home folder on a local disk."""
+"""The name of a unit that names no host, such as one that the user wrote."""
 
 
 def units_folder(environ: Mapping[str, str]) -> str:

@@ -14,7 +14,7 @@ from support.http_client import HttpClient
 from support.world import WAIT_S, until
 from support.zmq_ends import reserved
 
-from sotbus.node.store.database import MIGRATIONS
+from sotbus.node.store.migrations import MIGRATIONS
 from sotbus.node.store.store import Store
 
 STORE_VERSIONS = {FIRST: 2, "3c96f41": 9, "882dd3d": 11, "ebf5243": 14, "b5dc04f": 18, "a83383a": 19, "eefc4f33": 20}

@@ -94,7 +94,7 @@ def test_only_the_notices_module_has_sql_for_its_table():
 
     table = r"""[\s"'f]+notices\b"""  # the statement may continue in the next string literal
     assert modules_with(rf"\b(FROM|JOIN|INTO|UPDATE( OR \w+)?){table}") == {"sotbus.node.notices"}
-    assert modules_with(rf"\b(TABLE|ON){table}") == {"sotbus.node.store.database"}
+    assert modules_with(rf"\b(TABLE|ON){table}") == {"sotbus.node.store.migrations"}
 
 
 def searches_of_errors(source):

@@ -13,6 +13,7 @@ from typing import Any
 import tomlkit
 
 from sotbus.api import MarketplaceInstaller, Rules, SotbusError, install_hint
+from sotbus_codex.migrations import has_common_grace_mark
 from sotbus_codex.rules import allowed_commands
 
 NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
@@ -67,7 +68,7 @@ class CodexInstaller(MarketplaceInstaller):
             self.discard(settings, (*REVIEWS, name))
         for tool in self.MAIL_TOOLS:  # also those that came with a synced config, or that Codex saved
             self.rules().remove(settings, tool)
-        if self._grace_mark.exists() or Path(self.folder, "grace-added").exists():  # 0.2.0 had one mark for all
+        if self._grace_mark.exists() or has_common_grace_mark(self.folder):
             self.delete(settings, (GRACE,), GRACE_MS)
 
     def check_settings(self, settings: Mapping[str, Any]) -> None:

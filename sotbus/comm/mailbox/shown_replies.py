@@ -8,8 +8,7 @@ node's state folder have marks.
 
 A program that asks and never polls collects marks without end. Readers therefore turn marks into spans of adjacent
 lines, which they skip unread. Now and then a reader appends its spans to the file as a summary, so that the next one
-need only look up the later marks. A summary is checked against the mailbox before each use. To releases before 0.5.0 it
-is a mark that matches no line.
+need only look up the later marks. A summary is checked against the mailbox before each use.
 """
 
 from __future__ import annotations

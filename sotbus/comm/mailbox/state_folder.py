@@ -36,7 +36,7 @@ FOLDERS = {"instance": "instance", "service": "service", "subagent": "turn"}
 """The subfolder of ``mail/`` for each kind of recipient."""
 
 SERVED_FILE = "comm-folder"
-"""The file in the state folder that holds the path of its node's comm folder. Nodes before 0.5.0 write none."""
+"""The file in the state folder that holds the path of its node's comm folder. It may be missing."""
 
 
 def state_path(environ: Mapping[str, str], configured: str | None) -> str:

@@ -21,6 +21,7 @@ from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.blocks import end_of_last_line, whole_lines_between
 from sotbus.errors import SotbusError
 from sotbus.node.messages.lines import ID_ENDS_WITH, index_rows
+from sotbus.node.messages.migrations import MIGRATIONS
 from sotbus.node.store.database import StoreError, transaction
 from sotbus.node.tasks import Step
 from sotbus.node.values import Indexed
@@ -52,31 +53,7 @@ _SELECT_PROGRESS = "SELECT inode, end, lines FROM mailboxes WHERE path = ?"
 
 _OWNED = f"(mailbox = ? AND kind = ?) OR (mailbox > ? AND mailbox < ? AND kind = '{SUBAGENT}')"
 
-_SCHEMA = (
-    "CREATE TABLE messages ("
-    " message_id TEXT PRIMARY KEY, kind TEXT NOT NULL, mailbox TEXT NOT NULL, number INTEGER NOT NULL,"
-    " offset INTEGER NOT NULL, thread TEXT NOT NULL, re TEXT NOT NULL, sender TEXT NOT NULL, node TEXT NOT NULL,"
-    " exp TEXT NOT NULL, ts TEXT NOT NULL, moved TEXT NOT NULL) WITHOUT ROWID",
-    "CREATE INDEX messages_thread ON messages (thread)",
-    "CREATE INDEX messages_re ON messages (re) WHERE re <> ''",
-    "CREATE INDEX messages_moved ON messages (moved) WHERE moved <> ''",
-    "CREATE INDEX messages_ts ON messages (ts)",
-    "CREATE TABLE mailboxes ("
-    " path TEXT PRIMARY KEY, inode INTEGER NOT NULL, end INTEGER NOT NULL, lines INTEGER NOT NULL) WITHOUT ROWID",
-)
-
-_MIGRATIONS = (
-    _SCHEMA,
-    ("ALTER TABLE messages ADD COLUMN via TEXT NOT NULL DEFAULT ''",),
-    (
-        "DROP INDEX messages_ts",
-        "CREATE INDEX messages_mailbox ON messages (mailbox)",
-        "CREATE TABLE scanned (folder TEXT PRIMARY KEY) WITHOUT ROWID",
-    ),
-    ("ALTER TABLE messages ADD COLUMN label TEXT NOT NULL DEFAULT ''",),
-)
-
-VERSION = len(_MIGRATIONS)
+VERSION = len(MIGRATIONS)
 
 
 class Writes:
@@ -498,7 +475,7 @@ class MessageIndex:
             database.execute("PRAGMA checkpoint_fullfsync = ON")  # but on macOS too it must not damage the file
             if (version := database.execute("PRAGMA user_version").fetchone()[0]) > VERSION:
                 raise sqlite3.DatabaseError(f"unsupported schema version {version}")
-            for number, statements in enumerate(_MIGRATIONS[version:], version + 1):
+            for number, statements in enumerate(MIGRATIONS[version:], version + 1):
                 with transaction(database):
                     for statement in (*statements, f"PRAGMA user_version = {number}"):
                         database.execute(statement)

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from sotbus.machine.processes import ProcessId
 from sotbus.node.store.database import (
     APPLICATION_ID,
-    MIGRATIONS,
     RemovalGuard,
     StoreError,
     lock_store,
@@ -27,6 +26,7 @@ from sotbus.node.store.database import (
     sqlite_errors,
     transaction,
 )
+from sotbus.node.store.migrations import MIGRATIONS
 
 if TYPE_CHECKING:
     import sqlite3

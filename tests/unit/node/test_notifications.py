@@ -13,7 +13,7 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.node.notify.mail import MailAlerts
 from sotbus.node.notify.notifications import COMPLETE_S, GAP_S, GATHER_S, PARTLY_SENT, RETRY_S, Notifications
 from sotbus.node.notify.table import AlertTable
-from sotbus.node.store.database import MIGRATIONS
+from sotbus.node.store.migrations import MIGRATIONS
 from sotbus.node.values import Dispatch, Outgoing, Sender
 from sotbus.plugin.guards import GuardedWaker
 from sotbus.testing import FakeNotifyingWaker, FakeWaker

@@ -16,7 +16,7 @@ from sotbus.errors import Conflict
 from sotbus.machine.box import Box
 from sotbus.node.send.pipeline import Pipeline
 from sotbus.node.send.repeats import IdempotencyKey, Repeats
-from sotbus.node.store.database import MIGRATIONS
+from sotbus.node.store.migrations import MIGRATIONS
 from sotbus.node.store.store import Store
 from sotbus.node.values import Dispatch
 from sotbus.wire.operations import SendRequest

@@ -20,7 +20,8 @@ from sotbus.comm.mailbox.search import parse_message_id
 from sotbus.errors import ConfigError, FilingFailed
 from sotbus.machine.processes import ProcessId
 from sotbus.node.filing.settling import settle_open
-from sotbus.node.store.database import MIGRATIONS, StoreError, network_mount, state_folder
+from sotbus.node.store.database import StoreError, network_mount, state_folder
+from sotbus.node.store.migrations import MIGRATIONS
 from sotbus.node.store.store import FILED, KEPT_S, NOT_FILED, OPEN, Intent, Store, WatchedRow
 from sotbus.wire import message
 
