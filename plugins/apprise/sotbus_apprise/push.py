@@ -46,9 +46,17 @@ class FailureReason(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         if status := re.search(r"error=([1-5]\d\d)\d*\.?$", record.getMessage()):
-            self.text = f"the server answered HTTP {status[1]} {responses.get(int(status[1]), '')}".strip()
+            self.text = describe_status(int(status[1]))
         else:
             self.text = self.text or describe(sys.exception())  # Apprise logs while it handles the exception
+
+
+def describe_status(status: int) -> str:
+    """Describe the HTTP status of a failed push."""
+    text = f"the server answered HTTP {status} {responses.get(status, '')}".strip()
+    if 300 <= status < 400:
+        return f"{text}, a redirect; use the address that it redirects to, or a scheme with TLS such as ntfys://"
+    return text
 
 
 def describe(error: BaseException | None) -> str:
@@ -67,7 +75,12 @@ def describe(error: BaseException | None) -> str:
 def push(url: str, title: str, body: str) -> str:
     """Send a plain text to one URL. Return the reason if that fails, and otherwise ``""``."""
     asset = apprise.AppriseAsset(
-        app_id="sotbus", app_desc="sotbus", image_url_mask="", image_url_logo="", interpret_emojis=False
+        app_id="sotbus",
+        app_desc="sotbus",
+        image_url_mask="",
+        image_url_logo="",
+        interpret_emojis=False,
+        http_redirects=False,  # a redirected POST becomes a GET, which succeeds and delivers nothing
     )
     service = apprise.Apprise.instantiate(url, asset=asset)
     if service is None:
