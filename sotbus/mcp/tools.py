@@ -120,7 +120,7 @@ def _list(call: Call) -> dict[str, Any]:
 
 
 def _send(call: Call) -> dict[str, Any]:
-    """Send to the one kind of target that the call names. Some models fill in unused arguments with empty values."""
+    """Send to the one kind of target that the call names."""
     to_all = call.given.pop("all", False)
     topic = call.given.pop("topic", "")
     if [bool(call.given.get("to")), to_all, bool(topic)].count(True) != 1:

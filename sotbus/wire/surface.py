@@ -92,7 +92,12 @@ class PublishedOperation:
         }  # fmt: skip
 
     def payload(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """Validate the arguments and convert them to request fields. *Errors*: BadRequest, which names the argument."""
+        """Validate the arguments and convert them to request fields.
+
+        An optional argument that is null or ``""`` counts as omitted, since models and forms fill in unused ones so.
+
+        *Errors*: BadRequest, which names the argument.
+        """
         payload: dict[str, Any] = {}
         for name, value in given.items():
             if name not in self.arguments:
@@ -101,7 +106,8 @@ class PublishedOperation:
                     f"{', '.join(self.arguments) or 'none'}"
                 )
             argument = self.arguments[name]
-            if value is not None:
+            is_omitted = value is None or (value == "" and name not in self.needs)
+            if not is_omitted:
                 payload[argument.field or name] = argument.read(self.name, name, value)
         for name in self.needs:
             if given.get(name) is None:

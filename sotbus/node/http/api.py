@@ -263,6 +263,8 @@ def refusal(payload: Mapping[str, Any]) -> Response:
 def _sender(service: str | None, node: str, given: dict[str, Any]) -> Sender:
     """Return the request's sender: the authenticated service, or an anonymous one. *Errors*: BadRequest, BadSender."""
     named = given.pop("from", None)
+    if named == "":
+        named = None
     if service is not None:
         if named is not None:
             raise BadRequest(f"'from' cannot be used with a service token; the sender is {service}")

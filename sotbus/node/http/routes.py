@@ -61,7 +61,7 @@ def _typed(operation: PublishedOperation, name: str, value: str) -> object:
     kind = operation.arguments[name].kind if name in operation.arguments else ""
     if kind == FLAG and value.lower() in ("true", "false"):
         return value.lower() == "true"
-    if kind == FLAG:
+    if kind == FLAG and value:
         raise BadRequest(f"'{name}' must be true or false, not {quoted(value)}")
     return value
 
