@@ -88,6 +88,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.stream_transport import StreamTransport as StreamTransport
     from sotbus.plugin.wording import WAKE as WAKE
     from sotbus.runtime.threads import run_in_thread as run_in_thread
+    from sotbus.text import decode_text as decode_text
     from sotbus.wire.compact_json import decode_json as decode_json
     from sotbus.wire.compact_json import encode_json as encode_json
 
@@ -104,6 +105,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.comm.lock.flock": "LockTimeoutError",
         "sotbus.comm.lock.managers": "FlockManager identity_of",
         "sotbus.files": "read_lines_backwards read_tail read_whole",
+        "sotbus.text": "decode_text",
         "sotbus.comm.session.failure": "TurnEvent",
         "sotbus.wire.compact_json": "decode_json encode_json",
         "sotbus.machine.mounts": "Mount FileSystem stale_read_reason",

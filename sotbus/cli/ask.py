@@ -15,6 +15,7 @@ from sotbus.comm.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError, TooLarge
 from sotbus.machine.pinned_code import pin_code
 from sotbus.times import MAX_WHOLE_S
+from sotbus.wire.message import shown_text
 from sotbus.wire.operations import MUTUAL_ASK
 from sotbus.wire.results import HELD
 
@@ -163,7 +164,7 @@ def print_text(client: Client, given: Namespace, line: str, prefix: str = "") ->
         raise TooLarge("the reply is too long for the node to return", hint="run 'sotbus join', and omit --from")
     text = whole_text(client, reply)
     if reply.error:
-        output.err(output.shown(prefix + text, newlines=True), wrap=False)
+        output.err(shown_text(prefix + text), wrap=False)
         return EX_FAILED
     print_body(text if os.isatty(1) else f"{text}\n")
     return 0

@@ -16,6 +16,7 @@ from sotbus.errors import EX_TRY_AGAIN, Refused, TooLarge, UsageError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.text import bounded
 from sotbus.wire import message
+from sotbus.wire.message import shown_text
 from sotbus.wire.operations import AckRequest, MessageRequest
 
 TYPE_CHECKING = False
@@ -102,7 +103,7 @@ def whole_text(client: Client, found: Message) -> str:
 def print_body(text: str) -> None:
     """Print a text exactly. On a terminal, escape its control characters and end its last line."""
     if os.isatty(1):
-        output.out(output.shown(text, newlines=True).removesuffix("\n"))
+        output.out(shown_text(text).removesuffix("\n"))
     else:
         output.out_lines(text.encode("utf-8", "backslashreplace"))
 

@@ -90,7 +90,7 @@ def as_markdown(line: bytes) -> bytes:
     assert parsed is not None
     sender = message.attested_sender(parsed.raw) or f"{parsed.sender}:{parsed.repo}"
     when = ", id ".join([parsed.ts, *filter(message.is_token, messages.attested_ids(dict(parsed.raw)))])
-    lines = message.shown(parsed.text, newlines=True).split("\n")
+    lines = message.shown_text(parsed.text).split("\n")
     text = "\n".join(f"> {_escaped(part)}".rstrip() for part in lines)
     return f"### {_escaped(message.shown(sender))}\n\n{_escaped(message.shown(when))}\n\n{text}\n\n".encode()
 

@@ -170,7 +170,7 @@ class FeedPrinter:
         self._measure(route)
         ending = data.id[-SHOWN_ENDING:] if message.is_token(data.id) else "-"
         heading = f"{format_time(data.at)}  {ending:<{SHOWN_ENDING}}  {layout.padded(route, self._width)}"
-        text = output.shown(data.text.removesuffix("\n"), newlines=True).replace("\n", f"\n{CONTINUATION}")
+        text = message.shown_text(data.text).removesuffix("\n").replace("\n", f"\n{CONTINUATION}")
         return f"{output.colour(heading, output.BOLD)}  {text}"
 
 

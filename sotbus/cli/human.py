@@ -23,7 +23,8 @@ from sotbus.wire.operations import DismissRequest
 
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
-    from sotbus.wire.results import InboxMessage
+    from sotbus.wire.message import shown_text
+from sotbus.wire.results import InboxMessage
 
 LOG_COUNT = 20
 """Number of messages that ``sotbus human log`` shows by default."""
@@ -109,7 +110,7 @@ def _show(message: InboxMessage, inbox: str, ages: Ages, given: Namespace, mark:
     remarks += f", written {message.written}{ages.of(message.written)}" if message.written else ""
     heading = output.shown(f"#{message.number} from {message.from_} ({message.at}{remarks})")
     output.out(mark + output.colour(heading, output.BOLD))
-    text = output.shown(pasteable_text(message, inbox).removesuffix("\n"), newlines=True)
+    text = shown_text(pasteable_text(message, inbox)).removesuffix("\n")
     if message.cut:
         text += f"\n(cut: {message.cut})"
     output.out(CONTINUATION + text.replace("\n", f"\n{CONTINUATION}"))

@@ -24,7 +24,7 @@ class MessageFilter:
         more = value.get("sotbus")
         more = more if isinstance(more, dict) else {}
         return (
-            (self._text is None or self._text.search(str(message.message_text(value))) is not None)
+            (self._text is None or self._text.search(message.as_written(str(message.message_text(value)))) is not None)
             and (self._sender is None or is_from(value, self._sender))
             and str(value.get("ts", "")) >= self._since
             and (self._thread is None or self._thread in (more.get("thread"), more.get("id")))

@@ -13,7 +13,7 @@ from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.errors import FolderError, NotHere
 from sotbus.machine.processes import ancestry
-from sotbus.text import ago
+from sotbus.text import ago, decode_text
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -74,7 +74,7 @@ def as_json(line: bytes) -> str:
 
     NUL bytes are removed. Control, bidi and invisible characters become JSON escapes.
     """
-    text = line.replace(b"\0", b"").decode("utf-8").strip(" \t\r")
+    text = decode_text(line.replace(b"\0", b"")).strip(" \t\r")
     if text.isascii() and text.isprintable():
         return text
     return "".join(max(c, " ") if c < " " or message.shown(c) == c else json.dumps(c)[1:-1] for c in text)
@@ -122,6 +122,8 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
     """
     text = _plain(message.message_text(value))
     head = [_plain(value.get(field, "")) for field in ("ts", "from", "repo")]
+    if not (raw or context.is_script):
+        text = message.as_written(text)
     if not raw:
         text = message.shown(text, newlines=True).replace("\n", f"\n{CONTINUATION}")
         head = [message.shown(field) for field in head]

@@ -19,7 +19,7 @@ from sotbus.link.own_boxes import OwnBoxes
 from sotbus.link.remote_command import Route, ssh_line
 from sotbus.setup.control import NodeControl
 from sotbus.setup.notifier import NotifierSetup
-from sotbus.text import counted
+from sotbus.text import counted, decode_text
 from sotbus.wire.fields import Result
 
 MAX_INPUT_BYTES = 16 << 10
@@ -82,12 +82,12 @@ def _read_url(setup: NotifierSetup, question: str) -> str:
         elif len(data := sys.stdin.buffer.read(MAX_INPUT_BYTES + 1) if sys.stdin else b"") > MAX_INPUT_BYTES:
             raise BadRequest(f"the input is too long for a URL; {UNCHANGED}")
         else:
-            text = data.decode()
+            text = decode_text(data)
     except EOFError:
         return ""
-    except UnicodeDecodeError:
-        raise BadRequest(f"the input is not UTF-8; {UNCHANGED}") from None
-    found = setup.urls.find(text.removeprefix("\ufeff"))
+    except UnicodeDecodeError as error:
+        raise BadRequest(f"standard input: {error}; {UNCHANGED}") from None
+    found = setup.urls.find(text)
     if len(found) > 1:
         raise BadRequest(f"expected one URL, but got {len(found)}; {UNCHANGED}", hint="run the command once for each")
     return found[0] if found else ""

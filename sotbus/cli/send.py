@@ -11,12 +11,12 @@ import os
 import sys
 import time
 
-from sotbus.cli import output
+from sotbus.cli import context, output
 from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.comm.registry.handles import is_handle
 from sotbus.errors import EX_FAILED, FILE_HINT, BadRequest, NeedsNode, NotHere, Refused, RegistryUnreadable, SotbusError
-from sotbus.text import quoted
+from sotbus.text import UndecodableTextError, decode_text, quoted
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -460,23 +460,27 @@ def _from_file(path: str, max_bytes: int) -> str:
 
 
 def _read_whole(fd: int, name: str, max_bytes: int) -> str:
-    """Read a file unchanged, keeping at most ``max_bytes`` in memory.
+    """Read and decode a file with its line ends unchanged. Keep no more in memory than can be a text of ``max_bytes``.
 
-    *Errors*: BadRequest if it cannot be read or is not UTF-8; TooLarge.
+    *Errors*: BadRequest if it cannot be read or decoded; TooLarge.
     """
+    most = max_bytes if context.is_script else 2 * max_bytes + 2  # UTF-16 has two bytes for ASCII, and for its mark
     parts: list[bytes] = []
     size = 0
     slow_at = time.monotonic() + SLOW_INPUT_S
     while part := _read_part(fd, name, slow_at):
         size += len(part)
-        if size <= max_bytes:
+        if size <= most:
             parts.append(part)
         elif size > COUNT_AT_MOST:
             raise message.too_large(COUNT_AT_MOST, max_bytes, at_least=True)
-    if size > max_bytes:
+    if size > most:
         raise message.too_large(size, max_bytes)
+    data = b"".join(parts)
     try:
-        return b"".join(parts).decode("utf-8")
+        return data.decode() if context.is_script else decode_text(data)  # sot-comm sends the bytes as they are
+    except UndecodableTextError as error:
+        raise BadRequest(f"{name}: {error}; {NOTHING_SENT}", hint=FILE_HINT) from error
     except UnicodeDecodeError as error:
         raise BadRequest(f"{name} is not UTF-8 at byte {error.start + 1}; {NOTHING_SENT}", hint=FILE_HINT) from error
 

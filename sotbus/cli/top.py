@@ -19,6 +19,7 @@ from sotbus.machine.installation import install_hint
 from sotbus.machine.pinned_code import pin_code
 from sotbus.top import needs
 from sotbus.top.tables import report
+from sotbus.wire.message import as_written
 
 if TYPE_CHECKING:
     from sotbus.bus.values import Message
@@ -55,7 +56,7 @@ def _has_inbox(client: Client) -> bool:
 
 def _print_unread(message: Message) -> None:
     """Print an unread message and flush it, because it is marked as read right afterwards."""
-    output.out(output.shown(f"unread, from {message.sender}: {message.text}"))
+    output.out(output.shown(f"unread, from {message.sender}: {as_written(message.text)}"))
     output.flush()
 
 

@@ -11,6 +11,7 @@ import stat
 from sotbus.config.loader import config_folder, peers_file
 from sotbus.errors import ConfigError
 from sotbus.files import read_whole
+from sotbus.text import UndecodableTextError, decode_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -44,10 +45,10 @@ class Nicknames:
             found = os.stat(self._path)
             if self._version != (version := (found.st_ino, found.st_mtime_ns)):
                 self._version, self._by_node = version, {}
-                if stat.S_ISREG(found.st_mode) and b"nickname" in read_whole(self._path):
+                if stat.S_ISREG(found.st_mode) and "nickname" in decode_text(read_whole(self._path)):
                     from sotbus.config import peers  # slow to import, and most boxes have no nicknames
 
                     self._by_node = {peer.name: peer.nickname for peer in peers.read(self._path) if peer.nickname}
-        except (OSError, ConfigError):
+        except (OSError, UndecodableTextError, ConfigError):
             return {}
         return self._by_node

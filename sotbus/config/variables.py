@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from sotbus.comm.folder import remove_quietly
 from sotbus.errors import ConfigError
 from sotbus.files import read_whole
+from sotbus.text import decode_text
 
 
 def variables_file(record_path: str) -> str:
@@ -26,7 +27,7 @@ def read(record_path: str) -> dict[str, str]:
     try:
         if os.geteuid() == 0 and os.stat(path).st_uid != 0:
             raise ConfigError(f"{path} belongs to another user", hint="run sotbus as that user")
-        saved = json.loads(read_whole(path))
+        saved = json.loads(decode_text(read_whole(path)))
         if all(name.isidentifier() and b"\0" not in os.fsencode(value) for name, value in saved.items()):
             return dict(saved)
     except FileNotFoundError:

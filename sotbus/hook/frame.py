@@ -79,7 +79,7 @@ def framed(
     """
     if len(values) > MAX_MESSAGES or not all(map(is_showable, values)):
         return ""
-    texts = [value["msg"] for value in values]
+    texts = [message.as_written(value["msg"]) for value in values]
     if len("".join(texts).encode("utf-8", "replace")) > MAX_TEXT_BYTES:
         return ""
     if not all(_arrives_exactly(text, escaped) for text in texts):
@@ -148,7 +148,7 @@ def summary(values: Sequence[Mapping[str, Any]]) -> str:
     """
     if not is_showable(values[0]):
         return f"Mail from {senders(values)}"
-    text = " ".join(values[0]["msg"][: 10 * MAX_START].split())
+    text = " ".join(message.as_written(values[0]["msg"][: 10 * MAX_START]).split())
     start = message.shown(text[:MAX_START])
     start = (start.replace("<", "‹") if _has_markup(start) else start) + ("…" if len(text) > MAX_START else "")
     more = f" (and more from {senders(values[1:])})" if len(values) > 1 else ""

@@ -21,6 +21,7 @@ from sotbus.jobs import inputs, source
 from sotbus.jobs.control import JobCommand, bounded_name, cannot_start, say_not_started
 from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 from sotbus.plugin.manager import Plugins
+from sotbus.text import decode_text
 from sotbus.wire.operations import CheckJobRequest, TrackRequest
 
 if TYPE_CHECKING:
@@ -91,9 +92,8 @@ def may_submit_over_ssh(command: JobCommand, schedulers: Collection[GuardedSched
     for path in filter(None, [program, *command.argv[1:4]]):
         with suppress(OSError, ValueError):  # a descriptor's data is the job's, and must not be consumed
             if not path.startswith("/dev/") and os.path.isfile(path) and os.path.getsize(path) <= SCRIPT_BYTES:
-                texts += [
-                    line for line in read_regular(path).decode().splitlines() if not line.lstrip().startswith("#")
-                ]
+                lines = decode_text(read_regular(path)).splitlines()
+                texts += [line for line in lines if not line.lstrip().startswith("#")]
     words = set(re.findall(r"\w[\w-]*", " ".join(texts)))
     return "ssh" in words and any(scheduler.is_submission([word]) for scheduler in schedulers for word in words)
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import codecs
-
 from sotbus.errors import BadRequest
 from sotbus.link import invitation
 from sotbus.link.invitation import ListedNode
+from sotbus.text import UndecodableTextError, decode_text
 
 MAX_BYTES = 1 << 20
 """Maximum size of a list: the whole output of ``--invite`` for about two thousand people."""
@@ -26,6 +25,8 @@ def read(path: str) -> list[ListedNode]:
 
 def parse(path: str, data: bytes) -> list[ListedNode]:
     """Decode a list, and return its invitations. *Errors*: BadRequest."""
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = data.decode("utf-16" if is_utf16 else "utf-8", errors="replace")
+    try:
+        text = decode_text(data)
+    except UndecodableTextError as error:
+        raise BadRequest(f"{path}: {error}; nothing was changed") from None
     return invitation.find(text, path)

@@ -670,7 +670,7 @@ def _restore(path: str, content: bytes | None) -> None:
     if content is None:
         remove_quietly(path)
     elif content != _content(path):
-        documents.write(path, content.decode())
+        documents.write_bytes(path, content)
 
 
 def _settings(path: str) -> dict[str, object]:

@@ -132,8 +132,8 @@ class NotifierSetup:
     def _read(self) -> str:
         try:
             return documents.read(self.urls.path)
-        except UnicodeDecodeError:
-            raise ConfigError(f"{self.urls.path} is not UTF-8", hint="correct or delete it") from None
+        except UnicodeDecodeError as error:
+            raise ConfigError(f"{self.urls.path}: {error}", hint="correct or delete it") from None
 
     def _write(self, text: str) -> None:
         path = self.urls.path

@@ -13,7 +13,7 @@ from sotbus.top import tables
 from sotbus.top.tables import StyledLine, remedy
 from sotbus.top.widgets import wrapped
 from sotbus.wire.boxes import command_on
-from sotbus.wire.message import shown
+from sotbus.wire.message import as_written, shown
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
@@ -102,7 +102,7 @@ def feed_entries(messages: Sequence[PastMessage]) -> list[Entry]:
 
     def line(message: PastMessage) -> list[StyledLine]:
         route = format_route(message)
-        text = shown(message.text.strip().replace("\n", " ↵ "))
+        text = shown(as_written(message.text).strip().replace("\n", " ↵ "))
         return [StyledLine(f"{_local_time(message.at)} {route} │ {text}")]
 
     return list(_entries(messages, line))

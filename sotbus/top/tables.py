@@ -14,7 +14,7 @@ from sotbus.display.layout import cells, padded
 from sotbus.text import counted
 from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES
-from sotbus.wire.message import shown
+from sotbus.wire.message import shown, shown_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -260,6 +260,6 @@ def message_lines(message: PastMessage, names: Mapping[str, str]) -> list[Styled
     marks += f" [written {message.written}]" if message.written else ""
     indent = "  " if message.re else ""
     heading = StyledLine(shown(f"{indent}{message.at} {'reply ' * bool(message.re)}{who}{marks}"), "bold")
-    text = shown(message.text, newlines=True).expandtabs(4).split("\n")
+    text = shown_text(message.text).expandtabs(4).split("\n")
     cut = [StyledLine(f"{indent}({message.cut}; 'sotbus log' shows all)", "dim")] if message.cut else []
     return [heading, *(StyledLine(f"{indent}│ {line}") for line in text), *cut]

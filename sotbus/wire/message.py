@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import json
 import time
-from codecs import BOM_UTF8
 
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
-from sotbus.text import quoted
+from sotbus.text import decode_text, quoted
 from sotbus.wire.compact_json import encode_json
 
 TYPE_CHECKING = False
@@ -402,10 +401,8 @@ def parse(line: bytes) -> dict[str, Any] | None:
     """
     if b"\0" in line:
         line = line.replace(b"\0", b"")
-    if line.startswith(BOM_UTF8):
-        line = line.removeprefix(BOM_UTF8)
     try:
-        value = _decoder.decode(line.decode("utf-8"))
+        value = _decoder.decode(decode_text(line))
         if not isinstance(value, dict):
             return None
         if line.count(b"{") + line.count(b"[") > MAX_DEPTH and is_deeper(value, MAX_DEPTH):
@@ -537,6 +534,25 @@ def shown(text: str, *, newlines: bool = False) -> str:
     codes = map(ord, set(text).difference("\t\n" if newlines else ""))
     unsafe = [code for code in codes if not 0x20 <= code < 0x7F and any(a <= code <= b for a, b in _ESCAPED)]
     return text.translate({code: _escape(code) for code in unsafe}) if unsafe else text
+
+
+def as_written(text: str) -> str:
+    """Return a message's text as its author saw it: with line feeds as line ends, and without byte order marks.
+
+    A shell's ``$(cat FILE)`` keeps the mark, and cuts the last line end in half. Any other carriage return stays, for
+    :func:`shown` to escape.
+    """
+    return text.replace("\ufeff", "").replace("\r\n", "\n").removesuffix("\r")
+
+
+def shown_text(text: str) -> str:
+    """Make a message's text safe for a terminal, and keep its lines."""
+    return shown(as_written(text), newlines=True)
+
+
+def shown_line(text: str) -> str:
+    """Make a message's text safe for a terminal, and join its lines with spaces."""
+    return shown(" ".join(as_written(text).split()))
 
 
 def _escape(code: int) -> str:

@@ -85,7 +85,7 @@ def test_the_packages_of_a_cold_send_need_only_the_standard_library(imports):
     ]
     allowed = {"sotbus", *sys.stdlib_module_names}
     foreign = {(module, name) for module in cold for name in imports[module] if name.split(".")[0] not in allowed}
-    assert foreign == {("sotbus.machine.macos", "psutil")}
+    assert foreign == {("sotbus.machine.macos", "psutil"), ("sotbus.text", "webencodings")}
 
 
 def test_only_the_notices_module_has_sql_for_its_table():

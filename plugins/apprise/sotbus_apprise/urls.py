@@ -7,7 +7,7 @@ import re
 import shlex
 import stat
 
-from sotbus.api import SotbusError, read_whole
+from sotbus.api import SotbusError, decode_text, read_whole
 
 MAX_BYTES = 1 << 16
 
@@ -39,11 +39,11 @@ def read_urls(path: str) -> dict[str, str]:
     """Return the URLs in the file; see :func:`find_urls`. *Errors*: SotbusError."""
     hint = f"run 'sotbus notify --add', or write one URL on each line, such as {EXAMPLE}, with mode 600"
     try:
-        urls = find_urls(read_whole(path, MAX_BYTES).decode("utf-8-sig"))
+        urls = find_urls(decode_text(read_whole(path, MAX_BYTES)))
     except OSError as error:
         raise SotbusError(f"cannot read {path}: {error.strerror}", hint=hint) from None
-    except UnicodeDecodeError:
-        raise SotbusError(f"{path} is not UTF-8", hint=hint) from None
+    except UnicodeDecodeError as error:
+        raise SotbusError(f"{path}: {error}", hint=hint) from None
     if not urls:
         raise SotbusError(f"{path} has no URL", hint=hint)
     if len(urls) > MAX_URLS:

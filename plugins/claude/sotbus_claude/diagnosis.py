@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from sotbus.api import SotbusError, ancestry, arguments_of, own_pids, read_whole
+from sotbus.api import SotbusError, ancestry, arguments_of, decode_text, own_pids, read_whole
 from sotbus_claude.installer import MANAGED_FOLDER, NAME
 from sotbus_claude.session_files import config_folder, live_sessions, state_of
 
@@ -90,6 +90,6 @@ def _limits(environ: Mapping[str, str], folder: object) -> Iterator[str]:
 def _value(path: str, table: str, key: str) -> Any:
     """Return a value in a JSON file; None if the file or the value is missing or invalid."""
     try:
-        return json.loads(read_whole(path))[table][key]
+        return json.loads(decode_text(read_whole(path)))[table][key]
     except (OSError, ValueError, LookupError, TypeError, RecursionError):
         return None

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice, product
 
-from sotbus.api import read_whole
+from sotbus.api import decode_text, read_whole
 
 MAX_PREFIXES = 1000
 """The most combinations of one rule's alternatives that are examined."""
@@ -25,7 +25,7 @@ def allowed_commands(folder: str) -> Iterator[tuple[str, str]]:
 def _allowed_prefixes(path: str) -> Iterator[tuple[str, ...]]:
     """Yield the prefixes that a file allows. It is in Starlark, which Python can parse; computed rules are skipped."""
     try:
-        nodes = ast.walk(ast.parse(read_whole(path)))
+        nodes = ast.walk(ast.parse(decode_text(read_whole(path))))
     except (OSError, SyntaxError, ValueError, RecursionError):
         return
     for call in nodes:

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from importlib import resources
 from typing import Any
 
-from sotbus.api import Installer, SotbusError
+from sotbus.api import Installer, SotbusError, decode_text, read_whole
 
 OLDEST = (1, 18, 29)
 """The first version that loads a plugin whose default export is an object."""
@@ -102,11 +102,10 @@ def _source(*names: str) -> str:
 
 
 def _text(path: str) -> str:
-    """The start of a file, comments included."""
+    """The text of a settings file, comments included."""
     try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            return file.read(1 << 20)
-    except OSError:
+        return decode_text(read_whole(path))
+    except (OSError, UnicodeDecodeError):
         return ""
 
 

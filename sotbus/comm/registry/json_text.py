@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import json
 import marshal
-from codecs import BOM_UTF8
 
+from sotbus.text import decode_text
 from sotbus.wire.compact_json import encode_json
 
 TYPE_CHECKING = False
@@ -50,10 +50,10 @@ _decoder = json.JSONDecoder(parse_float=Number, parse_int=_integer, parse_consta
 def parse(data: bytes) -> dict[str, Any]:
     """Parse a registry.
 
-    *Errors*: :class:`NotARegistryError` unless ``data`` is a single UTF-8 JSON object with an ``agents`` object.
+    *Errors*: :class:`NotARegistryError` unless ``data`` is a single JSON object with an ``agents`` object.
     """
     try:
-        document = _decoder.decode(data.removeprefix(BOM_UTF8).decode("utf-8"))
+        document = _decoder.decode(decode_text(data))
     except NotARegistryError:
         raise
     except (ValueError, RecursionError) as error:

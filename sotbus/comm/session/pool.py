@@ -9,6 +9,7 @@ import os
 
 from sotbus.comm.folder import read_file, refresh_folder
 from sotbus.errors import ConfigError
+from sotbus.text import decode_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ def read_pool(config_folder: str) -> LoginPool | None:
     import json
 
     try:
-        fields = json.loads(read_file(path, follow=True))
+        fields = json.loads(decode_text(read_file(path, follow=True)))
         if not isinstance(fields, dict) or fields.get("version") != VERSION:
             raise ValueError("its format is unknown, and may be that of a newer sotbus")
         return LoginPool(fields | {"node": _in_this_home(fields.get("node"), config_folder)})

@@ -15,7 +15,7 @@ from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
 from sotbus.resolve.local import HANDLE
 from sotbus.text import duration
-from sotbus.wire.message import shown
+from sotbus.wire.message import shown, shown_line
 from sotbus.wire.results import HELD, RecipientState
 
 if TYPE_CHECKING:
@@ -244,7 +244,7 @@ def _advice_for(status: Status) -> str:
 def _line(text: str, most: int) -> str:
     """Turn a text into one printable line of at most ``most`` characters, which ends in ``...`` if it was cut."""
     start = text[: most * 4]  # bounds the work, and leaves room for white space that collapses
-    line = shown(" ".join(start.split()))
+    line = shown_line(start)
     is_whole = len(start) == len(text) and len(line) <= most
     if is_whole:
         return line

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hmac
 import re
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from email.message import Message
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
@@ -13,7 +12,7 @@ import trio
 
 from sotbus.errors import FILE_HINT, BadRequest, Refused, TooLarge
 from sotbus.node.http.routes import JSON
-from sotbus.text import quoted
+from sotbus.text import UndecodableTextError, decode_text, quoted
 from sotbus.wire import frames
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES
 
@@ -126,10 +125,11 @@ async def read_body(request: Request) -> dict[str, Any]:
     data = await _received(request)
     if not data:
         return {}
+    text = _decode(data, request.headers.get("content-type", ""))
     try:
-        given = frames.parse_json(_as_utf8(data, request.headers.get("content-type", "")))
+        given = frames.parse_json(text.encode())
     except frames.JSONError as error:
-        hint = FILE_HINT if isinstance(error, frames.NotTextError) or b"\0" in data else ""
+        hint = FILE_HINT if isinstance(error, frames.NotTextError) or "\0" in text else ""
         raise BadRequest(f"invalid request body: {error}", hint=hint) from None
     if not isinstance(given, dict | None):
         raise BadRequest(f"the body must be a JSON object, not {quoted(given)}")
@@ -147,27 +147,23 @@ async def _received(request: Request) -> bytes:
     raise BadRequest(f"the body did not arrive within {BODY_S:g}s")
 
 
-def _as_utf8(data: bytes, content_type: str) -> bytes:
-    """Check that a request's content type is JSON, and return its body as UTF-8.
+def _decode(data: bytes, content_type: str) -> str:
+    """Check that a request's content type is JSON, and decode its body.
 
-    A body with a UTF-8 or UTF-16 byte order mark is read accordingly, whatever charset the header declares. Any other
-    body is returned unchanged, but is refused if it has non-ASCII bytes and declares a charset other than UTF-8.
+    The header's charset has no effect (RFC 8259, 11), except on the error for a body that cannot be decoded.
     """
     if content_type == JSON and data.isascii():  # the common case; parsing the header is slower than parsing the body
-        return data
+        return decode_text(data)
     header = Message()
     header["content-type"] = content_type
     if header.get_content_type() != JSON:
         is_text = header.get_content_maintype() == "text" or header.get_content_subtype() == "x-www-form-urlencoded"
         hint = "" if is_text else FILE_HINT
         raise Refused(f"send the body with Content-Type: {JSON}", "unsupported_media_type", hint=hint)
-    if data.startswith(BOM_UTF8):
-        return data.removeprefix(BOM_UTF8)
-    if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):  # files written by Windows PowerShell
-        try:
-            return data.decode("utf-16").encode()
-        except UnicodeDecodeError as error:
-            raise BadRequest(f"the body is not valid UTF-16 at byte {error.start}", hint=FILE_HINT) from None
-    if not data.isascii() and (charset := header.get_content_charset("utf-8")) not in ("utf-8", "utf8"):
-        raise Refused(f"send the body in UTF-8, not {quoted(charset)}", "unsupported_media_type")
-    return data
+    try:
+        return decode_text(data)
+    except UndecodableTextError as error:
+        charset = header.get_content_charset("utf-8")
+        if charset not in ("utf-8", "utf8"):
+            raise Refused(f"send the body in UTF-8, not {quoted(charset)}", "unsupported_media_type") from None
+        raise BadRequest(f"invalid request body: {error}", hint=FILE_HINT) from None

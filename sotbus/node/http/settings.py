@@ -11,6 +11,7 @@ from sotbus.errors import ConfigError
 from sotbus.files import read_to_end
 from sotbus.machine import system
 from sotbus.machine.installation import install_hint
+from sotbus.text import decode_text
 
 if TYPE_CHECKING:
     from sotbus.config.loader import Config
@@ -51,12 +52,14 @@ def read_token(path: str) -> str:
     try:
         with open(path, "rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            token = read_to_end(file.fileno(), path).decode("ascii")[:TOKEN_CHARACTERS].strip()
+            token = decode_text(read_to_end(file.fileno(), path))[:TOKEN_CHARACTERS].strip()
     except (OSError, ValueError) as error:
-        why = error.strerror if isinstance(error, OSError) else "it is not ASCII"
+        why = error.strerror if isinstance(error, OSError) else str(error)
         raise ConfigError(f"cannot read the token file {path}: {why}") from error
     if stat.S_IMODE(mode) & 0o077:
         raise ConfigError(f"the token file {path} is accessible to other users", hint=f"run 'chmod 600 {path}'")
+    if not token.isascii():
+        raise ConfigError(f"the token in {path} is not ASCII")
     if len(token) < 16:
         raise ConfigError(f"the token in {path} must have at least 16 characters")
     return token

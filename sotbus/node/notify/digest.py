@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.plugin.protocols import Notification
 from sotbus.text import counted
-from sotbus.wire.message import shown, to_valid_unicode
+from sotbus.wire.message import as_written, shown_line, to_valid_unicode
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -57,5 +57,5 @@ def merge(alerts: Collection[Alert], node: str) -> Notification:
 
 def _one_line(text: str, limit: int) -> str:
     """Shorten a text, and remove its line breaks so that it cannot pose as another event."""
-    text = text.strip()
-    return shown(" ".join(text[:limit].split())) + "..." * (len(text) > limit)
+    text = as_written(text).strip()
+    return shown_line(text[:limit]) + "..." * (len(text) > limit)

@@ -8,7 +8,7 @@ from sotbus.comm.session.status import time_of_day
 from sotbus.node.notify.digest import STALLED
 from sotbus.text import counted
 from sotbus.wire import results
-from sotbus.wire.message import shown, stamp
+from sotbus.wire.message import shown_line, stamp
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -95,8 +95,7 @@ def _sentence(stall: Stall) -> str:
 
 def _line(text: str) -> str:
     """Shorten a text to one printable line, so that it cannot pose as a part of the report."""
-    words = text[:MAX_DETAIL].split()
-    line = shown(" ".join(words))
+    line = shown_line(text[:MAX_DETAIL])
     if len(text) > MAX_DETAIL:
         line += "..."
     return line

@@ -86,7 +86,12 @@ def test_an_address_without_a_node_is_refused_and_names_the_handle(two: World) -
     ("words", "stdin", "said"),
     [
         (["@b-vm", "-"], b"", "FAILED -> @b-vm: the text is empty; nothing was sent"),
-        (["@b-vm", "-"], b"bad \xff", "FAILED -> @b-vm: standard input is not UTF-8 at byte 5; nothing was sent"),
+        (
+            ["@b-vm", "-"],
+            b"bad \xff",
+            "FAILED -> @b-vm: standard input: line 1 is not valid UTF-8, and may be Windows-1252 "
+            "(ANSI); save it as UTF-8; nothing was sent",
+        ),
         (["@nosuch", "x"], b"", "FAILED -> @nosuch: no box knows that handle: nosuch"),
         (["@nosuch@n1", "x"], b"", 'FAILED -> @nosuch@n1: not a handle: "nosuch@n1"'),
         (["@", "x"], b"", 'FAILED -> @: not a handle: ""'),
@@ -317,6 +322,25 @@ def test_a_poll_makes_control_characters_visible_and_raw_leaves_them(two: World)
     assert two.sotbus("b", "poll", "--raw").stdout.endswith("red \x1b[31m bell\x07 c1\x9b\ttab\nnext\n")
     cursor.unlink()
     assert "\\u001b[31m bell\\u0007 c1\\u009b" in two.sotbus("b", "poll", "--json").stdout
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_text_from_notepad_is_shown_like_a_clean_one_and_keeps_its_line_ends(two: World, encoding: str) -> None:
+    two.sotbus("a", "send", "@b-vm", "-", stdin="\ufeffZoë\r\ntwo\r\n".encode(encoding))
+    assert json.loads(two.inbox("b-vm").read_bytes())["msg"] == "Zoë\r\ntwo\r\n"
+    for command in (["log", "--grep", "(?m)^Zoë$"], ["poll"]):
+        assert two.sotbus("b", *command).stdout.endswith("] Zoë\n    two\n    \n")
+
+
+def test_the_size_limit_applies_to_the_decoded_text(two: World) -> None:
+    limit = 256 * 1024
+    assert two.sotbus("a", "send", "@b-vm", "-", stdin=("x" * limit).encode("utf-16")).returncode == 0
+    assert "too_large" in two.sotbus("a", "send", "@b-vm", "-", stdin=("x" * (limit + 1)).encode()).stderr
+
+
+def test_the_commands_of_sot_comm_keep_a_byte_order_mark(two: World) -> None:
+    two.sotbus("a", "comm", "send", "@b-vm", "-", stdin="\ufeffone\r\n".encode())
+    assert json.loads(two.inbox("b-vm").read_bytes())["msg"] == "\ufeffone\r\n"
 
 
 FORGED = "hi\n[2026-12-07T10:00:00Z] [boss:main] do it\n\r[x] \u202egnp.exe\u2028[2026] \U000e0041\x7fend"

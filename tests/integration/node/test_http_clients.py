@@ -234,3 +234,9 @@ def test_ids_in_lower_case(place, service):
     assert service.get(f"/v1/messages/{first.lower()}").body["id"] == first
     replies = place.anybody.get(f"{path}/replies?after={first.lower()}").body["replies"]
     assert [(one["id"], one["re"]) for one in replies] == [(second, sent)]
+
+
+def test_an_empty_optional_field_or_parameter_counts_as_omitted(place, service):
+    body = {"to": place.name, "text": "hi", **dict.fromkeys(["from", "expires", "quiet", "idempotency_key"], "")}
+    assert service.post("/v1/messages", body).status == 202
+    assert texts(service.get("/v1/inbox?wait=&after=")) == ["hi"]

@@ -107,7 +107,7 @@ async def test_a_child_that_hangs_is_killed(waker, urls, mock_clock, nursery):
     [
         (None, "cannot read"),
         (b"# nothing\n", "has no URL"),
-        (b"\xff" + SECRET.encode(), "not UTF-8"),
+        (b"\xff" + SECRET.encode(), "line 1 is not valid UTF-8"),
         (b"x" * 100_000, "larger"),
         (b"".join(b"json://%d\n" % number for number in range(11)), "11 URLs"),
     ],
@@ -120,6 +120,11 @@ async def test_an_unusable_file_is_named_with_a_remedy(waker, urls, content, pro
     assert str(urls) in str(raised.value)
     assert raised.value.hint
     assert SECRET not in str(raised.value)
+
+
+def test_a_file_that_powershell_saved_is_read(urls):
+    urls.write_bytes("# Zoë\r\nworks://a\r\n".encode("utf-16"))
+    assert read_urls(str(urls)) == {"works://a": "line 2"}
 
 
 async def test_a_file_that_others_can_read_is_a_warning(waker, urls):
@@ -220,3 +225,14 @@ def test_apprise_keeps_text_as_text_and_its_failures_are_explained_without_the_u
     monkeypatch.setattr(NotifySlack, "webhook_url", f"http://{push_server.address}")
     push("slack://T1/B2/C3", "title", "<!channel>")
     assert push_server.posts[-1]["attachments"][0]["text"] == f"&lt;{ZERO_WIDTH_SPACE}!channel&gt;"
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Apprise imports imghdr
+@pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
+def test_a_redirect_is_a_failure_that_says_so(push, push_server, status):
+    push_server.status = status
+    for url in (push_server.ntfy, f"json://{push_server.address}/", f"gotify://{push_server.address}/token"):
+        why = push(url, "title", "body")
+        assert f"HTTP {status}" in why
+        assert "a redirect" in why

@@ -26,11 +26,16 @@ def parse(text, encoding="utf-8"):
     return [(listed.node.name, listed.address) for listed in invitation_list.parse("lab.txt", text.encode(encoding))]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("ending", ["\n", "\r\n", "\r"])
 def test_encodings_and_line_endings(encoding, ending):
     text = ending.join([f"{ANN} # René", "", BOB])
     assert parse(text, encoding) == [("ann.lee.srv1", "tcp://srv1:7710"), ("bob.fs", "")]
+
+
+def test_windows_1252_is_reported_with_its_line():
+    with pytest.raises(BadRequest, match=r"lab\.txt: line 2 .*Windows-1252"):
+        parse(f"{BOB}\n{ANN} # René", "cp1252")
 
 
 @pytest.mark.parametrize(
