@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Message as Message
     from sotbus.bus.values import MessageReceipt as MessageReceipt
     from sotbus.bus.values import Outcome as Outcome
-    from sotbus.bus.values import Receipt as Receipt
     from sotbus.bus.values import Recipient as Recipient
     from sotbus.bus.values import Sent as Sent
     from sotbus.errors import SotbusError as SotbusError
@@ -32,7 +31,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus": "__version__ aio api errors sync",
         "sotbus.bus.bus": "Bus open_bus",
         "sotbus.bus.mail": "Mail",
-        "sotbus.bus.values": "Agent JobInfo Message MessageReceipt Outcome Receipt Recipient Sent",
+        "sotbus.bus.values": "Agent JobInfo Message MessageReceipt Outcome Recipient Sent",
         "sotbus.bus.send_only": "send",
         "sotbus.errors": "SotbusError",
     },

@@ -31,10 +31,6 @@ class Sent:
     id: str = ""
 
 
-Receipt = Sent
-"""The former name of :class:`Sent`. Unrelated to :class:`sotbus.api.Receipt`, which a delivery plugin returns."""
-
-
 @dataclass(frozen=True)
 class Recipient:
     """The recipient that an address resolves to.

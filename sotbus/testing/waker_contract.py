@@ -70,7 +70,7 @@ class WakerContract:
 
     @pytest.fixture(autouse=True)
     def _keep_recipient_fields(self, recipient_fields: dict[str, str]) -> None:
-        """Pass the fields by an attribute, because subclasses may call the tests with their released arguments."""
+        """Pass the fields by an attribute, because subclasses call the tests, whose arguments are public."""
         self._recipient_fields = recipient_fields
 
     @pytest.fixture

@@ -17,10 +17,8 @@ from typing import Any
 from sotbus.errors import BadRequest
 from sotbus.text import bounded
 from sotbus.wire.compact_json import encode_json
-from sotbus.wire.frame_lines import MAX_BLOB_BYTES, MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
+from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
 from sotbus.wire.message import is_deeper
-
-__all__ = ["MAX_BLOB_BYTES", "MAX_DEPTH", "MAX_FRAME_BYTES", "Decoder", "Frame", "FrameError", "encode"]
 
 MAX_DEPTH = 32
 """Maximum nesting of objects and lists, including the outermost. No operation needs as much."""
@@ -128,8 +126,6 @@ class Frame:
         if self.op == "comm.file" and len(payload) == 1 and payload.get("ok") is True:  # the most frequent response
             return b'{"v":%d,"id":%d,"kind":"res","op":"comm.file","payload":{"ok":true}}\n' % (self.version, self.id)
         return encode(self.id, "res", self.op, payload, self.version)
-
-    answer = response  # the former name of this method
 
     def refuse(self, error: str, code: str, **more: object) -> bytes:
         """Encode an error response to this request. Lone surrogates become ``?``. *Errors*: see :func:`encode`."""

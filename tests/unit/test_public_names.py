@@ -12,7 +12,7 @@ import pytest
 import sotbus
 
 PACKAGE = Path(sotbus.__file__).parent
-PUBLIC = ("sotbus", "sotbus.api", "sotbus.bus", "sotbus.comm", "sotbus.testing")
+PUBLIC = ("sotbus", "sotbus.api", "sotbus.comm", "sotbus.testing")
 ONCE = ("FlockManager", "GUEST", "HUB", "LINKED", "LockManager", "PEER", "Peer", "Sent")
 
 

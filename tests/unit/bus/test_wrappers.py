@@ -14,8 +14,7 @@ from support.bus.bus import here
 from support.world import WAIT_S, until
 
 import sotbus
-from sotbus import aio, errors, sync
-from sotbus.bus import Mail
+from sotbus import Mail, aio, errors, sync
 from sotbus.runtime.watch import MailWatch
 
 __all__ = ["here"]

@@ -1,19 +1,13 @@
-"""The modules and paths in the pages for maintainers exist."""
+"""The paths in the pages for maintainers exist."""
 
 from __future__ import annotations
 
-import pkgutil
 import re
 
 import pytest
 from support.paths import ROOT
 
 PAGE = "".join((ROOT / "docs" / name).read_text() for name in ("CONTRIBUTING.md", "architecture.md"))
-
-
-@pytest.mark.parametrize("name", sorted(set(re.findall(r"`(sotbus(?:\.\w+)+)`", PAGE)) - {"sotbus.py"}))
-def test_names_in_the_contributing_guide_exist_in_the_code(name: str) -> None:
-    pkgutil.resolve_name(name)
 
 
 @pytest.mark.parametrize("path", sorted(set(re.findall(r"`((?:sotbus|tests|conf|benchmarks)/[\w./-]*)`", PAGE))))

@@ -28,7 +28,8 @@ from sotbus.node.sockets.connection import (
 )
 from sotbus.node.sockets.listener import UnixStream
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
-from sotbus.wire.frames import MAX_FRAME_BYTES, encode
+from sotbus.wire.frame_lines import MAX_FRAME_BYTES
+from sotbus.wire.frames import encode
 
 LINK = HELLO.replace(b'"cli"', b'"link"')
 LARGE = {"text": "x" * (1 << 19)}

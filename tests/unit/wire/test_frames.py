@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sotbus.wire.frames import MAX_BLOB_BYTES, MAX_DEPTH, MAX_FRAME_BYTES, Decoder, Frame, FrameError, encode
+from sotbus.wire.frame_lines import MAX_BLOB_BYTES, MAX_FRAME_BYTES
+from sotbus.wire.frames import MAX_DEPTH, Decoder, Frame, FrameError, encode
 
 FACTS = (
     b'{"v":1,"id":1,"kind":"req","op":"comm.file",'
