@@ -124,20 +124,17 @@ types: $(VENV)/.dev
 $(VENV)/bin/python:
 	@sh bin/make_venv.sh $(VENV) $(PYTHON)
 
-# As 'sotbus init' does, so that tests and benchmarks all run the same script.
-TRIM := $(BIN)/python -c 'from sotbus.cli.init import trim_script; trim_script("$(BIN)/sotbus")'
-
 $(VENV)/.builder: $(LOCK) $(VENV)/bin/python
 	@$(INSTALL) hatchling editables && touch $@
 
 $(VENV)/.run: pyproject.toml $(VENV)/.builder
-	@$(INSTALL) -e . && $(TRIM) && $(BIN)/python -m compileall -q sotbus plugins && touch $@
+	@$(INSTALL) -e . && $(BIN)/python -m compileall -q sotbus plugins && touch $@
 
 $(VENV)/.dev: pyproject.toml $(VENV)/.builder
-	@$(INSTALL) -e '.[dev]' && $(TRIM) && $(BIN)/python -m compileall -q sotbus plugins && touch $@ $(VENV)/.run
+	@$(INSTALL) -e '.[dev]' && $(BIN)/python -m compileall -q sotbus plugins && touch $@ $(VENV)/.run
 
 $(VENV)/.bench: $(VENV)/.dev
-	@$(INSTALL) -e '.[bench]' && $(TRIM) && touch $@
+	@$(INSTALL) -e '.[bench]' && touch $@
 
 $(SNAKEMAKE)/bin/snakemake: | $(VENV)/bin/python
 	@$(BIN)/python -m venv $(SNAKEMAKE)

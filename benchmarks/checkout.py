@@ -78,9 +78,6 @@ def install(commit: str, folder: Path) -> Checkout:
     python = prefix / "bin" / "python"
     offline = ("--disable-pip-version-check", "--no-index", "--no-build-isolation", "--no-deps")
     _run(python, "-I", "-m", "pip", "install", *offline, "--editable", source)
-    from sotbus.cli.init import trim_script  # not at the top, since a release imports this module too
-
-    trim_script(str(python.with_name("sotbus")))  # as the Makefile does for this tree
     return Checkout(source, python)
 
 

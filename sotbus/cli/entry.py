@@ -6,9 +6,9 @@ Afterwards it is ignored, since the exit status is already decided.
 
 from __future__ import annotations
 
-import _signal as signal  # type: ignore[import-not-found]  # without the enums of signal (docs/adr/0002-cold-start.md)
 import gc
 import os
+import signal
 import sys
 
 gc.disable()  # imports leave nothing to collect; main enables it for the longer commands

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-import sys
 from argparse import Namespace
 from collections.abc import Mapping
 from contextlib import suppress
@@ -64,11 +63,6 @@ echo "sotd: the sotbus shim supports only stdio-bridge, session-socket-path, top
 exit 2
 """
 
-ENTRY_POINT = "from _sotbus_command import run\n"
-
-SLOW_LINES = ("import re\n", "    sys.argv[0] = re.sub(r'(-script\\.pyw|\\.exe)?$', '', sys.argv[0])\n")
-"""The lines that older versions of pip put into a command's script for Windows. They slow down each start."""
-
 
 def run_init(given: Namespace) -> int:
     if given.rename is not None:
@@ -99,7 +93,6 @@ def initialise(*, may_claim: bool = True) -> int:
         status = _write_record(client)
         write_wrappers(client)
     write_shim(client.environ)
-    trim_script(sys.argv[0])
     return status
 
 
@@ -381,15 +374,6 @@ def write_file(path: str, text: str, mode: int, *, replace: bool = True) -> None
     except BaseException:
         remove_quietly(temp)
         raise
-
-
-def trim_script(path: str) -> None:
-    """Remove ``SLOW_LINES`` from the script of the ``sotbus`` command, if ``path`` is that and belongs to this user."""
-    path = os.path.realpath(path)
-    with suppress(OSError, UnicodeError):  # the command works either way
-        found, lines = os.stat(path), read_whole(path).decode().splitlines(keepends=True)
-        if found.st_uid == os.geteuid() and {ENTRY_POINT, *SLOW_LINES} <= set(lines):
-            write_file(path, "".join(line for line in lines if line not in SLOW_LINES), found.st_mode & 0o777)
 
 
 def write_shim(environ: Mapping[str, str]) -> None:

@@ -44,9 +44,6 @@ SLOW_INPUT_S = 0.1
 NAMED_AT_MOST = 20
 """Maximum number of skipped handles that a broadcast's note lists."""
 
-RESOLVE_S = 1.0
-"""Seconds for which a note waits for the node to look up a word of the text."""
-
 STDIN = "standard input"
 
 READ_BYTES = 1 << 16
@@ -371,29 +368,18 @@ def _describe_former(client: Client, given: Namespace, to: str) -> str:
 
 
 def _note_second_recipient(client: Client, given: Namespace) -> None:
-    """Print a note if the first word of the text that was sent is a recipient's name.
-
-    Only before a quoted text is it worth asking the node, which may have to ask others.
-    """
+    """Print a note if the first word of the text that was sent is a registered handle."""
     first, *rest = given.words
     if not (rest and is_handle(first)) or first == given.targets[0]:
         return
-    is_before_quotes = any(" " in word for word in rest)
-    if first in client.entries() or (is_before_quotes and _can_resolve(client, first)):
+    if first in client.entries():
         to = given.targets[0]
         output.err(
             output.shown(
                 f"note: only {to} is a recipient, and the word {first} was sent as text; to send to several "
-                f"recipients, run 'sotbus send {to.removeprefix('@')} {first} -- TEXT'"
+                f"recipients, run 'sotbus send {to} {first} -- TEXT'"
             )
         )
-
-
-def _can_resolve(client: Client, name: str) -> bool:
-    from sotbus.comm.session.autostart import make_node_client
-    from sotbus.wire.operations import ResolveRequest
-
-    return not make_node_client(client, starts=False).call(ResolveRequest(name), RESOLVE_S).resolution.error
 
 
 def _suggest_handles(to: str, outbox: Outbox) -> str:

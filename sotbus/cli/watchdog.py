@@ -12,10 +12,10 @@ once.
 
 from __future__ import annotations
 
-import _signal as signal  # type: ignore[import-not-found]  # without the enums of signal (docs/adr/0002-cold-start.md)
-import _thread
 import os
+import signal
 import sys
+import threading
 import time
 
 from sotbus.comm.settings import MOUNT_WAIT_S
@@ -152,8 +152,8 @@ class BlockedCall:
 
     def __init__(self) -> None:
         self._clock = time.monotonic
-        self._ident = _thread.get_ident()
-        self._task = _thread.get_native_id()
+        self._ident = threading.get_ident()
+        self._task = threading.get_native_id()
         self._last: Hashable = None
         self._at = self._clock()
         self._blocked_s = 0.0
@@ -209,8 +209,8 @@ class Watchdog:
     def __init__(self) -> None:
         self._bound_s = MOUNT_WAIT_S
         self._paused = False
-        self._printing = _thread.allocate_lock()
-        self._stopped: _thread.LockType | None = None
+        self._printing = threading.Lock()
+        self._stopped: threading.Event | None = None
         self.on_timeout: Callable[[SotbusError], object] | None = None
 
     def __enter__(self) -> None:
@@ -233,13 +233,12 @@ class Watchdog:
         self._folder = ""
         self._paused = False
         self.expect("the operation may or may not have completed")
-        stopped = _thread.allocate_lock()
-        stopped.acquire()
+        stopped = threading.Event()
         # A new thread inherits the signal mask. With SIGINT blocked from its start, the watchdog never receives Ctrl-C
         # itself, so sigpending(2) shows it a signal that the blocked thread cannot receive.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
         try:
-            _thread.start_new_thread(self._watch, (stopped, BlockedCall()))
+            threading.Thread(target=self._watch, args=(stopped, BlockedCall()), name="watchdog", daemon=True).start()
             self._stopped = stopped
         except RuntimeError:
             pass
@@ -250,7 +249,7 @@ class Watchdog:
         """Stop the watchdog thread, so that the command runs without a deadline."""
         stopped, self._stopped = self._stopped, None
         if stopped is not None:
-            stopped.release()
+            stopped.set()
 
     def bound(self, settings: Settings, folder: str) -> None:
         """Set how long a file system call may block before the watchdog exits the process.
@@ -280,9 +279,9 @@ class Watchdog:
         """Resume checking for hung file system calls after :meth:`pause`."""
         self._paused = False
 
-    def _watch(self, stopped: _thread.LockType, call: BlockedCall) -> None:
+    def _watch(self, stopped: threading.Event, call: BlockedCall) -> None:
         pending = 0
-        while not stopped.acquire(timeout=SAMPLE_S):
+        while not stopped.wait(SAMPLE_S):
             pending = pending + 1 if signal.SIGINT in signal.sigpending() else 0
             if pending >= INTERRUPTED_SAMPLES and self._printing.acquire(blocking=False):
                 try:

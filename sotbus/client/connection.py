@@ -5,10 +5,10 @@ Each connection starts with a ``hello`` request, which names the client and its 
 
 from __future__ import annotations
 
-import _socket
 import errno
 import os
 import select
+import socket
 import time
 
 from sotbus.errors import FILE_HINT, BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
@@ -47,7 +47,7 @@ HELLO_ID, FIRST_ID = 0, 1
 
 READ_BYTES = 1 << 16
 
-NO_SIGNAL = getattr(_socket, "MSG_NOSIGNAL", 0)
+NO_SIGNAL = getattr(socket, "MSG_NOSIGNAL", 0)
 """The flag that suppresses SIGPIPE, which would kill a program that has restored the signal's default action."""
 
 CONNECT_PAUSE_S = 0.01
@@ -107,7 +107,7 @@ class NodeConnection:
             os.stat(real)
             check_private_folder(folder)
             check_socket_path(real)
-            self.sock = _socket.socket(_socket.AF_UNIX, _socket.SOCK_STREAM)
+            self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             self._connect(real, deadline)
         except SotbusError as error:
             self.close()

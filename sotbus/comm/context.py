@@ -3,45 +3,18 @@
 from __future__ import annotations
 
 import time
+from functools import cached_property
 
 from sotbus.comm.settings import NO_TOPOLOGY
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any, TypeVar
 
     from sotbus.comm.folder import Folder
     from sotbus.comm.lock.gate import WriterGate
     from sotbus.comm.settings import Settings, Topology
     from sotbus.machine.box import Box
-
-    T = TypeVar("T")
-
-
-class _OnFirstUse:
-    """A replacement for ``functools.cached_property``, which is slow to import. Racing threads get the same value."""
-
-    def __init__(self, make: Callable[[Context], object]) -> None:
-        self._make = make
-
-    def __set_name__(self, _owner: type, name: str) -> None:
-        self._name = name
-
-    def __get__(self, context: Context | None, _owner: type) -> object:
-        return self if context is None else vars(context).setdefault(self._name, self._make(context))
-
-
-def on_first_use(make: Callable[[Context], T]) -> T:
-    """Declare an attribute of a :class:`Context` that ``make`` computes when it is first read."""
-    declared: Any = _OnFirstUse(make)
-    return declared  # type: ignore[no-any-return]
-
-
-def _make_writer_gate(context: Context) -> WriterGate:
-    from sotbus.comm.lock.gate import WriterGate  # a send through the node needs no locks
-
-    return WriterGate(context.folder, context.box, context.topology)
 
 
 class Context:
@@ -53,9 +26,6 @@ class Context:
     :param topology: says which machine (the hub) owns the comm folder; by default this one does.
     :param clock: returns seconds since the epoch.
     """
-
-    writer_gate = on_first_use(_make_writer_gate)
-    """The check of whether this machine may append to inboxes. It returns the lock manager to use for an append."""
 
     def __init__(
         self,
@@ -75,3 +45,10 @@ class Context:
         self.notify = notify
         self.topology = topology
         self.clock = clock
+
+    @cached_property
+    def writer_gate(self) -> WriterGate:
+        """The check of whether this machine may append to inboxes. It returns the lock manager to use for an append."""
+        from sotbus.comm.lock.gate import WriterGate  # a send through the node needs no locks
+
+        return WriterGate(self.folder, self.box, self.topology)

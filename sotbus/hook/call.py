@@ -9,10 +9,10 @@ file because there may be no node to log for them, and agent programs hide a hoo
 
 from __future__ import annotations
 
-import _thread
 import json
 import os
 import sys
+import threading
 import time
 
 from sotbus.comm.folder import make_folders, open_regular, write_whole
@@ -83,21 +83,20 @@ def end_after(bound_s: float) -> Callable[[], object]:
     No cleanup runs, which is safe because every write tolerates a killed process. If no thread can be started, there is
     no time limit.
     """
-    done = _thread.allocate_lock()
-    done.acquire()
 
-    def wait() -> None:
-        if not done.acquire(timeout=bound_s):
-            try:
-                os.write(2, f"sotbus hook: timed out after {bound_s:g}s; the turn continues\n".encode())
-            finally:
-                os._exit(0)
+    def end() -> None:
+        try:
+            os.write(2, f"sotbus hook: timed out after {bound_s:g}s; the turn continues\n".encode())
+        finally:
+            os._exit(0)
 
+    timer = threading.Timer(bound_s, end)
+    timer.daemon = True
     try:
-        _thread.start_new_thread(wait, ())
+        timer.start()
     except RuntimeError:
         pass
-    return done.release
+    return timer.cancel
 
 
 class HookCall:

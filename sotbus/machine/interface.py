@@ -16,7 +16,7 @@ from typing import Protocol
 
 
 class HasOptions(Protocol):
-    """A socket of any kind: :mod:`_socket`'s, :mod:`socket`'s or trio's."""
+    """A socket of any kind: :mod:`socket`'s or trio's."""
 
     def getsockopt(self, level: int, option: int, size: int, /) -> bytes: ...
 

@@ -230,11 +230,11 @@ def adopt_orphans() -> bool:
 
 
 def peer_credentials(sock: HasOptions) -> tuple[int, int, int]:
-    import _socket
+    import socket
 
-    if not hasattr(_socket, "SO_PEERCRED"):
+    if not hasattr(socket, "SO_PEERCRED"):
         raise OSError(errno.ENOTSUP, f"{sys.platform} does not support socket peer credentials")
-    data = sock.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, UCRED_BYTES)
+    data = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED_BYTES)
     pid, uid, gid = (int.from_bytes(data[at : at + 4], sys.byteorder) for at in (0, 4, 8))
     return pid, uid, gid
 

@@ -8,18 +8,15 @@ from __future__ import annotations
 
 import os
 import sys
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 
 from sotbus.package import BUNDLED_PLUGINS, FOLDER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
-    from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
     from types import CodeType
     from typing import Any
-else:  # the same objects, without importing importlib
-    from _frozen_importlib import ModuleSpec
-    from _frozen_importlib_external import PathFinder, SourceFileLoader
 
 PACKAGE_FILE = "__init__.py"
 

@@ -6,10 +6,10 @@ connection in that way, and other machines run the command over ssh.
 
 from __future__ import annotations
 
-import _socket
 import errno
 import os
 import select
+import socket
 import time
 
 HALF_CLOSED_S = 15.0
@@ -24,7 +24,7 @@ WRITE_BYTES = select.PIPE_BUF
 """The number of bytes that a writable pipe accepts without blocking (poll(2), pipe(7))."""
 
 
-def join(sock: _socket.socket, source: int = 0, sink: int = 1) -> None:
+def join(sock: socket.socket, source: int = 0, sink: int = 1) -> None:
     """Copy data from ``source`` to a daemon's socket, and from the socket to ``sink``.
 
     Return when the daemon closes the connection or ``sink`` has no reader.
@@ -99,7 +99,7 @@ def _read(source: int) -> bytes | None:
         raise
 
 
-def _send(sock: _socket.socket, data: bytes) -> bytes:
+def _send(sock: socket.socket, data: bytes) -> bytes:
     """Send as much as possible and return the rest.
 
     If the daemon has closed the connection, the data is dropped, so that its last responses can still be read.
@@ -112,7 +112,7 @@ def _send(sock: _socket.socket, data: bytes) -> bytes:
         return b""
 
 
-def _receive(sock: _socket.socket) -> bytes | None:
+def _receive(sock: socket.socket) -> bytes | None:
     """Receive the available bytes. Return ``b""`` if the connection has ended, and None if the call would block."""
     try:
         return sock.recv(READ_BYTES)
@@ -122,8 +122,8 @@ def _receive(sock: _socket.socket) -> bytes | None:
         return b""
 
 
-def _half_close(sock: _socket.socket) -> None:
+def _half_close(sock: socket.socket) -> None:
     try:
-        sock.shutdown(_socket.SHUT_WR)
+        sock.shutdown(socket.SHUT_WR)
     except OSError:
         return

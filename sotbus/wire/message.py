@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import time
+from functools import lru_cache
 
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
 from sotbus.text import decode_text, quoted
@@ -40,23 +41,17 @@ STAMP = "%Y-%m-%dT%H:%M:%SZ"
 """The timestamp format on the wire and on disk: UTC, to the second."""
 
 
-RECENT_STAMPS = 8
-
-_recent_stamps: dict[int, str] = {}
-"""A cache of formatted timestamps by second. It avoids importing functools (docs/adr/0002-cold-start.md)."""
-
 _DIGITS_AS_0 = bytes(0x30 if 0x30 <= byte <= 0x39 else byte for byte in range(256))
 
 
 def stamp(now_s: float | None = None) -> str:
     """Format a Unix time, by default the current one, as a ``STAMP`` timestamp."""
-    second = int(time.time() if now_s is None else now_s // 1)
-    text = _recent_stamps.get(second)
-    if text is None:
-        if len(_recent_stamps) >= RECENT_STAMPS:
-            _recent_stamps.clear()
-        text = _recent_stamps[second] = time.strftime(STAMP, time.gmtime(second))
-    return text
+    return _format_second(int(time.time() if now_s is None else now_s // 1))
+
+
+@lru_cache(maxsize=8)
+def _format_second(second: int) -> str:
+    return time.strftime(STAMP, time.gmtime(second))
 
 
 def is_stamp(text: str) -> bool:

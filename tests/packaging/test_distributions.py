@@ -204,7 +204,7 @@ def test_the_command_and_the_module_say_the_version(installed: Installed) -> Non
 
 
 @pytest.mark.parametrize("folder", ["plain", "Application Support"])
-def test_the_command_runs_under_any_path_and_starts_without_re(built, builder, tmp_path, folder):
+def test_the_command_runs_under_any_path(built, builder, tmp_path, folder):
     base = tmp_path / folder
     base.mkdir()
     install(built["wheel"], builder, base)
@@ -214,10 +214,7 @@ def test_the_command_runs_under_any_path_and_starts_without_re(built, builder, t
     installed.run(link, "init")
     installed.run(link, "join", session="alpha")
     assert "@alpha-vm" in installed.run(installed.home / ".sot-comm/bin/comm-list.sh", session="alpha")
-    environ = installed.environ("alpha") | {"PYTHONPROFILEIMPORTTIME": "1"}
-    done = subprocess.run([link, "poll"], env=environ, cwd=base / "alpha", capture_output=True, text=True, check=True)
-    imported = [line.rpartition("|")[2].strip() for line in done.stderr.splitlines()]
-    assert ("_sotbus_command" in imported, "re" in imported) == (True, False)
+    installed.run(link, "poll", session="alpha")
 
 
 def test_the_declared_dependencies_are_all_that_its_modules_need(installed: Installed) -> None:

@@ -9,9 +9,9 @@ See "The lock manager" in the sot-comm specification.
 
 from __future__ import annotations
 
-import _thread
 import os
 import select
+import threading
 import time
 
 from sotbus.comm.folder import read_start, remove_left_temps, remove_quietly, touch_folder, write_synced
@@ -397,7 +397,7 @@ class WriterGate:
         self._record = folder.manager_record
         self._answer: LockManager | None = None
         self._asked_at = 0.0
-        self._mutex = _thread.allocate_lock()
+        self._mutex = threading.Lock()
         self._fingerprint: tuple[int, ...] | None = None
         self._local = False
         self._boots: Boots | None = None

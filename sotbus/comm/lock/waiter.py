@@ -7,7 +7,6 @@ released would leak a thread and a descriptor.
 
 from __future__ import annotations
 
-import _thread
 import fcntl
 import os
 import threading
@@ -91,7 +90,7 @@ class _Waiter:
             return True
 
 
-_mutex = _thread.allocate_lock()
+_mutex = threading.Lock()
 _waiters: dict[tuple[int, int], _Waiter] = {}
 
 
@@ -172,7 +171,7 @@ def _leave(waiter: _Waiter, call: _LockRequest) -> None:
 def _forget_in_child() -> None:
     """Reset the waiters in a forked child, which has no threads. :mod:`.flock` closes their descriptors."""
     global _mutex
-    _mutex = _thread.allocate_lock()
+    _mutex = threading.Lock()
     _waiters.clear()
 
 

@@ -6,9 +6,9 @@ proofs of death.
 
 from __future__ import annotations
 
-import _thread
 import errno
 import os
+import threading
 import time
 
 from sotbus.comm.folder import close_quietly, remove_quietly
@@ -55,7 +55,7 @@ CROWD_RETRY_S = 1.0
 
 NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 
-_mutex = _thread.allocate_lock()
+_mutex = threading.Lock()
 """The mutex that lets only one thread of this process take the registry lock at a time.
 
 The lock file identifies only the process, so its threads could not tell from the file which of them holds it.
@@ -73,7 +73,7 @@ os.register_at_fork(after_in_child=lambda: _begin_child())
 
 def _begin_child() -> None:
     global _mutex
-    _mutex = _thread.allocate_lock()
+    _mutex = threading.Lock()
     _unpin()
 
 
@@ -252,10 +252,10 @@ class Lease:
 
     __slots__ = ("_mutex", "_queue", "path", "record")
 
-    def __init__(self, path: str, record: Holder, mutex: _thread.LockType, queue: FileLock) -> None:
+    def __init__(self, path: str, record: Holder, mutex: threading.Lock, queue: FileLock) -> None:
         self.path = path
         self.record = record
-        self._mutex: _thread.LockType | None = mutex
+        self._mutex: threading.Lock | None = mutex
         self._queue = queue
 
     def __enter__(self) -> Lease:

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 import time
+from functools import cached_property
 
-from sotbus.comm.context import Context, on_first_use
+from sotbus.comm.context import Context
 from sotbus.comm.session import self_file
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.comm.session.session import Project, Session, project_here, session_here
@@ -34,12 +35,6 @@ NO_HANDLE = "no_handle"
 """The ``subcode`` of a session that has not joined, unlike one that may no longer use its handle."""
 
 
-def _make_registry(context: Context) -> Registry:
-    from sotbus.comm.registry.registry import Registry
-
-    return Registry(context.folder, context.box)
-
-
 def _not_joined(_client: Client) -> NotJoined:
     """Return the error for a session without a handle, worded as in the sot-comm scripts."""
     return NotJoined("Not joined — run comm-join.sh first.", hint="run 'sotbus join'")
@@ -59,8 +54,6 @@ class Client(Context):
     :param clock: seconds since the epoch.
     :param has_others: checks whether this box's node could forward to other boxes; called only if no node is running.
     """
-
-    registry = on_first_use(_make_registry)
 
     def __init__(
         self,
@@ -93,6 +86,12 @@ class Client(Context):
         """
         self._session: Session | None = None
         self._project: Project | None = None
+
+    @cached_property
+    def registry(self) -> Registry:
+        from sotbus.comm.registry.registry import Registry  # a send through the node does not read it
+
+        return Registry(self.folder, self.box)
 
     def with_folder(self, folder: Folder) -> Client:
         """Return a client with the same settings for another folder, such as a mail folder of the node."""

@@ -60,8 +60,8 @@ def test_the_person_answers_a_question_and_gets_the_reply_after_a_restart(nodes,
     assert text == ["    may I?", "    #9 from \\x1b[2Jguard"]
     assert "no message 2" in human(nodes, "reply", "2", "yes", status=1)
     assert "not the number" in human(nodes, "reply", "yes", "do", status=1)
-    assert "one target" in human(nodes, "send", "one", "two", "--", "stop", status=1)
-    human(nodes, "reply", "1", "yes,", "--json", "is fine")
+    assert "for several recipients" in human(nodes, "send", "one", "two", "--", "stop", status=1)
+    human(nodes, "reply", "1", "--", "yes,", "--json", "is fine")
     until(lambda: ended.exists() and ended.read_text() == "0")
     assert f"[human@{NODE}] yes, --json is fine" in answer.read_text()
 
