@@ -57,7 +57,7 @@ from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.fan_out import SendManyRequest
 from sotbus.wire.message import check_text, stamp, to_valid_unicode, wrong_type
 from sotbus.wire.operations import AckRequest, FileRequest, MessageRequest, SendRequest, TrackRequest
-from sotbus.wire.topics import check_topic
+from sotbus.wire.topics import read_topic
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -497,7 +497,7 @@ class Bus(Replier):
         for name, flag in (("colleagues", colleagues), ("hold", hold)):
             if not isinstance(flag, bool):
                 raise wrong_type(name, flag, "bool")
-        check_topic(topic)
+        topic = read_topic(topic)
         check_text(options.text, self._reading.settings.max_text_bytes)
         self._used.set()
         return SendManyRequest(options.replace(hold=hold).payload(), topic, node, colleagues)

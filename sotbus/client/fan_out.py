@@ -33,8 +33,6 @@ def no_recipient(request: SendManyRequest) -> Refused:
     else:
         who = "running session with this topic"
         hint = "'sotbus recipients' shows the topics; a session sets its own with 'sotbus status --topics LIST'"
-        if "," in request.topic:
-            hint = "a message has one topic; send it to each in turn"
     if not request.as_person:
         who = f"other {who}"
     why = f"no {who} was found"

@@ -244,9 +244,9 @@ class NodeClient:
         from sotbus.wire.results import Recipients
 
         if topic:
-            from sotbus.wire.topics import check_topic
+            from sotbus.wire.topics import read_topic
 
-            check_topic(topic)
+            topic = read_topic(topic)
         request = RecipientsRequest(node=node, status=Filter(status, name).status, name=name, down=down, topic=topic)
         pages = [self.call(request)]
         while pages[-1].more:

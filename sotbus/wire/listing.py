@@ -5,7 +5,7 @@ from __future__ import annotations
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.wire.message import shown, to_valid_unicode
-from sotbus.wire.topics import check_topic
+from sotbus.wire.topics import read_topic, topic_key
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class Filter:
     An empty string matches every recipient.
 
     :param down: let services that are down pass, whatever ``status`` is.
-    :param topic: a topic that the recipient must have, in any case.
+    :param topic: a topic that the recipient must have, in any spelling.
 
     *Errors*: BadRequest for an unknown status or an invalid topic.
     """
@@ -62,9 +62,7 @@ class Filter:
     def __init__(self, status: str = "", name: str = "", *, down: bool = False, topic: str = "") -> None:
         if status and status not in STATUSES:
             raise BadRequest(f"unknown status {quoted(status)}", hint=f"use one of: {', '.join(STATUSES)}")
-        if topic:
-            check_topic(topic)
-        self.topic = topic
+        self.topic = read_topic(topic) if topic else ""
         self.status = "" if status == ALL else status
         self.name = name
         self.down = down
@@ -78,7 +76,8 @@ class Filter:
         name filter, both do.
         """
         if self.topic:
-            rows = [row for row in rows if self.topic.casefold() in map(str.casefold, row.topics)]
+            key = topic_key(self.topic)
+            rows = [row for row in rows if key in map(topic_key, row.topics)]
         if self.name:
             wanted = self.name.removeprefix("@").casefold()
             named = {_owner(row) for row in rows if _is_named(row, wanted)}

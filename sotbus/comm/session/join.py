@@ -418,6 +418,8 @@ def join(
         client.notify(warning)
 
     # Take a handle in the registry.
+    if expertise and not as_sot_comm:
+        expertise = _read_topics(client, expertise)
     has_pinned_handle = session.guarded and saved is not None
     previous = "" if has_pinned_handle else previous_handle(client)
     claim = _Claim(
@@ -432,8 +434,6 @@ def join(
             "to the shorter name goes to the other project"
         )
     _warn_of_other_protocol(client, claim.protocol_version)
-    if expertise and not as_sot_comm:
-        _warn_of_unlisted_topics(client, expertise)
 
     # Write the session's files.
     _write_identity(client, SelfFile(claim.handle, project.repo, project.root))
@@ -573,13 +573,15 @@ class _Claim:
         return True
 
 
-def _warn_of_unlisted_topics(client: Client, expertise: Sequence[str]) -> None:
-    """Warn of any words that cannot be topics. They are still stored, since sot-comm has no limits."""
-    from sotbus.wire.topics import MAX_TOPIC, MAX_TOPICS, listed_topics
+def _read_topics(client: Client, expertise: Sequence[str]) -> list[str]:
+    """Return the topics to store, and warn of any that are invalid. They are kept, since sot-comm has no limits."""
+    from sotbus.wire.topics import MAX_TOPIC, MAX_TOPICS, listed_topics, split_topics
 
-    if len(listed_topics(map(str, expertise))) < len(expertise):
+    topics = split_topics(map(str, expertise))
+    if listed_topics(topics) != topics:
         limits = f"at most {MAX_TOPICS}, of 1 to {MAX_TOPIC} printable characters"
         client.notify(f"warning: some of these topics will get no mail; a session has {limits}")
+    return topics
 
 
 def _warn_of_other_protocol(client: Client, version: object) -> None:

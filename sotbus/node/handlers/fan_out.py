@@ -23,7 +23,7 @@ from sotbus.wire.fan_out import UNASKED, Copies, CopyResult
 from sotbus.wire.message import MANY, TOPIC, check_text
 from sotbus.wire.operations import SendRequest
 from sotbus.wire.response import refusal_payload
-from sotbus.wire.topics import check_topic
+from sotbus.wire.topics import read_topic
 
 if TYPE_CHECKING:
     from sotbus.node.handlers.agents import AgentService
@@ -91,7 +91,7 @@ class FanOutService:
         if options.to or options.re or options.id is not None:
             raise BadRequest("a message to many takes no 'to', 're' or 'id'; nothing was sent")
         if request.topic is not None:
-            check_topic(request.topic)
+            request.topic = read_topic(request.topic)
         check_text(options.text, self._router.view.client.settings.max_text_bytes)
         if request.as_person:
             caller = await self._inbox.as_person(caller, bound_s)

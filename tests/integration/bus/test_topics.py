@@ -147,3 +147,11 @@ def test_bad_arguments_are_refused():
         ]:
             with pytest.raises(error):
                 call()
+
+
+def test_a_list_in_one_item_is_several_topics_and_no_topic_to_publish():
+    with open_bus("listener", expertise=["K\xfchlung; pumps"]), open_bus("alarm") as bus:
+        for topic in ("ku\u0308hlung", "pumps\u200b"):
+            assert [name(outcome) for outcome in bus.publish(topic, "warm")] == ["listener"]
+        with pytest.raises(sotbus.errors.BadRequest, match="a list of 2 topics"):
+            bus.publish("K\xfchlung; pumps", "warm")
