@@ -1,13 +1,21 @@
-"""Parsing of durations and points in time as people type them.
+"""Parsing of durations and points in time as people type them, and formatting of times for people.
 
-Every command-line option and API argument that takes a duration or a time is parsed here.
+Every command-line option and API argument that takes a duration or a time is parsed here. People see local time;
+JSON, files and the wire have UTC.
 """
 
 from __future__ import annotations
 
 import math
+import time
+from contextlib import suppress
 
 from sotbus.text import quoted
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from datetime import date, datetime
 
 DAY_S = 86400
 
@@ -38,12 +46,27 @@ _PART = r"(\d+(?:\.\d+)?|\.\d+) *([a-z]+) *"
 _CLOCK = r"(?:(\d+)-)?(\d+):(\d\d):(\d\d)"
 """A duration as Slurm and ps(1) print it: ``[DAYS-]HOURS:MINUTES:SECONDS``."""
 
-_DATE = r"(\d{4}-\d\d-\d\d|(?:19|20)\d{6})(?:[T ](\d[\d:.,]*) ?(Z|[+-][\d:]+)?)?"
-_DATE_LIKE = r"\d{10,}|\d+\.\d+|0\d{5}|([0-3]\d[0-3]\d)?20[23]\d|20[23]\d(0[1-9]|1[0-2])"
-"""Bare numbers that are rejected as a point in time, because they look more like a date than like seconds ago.
+_ISO_DATE = r"(\d{4}-\d\d-\d\d|(?:19|20)\d{6})(?:[T ](\d\d[\d:.,]*) ?(Z|[+-][\d:]+)?)?"
+_DATE_LIKE = (
+    r"\d{10,}|\d+\.\d+|0\d+|([01]?\d|2[0-4])([0-5]\d){0,2}"
+    r"|([0-3]\d[0-3]\d)?20[23]\d|20[23]\d(0[1-9]|1[0-2])|(19|20)\d{6}"
+)
+"""Bare numbers that are rejected as a point in time, because they look more like a date or time than like seconds ago.
 
-Examples are a Unix time, 5.1, 050127, 05012027, 2027 and 202701.
+Examples are a Unix time, 5.1, 0930, 9, 1430, 05012027, 2027 and 202701.
 """
+
+_TIME_OF_DAY = r"(?<![^ ])(\d\d?(?::\d\d){0,2} ?[ap]m|\d\d?(?::\d\d){1,2}) ?(z|utc|gmt|[+-]\d\d:?\d\d)?(?![^ ])"
+"""A time of day and its optional zone, as whole words."""
+
+_TIME_FORMATS = ("%H:%M", "%H:%M:%S", "%I%p", "%I:%M%p", "%I:%M:%S%p")
+
+_DAY_FORMATS = ("%b %d", "%B %d", "%d %b", "%d %B", "%a %b %d", "%a %d %b")
+"""The formats of a day that may have a year after it. Day and month in digits are ambiguous unless the year leads."""
+
+_DATE_FORMATS = ("%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d", *(f"{day} %Y" for day in _DAY_FORMATS))
+
+_EXAMPLES = "a time such as 2h, 09:30, yesterday, '2027-01-05 17:00', 2027-01-05T17:00:00+01:00 or @1799164800"
 
 
 def duration_s(text: str, bare_s: int = 1) -> float:
@@ -104,31 +127,95 @@ def whole_seconds(text: str) -> int:
 def time_s(text: str, now_s: float) -> float:
     """Parse a point in time into Unix time, clamped to the years 1970 to 9999. *Errors*: ValueError.
 
-    Accepts an ISO 8601 date with an optional time (local unless it has an offset), ``today``, ``yesterday``,
-    ``@SECONDS`` since the epoch, and a duration before ``now_s``.
+    Accepts a day, a time of day or both (local unless there is an offset), ``@SECONDS`` since the epoch, and a duration
+    before ``now_s``. That covers every form in which a command prints a time.
     """
     import re
-    from datetime import datetime, timedelta
 
-    word = text.strip()
-    examples = "a time such as 2h, yesterday, 2027-01-05, 2027-01-05T17:00:00+01:00 or @1799164800"
-    if date := re.fullmatch(_DATE, word.upper().replace("UTC", "Z")):
-        try:
-            found_s = datetime.fromisoformat(f"{date[1]}T{date[2] or '00'}{date[3] or ''}").timestamp()
-        except (ValueError, OverflowError) as error:
-            raise ValueError(f"{quoted(text)} is not a valid date ({error}); expected {examples}") from None
-    elif word in ("today", "yesterday"):
-        midnight = datetime.fromtimestamp(now_s).replace(hour=0, minute=0, second=0, microsecond=0)
-        found_s = (midnight - timedelta(days=word == "yesterday")).timestamp()
-    elif re.fullmatch(r"@\d{1,11}(\.\d+)?", word):
+    word = " ".join(text[: MAX_LENGTH + 1].split()).strip("[](),")
+    if re.fullmatch(r"@\d{1,11}(\.\d+)?", word):
         found_s = float(word[1:])
+    elif (moment_s := _moment_s(word, now_s)) is not None:
+        found_s = moment_s
     elif re.fullmatch(_DATE_LIKE, word):
-        raise ValueError(f"{quoted(text)} is ambiguous; add the unit s for seconds ago, or give {examples}")
-    elif re.fullmatch(_CLOCK, word):
-        raise ValueError(f"{quoted(text)} is ambiguous; add ' ago' for a duration, or give {examples}")
+        raise ValueError(f"{quoted(text)} is ambiguous; add the unit s for seconds ago, or give {_EXAMPLES}")
+    elif re.match(r"\d\d?[./-]\d\d?[./-]\d|\d\d?/\d", word):
+        raise ValueError(f"{quoted(text)} is ambiguous; write the year first, in {_EXAMPLES}")
     else:
         try:
-            found_s = now_s - duration_s(word.removesuffix(" ago"))
+            found_s = now_s - duration_s(re.sub(r"(?i) ago$", "", word))
         except ValueError:
-            raise ValueError(f"{quoted(text)} is not a valid time; expected {examples}") from None
+            raise ValueError(f"{quoted(text)} is not a valid time; expected {_EXAMPLES}") from None
+        if ":" in word and not word.lower().endswith(" ago"):
+            raise ValueError(f"{quoted(text)} is ambiguous; add ' ago' for a duration, or give {_EXAMPLES}")
     return min(max(found_s, 0), LAST_S)
+
+
+def _moment_s(word: str, now_s: float) -> float | None:
+    """Parse a day, a time of day or both into Unix time. Return None if the text is none of these."""
+    import re
+    from datetime import datetime
+
+    lower = word.lower().replace(", ", " ").replace("noon", "12:00").replace("midnight", "00:00")
+    if lower in ("now", "just now"):
+        return now_s
+    try:
+        if iso := re.fullmatch(_ISO_DATE, word.upper().replace("UTC", "Z")):
+            return datetime.fromisoformat(f"{iso[1]}T{iso[2] or '00'}{iso[3] or ''}").timestamp()
+        found = re.search(_TIME_OF_DAY, lower)
+        clock = _parse(found[1].replace(" ", "") if found else "00:00", _TIME_FORMATS)
+        offset = found[2] if found else None
+        zone = _parse(re.sub("z|utc|gmt", "Z", offset), ["%z"]).tzinfo if offset else None
+        rest = " ".join(re.sub(_TIME_OF_DAY, "", lower, count=1).split())
+        day = _day(rest or ("today" if found else ""), datetime.fromtimestamp(now_s, zone).date())
+        return datetime.combine(day, clock.time(), zone).timestamp()
+    except (ValueError, OverflowError):
+        return None
+
+
+def _day(text: str, today: date) -> date:
+    """Parse a day. A weekday, or a date without a year, is the last such day up to ``today``. *Errors*: ValueError."""
+    from datetime import timedelta
+
+    if text == "today":
+        return today
+    if text == "yesterday":
+        return today - timedelta(days=1)
+    for days_ago in range(7):
+        day = today - timedelta(days=days_ago)
+        if text in (f"{day:%a}".lower(), f"{day:%A}".lower()):
+            return day
+    for year in (today.year, today.year - 1):
+        with suppress(ValueError):
+            if (day := _parse(f"{text} {year}", _DATE_FORMATS).date()) <= today:
+                return day
+    return _parse(text, _DATE_FORMATS).date()
+
+
+def _parse(text: str, formats: Iterable[str]) -> datetime:
+    """Parse a text with the first of strptime's formats that fits. *Errors*: ValueError."""
+    from datetime import datetime
+
+    for form in formats:
+        with suppress(ValueError):
+            return datetime.strptime(text, form)
+    raise ValueError(text)
+
+
+def local_stamp(stamp: str) -> str:
+    """Convert a stored UTC timestamp to local time, such as ``2027-01-05T17:00:00+01:00``. Other text is unchanged."""
+    if not stamp.endswith("Z"):
+        return stamp
+    from datetime import datetime
+
+    try:
+        local = datetime.fromisoformat(stamp).astimezone()
+    except (ValueError, OverflowError):
+        return stamp
+    return local.isoformat() if local.utcoffset() else stamp
+
+
+def local_minute(at_s: float) -> str:
+    """Format a Unix time for a sentence, as local time. It names the zone, since another box may show the sentence."""
+    local = time.localtime(at_s)
+    return time.strftime("%Y-%m-%d %H:%M %z" if local.tm_gmtoff else "%Y-%m-%d %H:%M UTC", local)

@@ -17,6 +17,7 @@ from sotbus.config.key import NAME_CHARACTERS
 from sotbus.display import layout
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
+from sotbus.times import local_stamp
 from sotbus.wire import message
 from sotbus.wire.listing import ALL, INBOX, LIVE, SERVICE_STATES, UP, recipient_status, service_state
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
@@ -222,7 +223,7 @@ def run_unmute(given: Namespace) -> int:
 
 def run_mutes(given: Namespace) -> int:
     for mute in make_node_client(open_client()).call(MuteRequest("list")).muted:
-        until = message.stamp(mute.until) if mute.until else "unmuted"
+        until = local_stamp(message.stamp(mute.until)) if mute.until else "unmuted"
         name = f"  ({mute.name})" if mute.name and os.isatty(1) else ""  # scripts read these lines
         output.out(f"{mute.address}  until {until}{name}")
     return 0

@@ -15,8 +15,9 @@ from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, Refused, TooLarge, UsageError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.text import bounded
+from sotbus.times import local_stamp
 from sotbus.wire import message
-from sotbus.wire.message import shown_text
+from sotbus.wire.message import shown_text, stamp
 from sotbus.wire.operations import AckRequest, MessageRequest
 
 TYPE_CHECKING = False
@@ -70,8 +71,9 @@ def _print_message(client: Client, given: Namespace) -> int:
         output.out(json.dumps(found))
         return status
     output.out(f"{found.state} -> {found.address}")
+    width = len(local_stamp(stamp()))
     for fact in found.facts:
-        output.out(output.shown(f"  {fact.state:<14} {fact.at:<20}  {fact.by}".rstrip()))
+        output.out(output.shown(f"  {fact.state:<14} {local_stamp(fact.at):<{width}}  {fact.by}".rstrip()))
     return status
 
 

@@ -19,6 +19,7 @@ from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
 from sotbus.machine import system
+from sotbus.times import local_stamp
 from sotbus.wire import message
 
 BACKSLASHED = re.compile(r"[\\`*\[\]{}#]|(?<![^\W_])_|_(?![^\W_])|^[-+]")
@@ -89,7 +90,7 @@ def as_markdown(line: bytes) -> bytes:
     parsed = parse_message(line, "")
     assert parsed is not None
     sender = message.attested_sender(parsed.raw) or f"{parsed.sender}:{parsed.repo}"
-    when = ", id ".join([parsed.ts, *filter(message.is_token, messages.attested_ids(dict(parsed.raw)))])
+    when = ", id ".join([local_stamp(parsed.ts), *filter(message.is_token, messages.attested_ids(dict(parsed.raw)))])
     lines = message.shown_text(parsed.text).split("\n")
     text = "\n".join(f"> {_escaped(part)}".rstrip() for part in lines)
     return f"### {_escaped(message.shown(sender))}\n\n{_escaped(message.shown(when))}\n\n{text}\n\n".encode()

@@ -6,6 +6,7 @@ import shlex
 from typing import TYPE_CHECKING
 
 from sotbus.cli import context
+from sotbus.times import local_stamp
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ def list_log_options(given: Namespace) -> list[str]:
     if given.sender is not None:
         words.append(f"--from={given.sender}")
     if given.since:
-        words += ["--since", getattr(given.since, "typed", "") or stamp(given.since)]
+        words += ["--since", getattr(given.since, "typed", "") or local_stamp(stamp(given.since))]
     if given.thread is not None:
         words += ["--thread", given.thread]
     return words

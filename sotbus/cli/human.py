@@ -17,6 +17,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.display import caller
 from sotbus.errors import SotbusError
 from sotbus.label import ANONYMOUS
+from sotbus.times import local_stamp
 from sotbus.top.needs import dismissal_line, pasteable_text
 from sotbus.wire.boxes import command_on
 from sotbus.wire.operations import DismissRequest
@@ -107,8 +108,8 @@ def _show(message: InboxMessage, inbox: str, ages: Ages, given: Namespace, mark:
         output.out(as_json(json.dumps(message).encode()))
         return
     remarks = f"{ages.of(message.at)}{', expired' * message.expired}{', a reply' * bool(message.re)}"
-    remarks += f", written {message.written}{ages.of(message.written)}" if message.written else ""
-    heading = output.shown(f"#{message.number} from {message.from_} ({message.at}{remarks})")
+    remarks += f", written {local_stamp(message.written)}{ages.of(message.written)}" if message.written else ""
+    heading = output.shown(f"#{message.number} from {message.from_} ({local_stamp(message.at)}{remarks})")
     output.out(mark + output.colour(heading, output.BOLD))
     text = shown_text(pasteable_text(message, inbox)).removesuffix("\n")
     if message.cut:

@@ -14,6 +14,7 @@ from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.errors import FolderError, NotHere
 from sotbus.machine.processes import ancestry
 from sotbus.text import ago, decode_text
+from sotbus.times import local_stamp
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -104,17 +105,18 @@ class Ages:
         return f", {ago(age)}" if age is not None else ""
 
     def mark(self, ts: bytes) -> bytes:
-        """Return a timestamp's age as a suffix, such as ``, 3h ago``: a cached version of :meth:`of` for bytes."""
+        """Return a timestamp as local time, followed by its age as :meth:`of` gives it. The result is cached."""
         known = self._known.get(ts)
         if known is None:
-            known = self._known[ts] = self.of(ts.decode()).encode()
+            stamp = ts.decode()
+            known = self._known[ts] = f"{local_stamp(stamp)}{self.of(stamp)}".encode()
         return known
 
 
 def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname: Callable[[str], str] = str) -> str:
     """Format a message as ``[ts] [from:repo] text``. A message to an address also shows its ID after ``ts``.
 
-    Missing fields are left empty.
+    Missing fields are left empty. ``ts`` is local time, except in raw output and for ``sotbus comm``.
 
     :param raw: keep the fields as stored. Otherwise make them safe for a terminal, and indent continuation lines.
     :param ages: if given, show the message's age and whether it has expired.
@@ -135,10 +137,11 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
         return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
     if node := message.other_users_node(value):
         head[1] += f"@{message.shown(node)}"
+    head[0] = local_stamp(head[0])
     if ages is not None:
         head[0] += ages.of(value.get("ts")) + (", expired" if message.is_expired(value, ages.now) else "")
     if written := message.written(value):
-        head[0] += f", written {written}{ages.of(written) if ages is not None else ''}"
+        head[0] += f", written {local_stamp(written)}{ages.of(written) if ages is not None else ''}"
     if audience := message.audience(value):
         head[0] += f", to {audience}"
     head[0] += "".join(f", id {message_id}" for message_id in attested_ids(value) if message.is_token(message_id))

@@ -215,7 +215,7 @@ class _MailPrinter:
         if self._given.json:
             text = lines
         elif self._given.script or self._given.raw:
-            text = plain_lines.as_text(lines, mark=lambda _ts: b"")  # without the messages' ages
+            text = plain_lines.as_text(lines, mark=lambda ts: ts)  # as stored, and without an age
         else:
             text = plain_lines.as_text(lines, mark=self._ages.mark)
         output.out_lines(text)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from sotbus.label import clean
 from sotbus.text import duration
+from sotbus.times import local_stamp
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -118,7 +119,9 @@ def _audience(value: Mapping[str, Any]) -> str:
 def _written(value: Mapping[str, Any]) -> str:
     """Return the attribute that says when a held message was written, and how long ago: a model has no clock."""
     written = message.written(value)
-    return f' written="{written}, {duration(value["sotbus"][message.HELD_FOR])} before it arrived"' if written else ""
+    if not written:
+        return ""
+    return f' written="{local_stamp(written)}, {duration(value["sotbus"][message.HELD_FOR])} before it arrived"'
 
 
 def senders(values: Sequence[Mapping[str, Any]]) -> str:

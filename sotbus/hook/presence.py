@@ -14,6 +14,7 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
 from sotbus.config.loader import cache_folder
 from sotbus.errors import SotbusError
+from sotbus.times import local_stamp
 from sotbus.wire import message
 from sotbus.wire.message import stamp
 
@@ -124,7 +125,8 @@ def note_event(folder: Folder, harness: str, event: str) -> None:
 
 def last_event(folder: Folder, harness: str) -> str:
     """Return the name and time of an agent program's latest hook event, or ``""`` if there was none."""
-    return Tick(folder, f"last-{harness}").read()
+    event, separator, at = Tick(folder, f"last-{harness}").read().partition(" at ")
+    return f"{event}{separator}{local_stamp(at.strip())}"
 
 
 def gate_path(environ: Mapping[str, str], key: str) -> str:

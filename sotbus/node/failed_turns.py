@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.session.record import BLOCKED, WORKING
-from sotbus.comm.session.status import judge, time_of_day
+from sotbus.comm.session.status import judge
 from sotbus.errors import SotbusError
 from sotbus.node.notices import TURN_FAILED, OwnWords
 from sotbus.node.standstill import JUMP_S
@@ -22,6 +22,7 @@ from sotbus.node.wake.attempts import CAUSES, STAGGER_S, Attempts, Run
 from sotbus.node.wake.wakers import wake_key
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick, tick
+from sotbus.times import local_minute
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
@@ -192,7 +193,7 @@ class FailedTurns:
 
     def _add_notice(self, session: RegisteredSession, failure: Failure, database: sqlite3.Connection) -> int:
         text = (
-            f"Your turn failed at {time_of_day(failure.since)} because of {CAUSES[failure.kind]}, so its work may be "
+            f"Your turn failed at {local_minute(failure.since)} because of {CAUSES[failure.kind]}, so its work may be "
             "unfinished. Check what was already done before you repeat any step, and then go on."
         )
         fields = {"kind": TURN_FAILED, "reason": failure.kind, "failed_at": stamp(failure.since)}

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.display.caller import for_caller
 from sotbus.display.layout import cells, padded
 from sotbus.text import counted
+from sotbus.times import local_stamp
 from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES
 from sotbus.wire.message import shown, shown_text
@@ -257,9 +258,9 @@ def message_lines(message: PastMessage, names: Mapping[str, str]) -> list[Styled
     """
     who = f"to {names.get(message.to, message.to)}" if message.to else f"from {sender_name(message, names)}"
     marks = "".join(f" [{mark}]" for mark in ("unread", "expired") if message.get(mark))
-    marks += f" [written {message.written}]" if message.written else ""
+    marks += f" [written {local_stamp(message.written)}]" if message.written else ""
     indent = "  " if message.re else ""
-    heading = StyledLine(shown(f"{indent}{message.at} {'reply ' * bool(message.re)}{who}{marks}"), "bold")
+    heading = StyledLine(shown(f"{indent}{local_stamp(message.at)} {'reply ' * bool(message.re)}{who}{marks}"), "bold")
     text = shown_text(message.text).expandtabs(4).split("\n")
     cut = [StyledLine(f"{indent}({message.cut}; 'sotbus log' shows all)", "dim")] if message.cut else []
     return [heading, *(StyledLine(f"{indent}│ {line}") for line in text), *cut]

@@ -140,10 +140,10 @@ def as_text(run: bytes, mark: Callable[[bytes], bytes]) -> bytes:
     """Format mailbox lines as ``sotbus poll`` shows them: ``[ts] [from:repo] text``.
 
     :param run: lines that :func:`runs` marked as plain.
-    :param mark: is called with a message's timestamp, and returns a note to show after it, such as the message's age.
+    :param mark: is called with a message's timestamp, and returns what to show for it.
     """
     found = _compiled(_PARTS).findall(run)
-    return b"".join([b"[%b%b] [%b:%b] %b\n" % (ts, mark(ts), sender, repo, text) for sender, repo, text, ts in found])
+    return b"".join([b"[%b] [%b:%b] %b\n" % (mark(ts), sender, repo, text) for sender, repo, text, ts in found])
 
 
 def parse_stamp(line: bytes) -> str | None:

@@ -87,6 +87,27 @@ TIMES = {
     "@1799164801": "2027-01-05T16:00:01Z",
     "1h30m ago": "2027-01-05T14:30:00Z",
     "01:30:00 ago": "2027-01-05T14:30:00Z",
+    "09:32": "2027-01-05T08:32:00Z",
+    "9:32": "2027-01-05T08:32:00Z",
+    "01:30:05": "2027-01-05T00:30:05Z",
+    "9am": "2027-01-05T08:00:00Z",
+    "2:15 PM": "2027-01-05T13:15:00Z",
+    "noon": "2027-01-05T11:00:00Z",
+    "09:32 UTC": "2027-01-05T09:32:00Z",
+    "09:32+09:00": "2027-01-06T00:32:00Z",
+    "Yesterday 17:00": "2027-01-04T16:00:00Z",
+    "5pm yesterday": "2027-01-04T16:00:00Z",
+    "monday": "2027-01-03T23:00:00Z",
+    "Wed 8:00": "2026-12-30T07:00:00Z",
+    "Jan 05  ": "2027-01-04T23:00:00Z",
+    "Dec 24": "2026-12-23T23:00:00Z",
+    "4 January 2027 9:00": "2027-01-04T08:00:00Z",
+    "January 4, 2027": "2027-01-03T23:00:00Z",
+    "2027/1/4": "2027-01-03T23:00:00Z",
+    "2027-01-04\xa09:32": "2027-01-04T08:32:00Z",
+    "Tue Jan  5 09:55:21 UTC 2027": "2027-01-05T09:55:21Z",
+    "[2027-01-05T10:30:00+01:00,": "2027-01-05T09:30:00Z",
+    "just now": "2027-01-05T16:00:00Z",
     "1H": "2027-01-05T15:00:00Z",
     "3600": "2027-01-05T15:00:00Z",
     "31536000": "2026-01-05T16:00:00Z",
@@ -114,13 +135,51 @@ def test_time(central_europe, text, stamp):
         "01052027",
         "2027",
         "202701",
-        "17:00:00",
+        "0930",
+        "930",
+        "1430",
+        "9",
+        "9.30",
+        "25:00",
+        "48:00:00",
+        "13pm",
+        "09:32 EST",
+        "09:32 10:00",
+        "05.01.2027",
+        "1/5",
         "",
     ],
 )
 def test_invalid_or_ambiguous_time(text):
     with pytest.raises(ValueError, match="a time such as"):
         times.time_s(text, NOW)
+
+
+def test_a_printed_time_can_be_pasted(central_europe):
+    at_s = NOW + 180 * times.DAY_S
+    printed = [times.local_stamp(message.stamp(at_s)), times.local_minute(at_s)]
+    assert printed == ["2027-07-04T18:00:00+02:00", "2027-07-04 18:00 +0200"]
+    assert [times.time_s(text, NOW) for text in printed] == [at_s, at_s]
+
+
+@pytest.mark.parametrize("count", [1, 2000])  # many lines are printed without a JSON parser
+def test_people_see_local_time_and_programs_see_utc(world, count):
+    world.sotbus("a", "join")
+    line = '{"from":"b","to":"a-vm","repo":"r","msg":"x","ts":"2020-01-05T16:00:00Z"}\n'
+
+    def shown(*words):
+        with world.inbox("a-vm").open("a") as inbox:
+            inbox.write(line * count)
+        return world.sotbus("a", *words, env={"TZ": "XXX-9"}).stdout
+
+    for words in (["poll"], ["log"]):
+        text = shown(*words)
+        assert "2020-01-06T01:00:00+09:00" in text
+        assert "16:00:00Z" not in text
+    for words in (["poll", "--json"], ["poll", "--raw"], ["comm", "poll"]):
+        text = shown(*words)
+        assert "2020-01-05T16:00:00Z" in text
+        assert "+09:00" not in text
 
 
 def test_commands_take_these_forms(world, central_europe):

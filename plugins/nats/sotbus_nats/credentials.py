@@ -107,7 +107,9 @@ def check(settings: NatsSettings) -> str:
 
 
 def stamp(seconds: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
+    """Format a time for a person, as local time with its zone."""
+    local = time.localtime(seconds)
+    return time.strftime("%Y-%m-%d %H:%M:%S %z" if local.tm_gmtoff else "%Y-%m-%d %H:%M:%S UTC", local)
 
 
 def _read(key: str, path: str) -> bytes:

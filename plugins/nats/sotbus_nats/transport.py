@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import time
 from collections import deque
 from dataclasses import dataclass, field
 from itertools import count
@@ -16,7 +17,6 @@ from sotbus.api import NotSentError, OutcomeUnknownError
 from sotbus_nats import spiffe
 from sotbus_nats.cluster import Cluster
 from sotbus_nats.connection import is_no_responder
-from sotbus_nats.credentials import stamp
 from sotbus_nats.subjects import token_of
 
 if TYPE_CHECKING:
@@ -164,7 +164,7 @@ class NatsTransport:
         cluster = self._cluster
         return {
             "identity": cluster.certificate.identity.address,
-            "certificate_expires": stamp(cluster.certificate.expires),
+            "certificate_expires": time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(cluster.certificate.expires)),
             "server": cluster.connection.server if cluster.connection else None,
             "connects": cluster.connects,
             "fault": "; ".join(filter(None, (cluster.why, cluster.fault))),

@@ -15,6 +15,7 @@ from sotbus.errors import (
     SotbusError,
 )
 from sotbus.machine import NO_NODE, system
+from sotbus.times import local_stamp
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -129,10 +130,11 @@ class Outbox:
             return lambda: self._not_listed(to)
         clock_s = client.clock()
         if not entry.is_live(clock_s):
-            seen = message.shown(entry.last_seen or "an unknown time")
+            seen = message.shown(local_stamp(entry.last_seen) or "an unknown time")
+            now = local_stamp(message.stamp(clock_s))
             raise NoLiveSession(
                 f"no live session holds @{to}",
-                hint=f"@{to} was last seen at {seen}, and this box's clock says {message.stamp(clock_s)}; a session "
+                hint=f"@{to} was last seen at {seen}, and this box's clock says {now}; a session "
                 "is live for ten minutes after its last command, or for as long as a node watches it",
             )
         try:

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.ending import find_ending, resume_command
 from sotbus.comm.session.record import Record, Records, paths_in, read
-from sotbus.comm.session.status import DIED, RESUME_BY_HAND, time_of_day
+from sotbus.comm.session.status import DIED, RESUME_BY_HAND
 from sotbus.errors import NotHere, SlotTaken, SotbusError
 from sotbus.machine import harnesses
 from sotbus.text import quoted
+from sotbus.times import local_minute
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -144,4 +145,4 @@ def _last_active(record: Record) -> float:
 
 
 def _describe(record: Record) -> str:
-    return f"the earlier conversation that stopped after {time_of_day(_last_active(record))}"
+    return f"the earlier conversation that stopped after {local_minute(_last_active(record))}"

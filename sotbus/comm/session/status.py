@@ -6,10 +6,9 @@ A caller with fewer facts gets a status that says less, but never something else
 
 from __future__ import annotations
 
-import time
-
 from sotbus.comm.session.budget import MANUAL, PAUSE_REASONS, SPENT, how_to_resume, pause_reason
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.times import local_minute
 from sotbus.wire.listing import DOWN, INBOX, UP
 from sotbus.wire.message import stamp
 
@@ -410,9 +409,9 @@ class Status:
             return f"is {describe_state(self.doing)}"
         text = OBSTACLES[self.obstacle].sentence
         if self.resets_at:
-            text += f", which resets at {time_of_day(self.resets_at)}"
+            text += f", which resets at {local_minute(self.resets_at)}"
         if self.retry_at:
-            text += f", and the next attempt is at {time_of_day(self.retry_at)}"
+            text += f", and the next attempt is at {local_minute(self.retry_at)}"
         if self.has_menu:
             text += ", and waits at a menu"
         return f"{text}: {self.detail}" if self.detail and with_detail else text
@@ -432,11 +431,6 @@ class Status:
 def describe_state(state: str) -> str:
     """Return the words for a state, or its name if the table has none."""
     return STATES.get(state, state)
-
-
-def time_of_day(at: float) -> str:
-    """Format a time for a text that may be read much later, and on another box."""
-    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(at))
 
 
 def declared_state(entry: Entry | None) -> str:
@@ -547,7 +541,7 @@ def _explain_obstacle(status: Status, facts: Facts) -> None:
     elif status.obstacle == UNREAD and facts.refusal:
         status.detail = facts.refusal
     elif status.obstacle == UNREAD and facts.woken_at:
-        status.detail = f"it was woken at {time_of_day(facts.woken_at)}"
+        status.detail = f"it was woken at {local_minute(facts.woken_at)}"
     elif status.obstacle in FAILURES and facts.failure is not None:
         _add_next_attempt(status, facts.failure, facts)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.session.status import BUDGET, FAILURES, SILENT, UNREAD
 from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
+from sotbus.times import local_stamp
 from sotbus.wire.message import shown
 from sotbus.wire.results import TASK_FAILS
 
@@ -40,7 +41,7 @@ def summarize(found: Sequence[Stall]) -> Check:
     for stall in found[:LISTED]:
         other = EXPLAINED_BY.get(stall.cause)
         waits = f" (waiting: {stall.waits})" if stall.waits else ""
-        texts.append(f"since {stall.since}, {f'{stall.name} is stalled' if other else stall.text}{waits}")
+        texts.append(f"since {local_stamp(stall.since)}, {f'{stall.name} is stalled' if other else stall.text}{waits}")
         remedies.append(f"see {other}" if other else stall.remedy)
     if any(stall.can_dismiss for stall in found):
         remedies.append("or dismiss it with the command that 'sotbus top --once' shows")

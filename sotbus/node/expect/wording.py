@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.comm.session.status import CLEARED, DIED, ENDED, PAUSED, PERSON, STATES, SUSPENDED, Status, time_of_day
+from sotbus.comm.session.status import CLEARED, DIED, ENDED, PAUSED, PERSON, STATES, SUSPENDED, Status
 from sotbus.node.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
 from sotbus.node.notices import OVERDUE, OwnWords
 from sotbus.node.peers.public import SHARED
@@ -15,6 +15,7 @@ from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
 from sotbus.resolve.local import HANDLE
 from sotbus.text import duration
+from sotbus.times import local_minute
 from sotbus.wire.message import shown, shown_line
 from sotbus.wire.results import HELD, RecipientState
 
@@ -116,7 +117,7 @@ def report(expected: Expectation, recipient: RecipientState, asker: str, target:
     status = read_status(recipient.state, recipient.status)
     doing = f"{name} {status.sentence()}. " if status.obstacle else ""
     text = (
-        f"{asker} has had no answer from {name} by its deadline. It asked at {time_of_day(expected.at)}: "
+        f"{asker} has had no answer from {name} by its deadline. It asked at {local_minute(expected.at)}: "
         f'"{expected.excerpt}"\n{doing}{asker} was sent a notice of that, and may have stopped there. '
         f"To tell it how to go on, run 'sotbus human send {target} TEXT' on its box."
     )

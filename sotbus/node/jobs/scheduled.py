@@ -17,6 +17,7 @@ from sotbus.plugin.protocols import THEN, DialError
 from sotbus.resolve.errors import NotFound, Unavailable
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, quoted
+from sotbus.times import local_stamp
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
@@ -128,7 +129,7 @@ class ScheduledJobs:
                 return f"the cluster {cluster} is not configured"
             return f"the node has not loaded a plugin for {kind}"
         if watch.failure:
-            return f"queries have failed since {stamp(watch.failing_since)}: {watch.failure}"
+            return f"queries have failed since {local_stamp(stamp(watch.failing_since))}: {watch.failure}"
         return ""
 
     def needs_login(self, kind: str) -> bool:

@@ -22,6 +22,7 @@ from sotbus.comm.lock.managers import acquire
 from sotbus.errors import FolderError, SotbusError
 from sotbus.files import open_regular
 from sotbus.machine.runtime_folder import check_socket_path, lock_path, make_private_folder
+from sotbus.times import local_stamp
 from sotbus.wire import message
 
 PRIVATE_FILE = 0o600
@@ -55,7 +56,7 @@ class RunningNode:
     since: str
 
     def __str__(self) -> str:
-        shown = (message.shown(text) for text in (self.host, self.comm_home, self.socket, self.since))
+        shown = (message.shown(text) for text in (self.host, self.comm_home, self.socket, local_stamp(self.since)))
         return "pid {} on {}, comm folder {}, socket {}, since {}".format(self.pid, *shown)
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.comm.session.status import time_of_day
 from sotbus.node.notify.digest import STALLED
 from sotbus.text import counted
+from sotbus.times import local_minute
 from sotbus.wire import results
 from sotbus.wire.message import shown_line, stamp
 
@@ -78,7 +78,7 @@ def report(stalls: Sequence[Stall], node: str, *, is_backlog: bool) -> tuple[str
 
 def _paragraph(stall: Stall, node: str) -> str:
     """Format one stall of a report: what is stuck, since when, the work that waits, and the remedy."""
-    lines = [f"{_sentence(stall)}.", f"Since: {time_of_day(stall.since)}."]
+    lines = [f"{_sentence(stall)}.", f"Since: {local_minute(stall.since)}."]
     if stall.waits:
         lines.append(f"Waiting: {stall.waits}.")
     lines.append(f"On {node}: {_line(stall.remedy)}.")

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from sotbus.cli import messages
 from sotbus.comm.registry.entry import is_time
+from sotbus.times import local_stamp
 from sotbus.wire import message, plain_lines
 
 TEXTS = st.one_of(
@@ -57,7 +58,8 @@ def test_bulk_reading_matches_line_by_line_reading(lines: list[bytes], handle: s
             value = message.parse(line)
             assert value is not None
             assert (
-                plain_lines.as_text(line + b"\n", lambda _ts: b"").decode() == messages.as_text(value, raw=False) + "\n"
+                plain_lines.as_text(line + b"\n", lambda ts: local_stamp(ts.decode()).encode()).decode()
+                == messages.as_text(value, raw=False) + "\n"
             )
             assert messages.as_json(line) == line.decode()
     for line in lines:
