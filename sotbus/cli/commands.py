@@ -60,7 +60,8 @@ def command(group: str, module: str, summary: str) -> Callable[[Declare], None]:
 def parse(words: list[str]) -> Namespace:
     """Parse a command line. *Errors*: UsageError; SystemExit after printing the help or the version."""
     try:
-        return _root().parse_args(words)
+        root = _root()
+        return root.read(root, words)
     except InvalidArguments as error:
         if error.usage:
             output.err(error.usage.rstrip())
@@ -82,7 +83,7 @@ def whole_tree(*, brief: bool = False) -> tuple[Parser, dict[str, Parser]]:
 
 def _root() -> Parser:
     parser = Parser(prog="sotbus")
-    parser.set_defaults(config=None, script=False)
+    parser.set_defaults(script=False)
     _menu(parser, {name: entry.group for name, entry in COMMANDS.items()}, FIRST_STEPS)
     return parser
 
@@ -127,23 +128,25 @@ def _read_command(parser: Parser, words: list[str], names: list[str]) -> Namespa
     if rest[:1] == ["help"]:
         topic = parser.split_options(rest[1:])[1]
         return _read_command(parser, [*options, *topic[: 2 if topic[:1] == ["comm"] else 1], "--help"], names)
-    if options:
-        parser.parse(options)  # --help and --version exit here, whatever follows
+    common = parser.parse(options) if options else None  # --help and --version exit here, whatever follows
     if not rest:
         is_script = parser.get_default("script")
         output.answer(parser.format_help().rstrip() if is_script else _overview(parser))
         parser.exit(EX_USAGE)
     if rest[0] not in names:
         raise _unknown(rest[0], parser.prog, names)
-    branch = _add_branches(parser, rest[:1])[rest[0]]
+    branch = Parser(prog=f"sotbus {rest[0]}")
+    _declare_branch(branch, rest[0], script=parser.get_default("script"))
     try:
-        return parser.parse([*options, *(LITERAL + word for word in rest)])
+        given = branch.read(branch, rest[1:])
     except AmbiguousText:
         raise  # it has its own advice
     except UsageError as error:
         if not parser.get_default("script") and rest[0] not in ("comm", "hook"):
             _add_advice(error, branch, rest)
         raise
+    given.config = getattr(given, "config", None) or getattr(common, "config", None)
+    return given
 
 
 def _add_advice(error: UsageError, branch: Parser, words: list[str]) -> None:
@@ -173,7 +176,7 @@ def _declare_branch(parser: Parser, name: str, *, script: bool) -> None:
 
     :param script: whether the command is called as ``sotbus comm NAME``.
     """
-    parser.set_defaults(subcommand=name, module=COMMANDS[name].module)
+    parser.set_defaults(script=script, subcommand=name, module=COMMANDS[name].module)
     COMMANDS[name].declare(parser)
     if script:
         parser.read = {"send": _read_comm_send, "join": _read_comm_join}.get(name, Parser.parse)

@@ -32,6 +32,10 @@ class InvalidArguments(UsageError):
         self.exit_status, self.usage = status, usage
 
 
+# sotbus is in English. Looking for translations of argparse's own words would slow down every command.
+vars(argparse)["_"] = str
+
+
 class Formatter(argparse.RawDescriptionHelpFormatter):
     def __init__(self, prog: str) -> None:
         # Without a width, argparse imports shutil and three compression libraries as soon as an option is declared.
