@@ -4,7 +4,7 @@
 """
 
 from sotbus.package import __version__ as __version__
-from sotbus.package import public_names
+from sotbus.package import export_lazily
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,14 +25,4 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Sent as Sent
     from sotbus.errors import SotbusError as SotbusError
 
-__all__, __getattr__, __dir__ = public_names(
-    __name__,
-    {
-        "sotbus": "__version__ aio api errors sync",
-        "sotbus.bus.bus": "Bus open_bus",
-        "sotbus.bus.mail": "Mail",
-        "sotbus.bus.values": "Agent JobInfo Message MessageReceipt Outcome Recipient Sent",
-        "sotbus.bus.send_only": "send",
-        "sotbus.errors": "SotbusError",
-    },
-)
+__all__, __getattr__, __dir__ = export_lazily(__name__)

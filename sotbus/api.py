@@ -6,7 +6,7 @@ a plugin can import :class:`FlockManager` and :class:`Mount` from here without l
 
 from __future__ import annotations
 
-from sotbus.package import public_names
+from sotbus.package import export_lazily
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -99,42 +99,6 @@ if TYPE_CHECKING:
     def recovers_lost_locks(path: str = RECOVER_LOST_LOCKS) -> bool: ...  # noqa: F821
 
 
-__all__, __getattr__, __dir__ = public_names(
-    __name__,
-    {
-        "sotbus.comm.lock.flock": "LockTimeoutError",
-        "sotbus.comm.lock.managers": "FlockManager identity_of",
-        "sotbus.files": "read_lines_backwards read_tail read_whole",
-        "sotbus.text": "decode_text",
-        "sotbus.comm.session.failure": "TurnEvent",
-        "sotbus.wire.compact_json": "decode_json encode_json",
-        "sotbus.machine.mounts": "Mount FileSystem stale_read_reason",
-        "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",
-        "sotbus_nfs": "recovers_lost_locks",
-        "sotbus.machine.processes": "ancestry arguments_of environ_at_start executable_of is_alive own_pids "
-        "pid_namespace start_ticks working_folder_of",
-        "sotbus.machine": "system",
-        "sotbus.machine.harnesses": "harness_name",
-        "sotbus.machine.installation": "install_hint",
-        "sotbus.plugin.base_harness": "BaseHarness claude_hook_output",
-        "sotbus.plugin.wording": "WAKE",
-        "sotbus.plugin.installer": "Installer Rules",
-        "sotbus.plugin.marketplace": "MarketplaceInstaller",
-        "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Identity "
-        "Inbound JobOutcome JobStatus LockManager Notification NotSentError OutcomeUnknownError Prompt Receipt "
-        "Scheduler Screen Submitter Transport WakeOutcome Waker DialError LinkMethod",
-        "sotbus.plugin.stream_settings": "StreamSettings",
-        "sotbus.plugin.stream_transport": "StreamTransport",
-        "sotbus.machine.ssh_command": "explain_remote_exit shell_over_ssh sotbus_over_ssh",
-        "sotbus.comm.folder": "Folder",
-        "sotbus.comm.registry.handles": "is_handle",
-        "sotbus.errors": "BadHandle BadRequest FilingFailed NoLiveSession NoThread NotHere SotbusError TooLarge",
-        "sotbus.plugin.folder_delivery": "FolderDelivery",
-        "sotbus.plugin.hookspecs": "hookimpl",
-        "sotbus.plugin.harnesses": "harness_named",
-        "sotbus.config.key_file": "KeyPair fingerprint load_key_pair",
-        "sotbus.plugin.link_delivery": "LinkDelivery",
-        "sotbus.config.peers": "Peer is_public_key",
-        "sotbus.runtime.threads": "run_in_thread",
-    },
+__all__, __getattr__, __dir__ = export_lazily(
+    __name__, LOCAL_FILE_SYSTEMS="sotbus_filesystem", recovers_lost_locks="sotbus_nfs"
 )

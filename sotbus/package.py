@@ -5,10 +5,12 @@ Modules import them from here instead of from ``sotbus/__init__.py``, because th
 
 import os
 import sys
+from importlib import import_module
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from typing import Any
 
 __version__ = "0.7.0"
 
@@ -43,26 +45,27 @@ def bundled_plugins(*hooks: str) -> tuple[str, ...]:
     return tuple([name for name, own in BUNDLED_PLUGINS.items() if not wanted.isdisjoint(own.split())])
 
 
-def public_names(
-    package: str, homes: "dict[str, str]"
-) -> "tuple[list[str], Callable[[str], object], Callable[[], list[str]]]":
-    """Return a package's ``__all__``, ``__getattr__`` and ``__dir__`` for lazy exports (PEP 562).
+def export_lazily(package: str, **others: str) -> "tuple[list[str], Callable[[str], object], Callable[[], list[str]]]":
+    """Return a module's ``__all__``, ``__getattr__`` and ``__dir__``, so that it imports each export on first use.
 
-    Each name is imported on first use, so that commands start quickly.
+    The exports are the lines ``from MODULE import NAME as NAME`` under the module's ``if TYPE_CHECKING``, so type
+    checkers and programs see the same list.
 
-    :param homes: maps a module's full name to the names to export from that module, separated by spaces. Names under
-        the key ``package`` are submodules, which are exported themselves.
+    :param others: further names, each with its module.
     """
-    home_of = {name: home for home, names in homes.items() for name in names.split()}
+    module = sys.modules[package]
+    loader: Any = module.__loader__
+    homes = dict(others)
+    for line in loader.get_data(module.__file__).decode().splitlines():
+        match line.split():
+            case ["from", home, "import", name, "as", _]:
+                homes[name] = home
 
     def find(name: str) -> object:
-        if name not in home_of:
+        if name not in homes:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        home = home_of[name]
-        if home == package:
-            __import__(f"{package}.{name}")
-            return sys.modules[f"{package}.{name}"]
-        __import__(home)
-        return getattr(sys.modules[home], name)
+        if homes[name] == package:
+            return import_module(f"{package}.{name}")
+        return getattr(import_module(homes[name]), name)
 
-    return sorted(home_of), find, lambda: sorted(home_of)
+    return sorted(homes), find, lambda: sorted(homes)

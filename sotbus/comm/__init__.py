@@ -4,14 +4,14 @@ The names in ``__all__`` are public, and the submodules are private. A :class:`C
 it calls :func:`join` and :func:`leave`, sends through an :class:`Outbox`, and reads with :func:`look_at` and
 :func:`advance`.
 
-Every ``sotbus send`` imports this package in a new process, so its modules avoid the slow imports of the standard
-library (``typing``, ``dataclasses``, ``pathlib``, ``subprocess``); see ``docs/adr/0002-cold-start.md``.
+Every ``sotbus send`` imports this package in a new process, so its modules avoid slow imports, such as ``typing`` and
+``dataclasses``; see ``docs/adr/0002-cold-start.md``.
 """
 
 from __future__ import annotations
 
 import sotbus.machine  # noqa: F401  # refuses Windows
-from sotbus.package import public_names
+from sotbus.package import export_lazily
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,16 +27,4 @@ if TYPE_CHECKING:
     from sotbus.comm.settings import Topology as Topology
     from sotbus.machine.box import Box as Box
 
-__all__, __getattr__, __dir__ = public_names(
-    __name__,
-    {
-        "sotbus.comm.session.client": "Client",
-        "sotbus.comm.folder": "Folder",
-        "sotbus.comm.mailbox.inbox": "Inbox",
-        "sotbus.comm.mailbox.reader": "advance look_at",
-        "sotbus.comm.session.outbox": "Outbox",
-        "sotbus.comm.session.join": "join leave",
-        "sotbus.comm.settings": "Settings Topology",
-        "sotbus.machine.box": "Box",
-    },
-)
+__all__, __getattr__, __dir__ = export_lazily(__name__)

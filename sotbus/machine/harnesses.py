@@ -244,8 +244,7 @@ def _launched_by(code: str) -> str:
     """Return the module or script that the code of a ``python -c CODE`` command starts, or ``""`` if it starts none.
 
     Two forms are recognised: ``from MODULE import main`` followed by ``main()``, and a call to ``runpy``. The code is
-    searched as a plain string, not parsed. It may be truncated or be quoted inside an ``exec`` call, and ``ast`` and
-    ``re`` are slow to import.
+    searched as a plain string, not parsed. It may be truncated or be quoted inside an ``exec`` call.
     """
     before, found, after = code.rpartition(" import main")
     if found and "main()" in after:

@@ -39,6 +39,9 @@ class PinnedModule(SourceFileLoader):
         except OSError:
             return True
 
+    def get_data(self, _path: str) -> bytes:
+        return self._source
+
     def get_code(self, _fullname: str) -> CodeType:
         return compile(self._source, self.path, "exec", dont_inherit=True)
 

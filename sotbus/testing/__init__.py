@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import sys
 
-from sotbus.package import public_names
+from sotbus.package import export_lazily
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -52,19 +52,4 @@ if sys.modules.get("pytest"):
         # A failing suite shows the values, as an author's own tests do.
         pytest.register_assert_rewrite(f"{__name__}.{_kind}_contract")
 
-__all__, __getattr__, __dir__ = public_names(
-    __name__,
-    {
-        "sotbus.testing.fakes": "FakeDelivery FakeHarness FakeInbound FakeNotifyingWaker FakeTransport FakeWaker",
-        "sotbus.testing.delivery_contract": "DeliveryContract Mailbox",
-        "sotbus.testing.harness_contract": "HarnessCall HarnessContract HarnessExamples",
-        "sotbus.testing.lock_manager": "FakeLockManager Hold",
-        "sotbus.testing.lock_manager_contract": "LockManagerContract",
-        "sotbus.testing.private": "PrivateBus private_bus",
-        "sotbus.testing.scheduler": "FakeScheduler",
-        "sotbus.testing.scheduler_contract": "SchedulerContract",
-        "sotbus.testing.tcp_relay": "TcpRelay",
-        "sotbus.testing.transport_contract": "Ends TransportContract",
-        "sotbus.testing.waker_contract": "WakerContract",
-    },
-)
+__all__, __getattr__, __dir__ = export_lazily(__name__)
