@@ -36,7 +36,7 @@ medium: $(VENV)/.compiled  ## the other integration tests, and scans of the sour
 slow: $(VENV)/.compiled   ## the slowest integration tests
 	$(SUITE) -n $(WORKERS) --dist worksteal --durations 10 $(ARGS)
 
-compat: $(VENV)/.dev      ## check the working tree against each release, installed from git history
+compat: $(VENV)/.dev      ## the data of each release; the manual of the last, and an upgrade from it. They come from git history
 	$(SUITE) -n 3 --dist loadfile $(ARGS)
 
 wheel: $(VENV)/.dev       ## the wheel and the sdist, installed and used as a newcomer would

@@ -26,10 +26,14 @@ for line in sys.stdin:
     print(json.dumps([done.returncode, done.stdout, done.stderr]), flush=True)
 """
 
-CONVERSATION_VARIABLES = {"claude": "CLAUDE_CODE_SESSION_ID", "codex": "CODEX_THREAD_ID"}
+SHOUTER = """\
+import sotbus
+with sotbus.sync.open_bus("shouter") as bus:
+    bus.serve(lambda request: request.text.upper())
+"""
+"""A service."""
 
-NODES = ["no node", "old node", "new node"]
-"""What can be running after an upgrade."""
+CONVERSATION_VARIABLES = {"claude": "CLAUDE_CODE_SESSION_ID", "codex": "CODEX_THREAD_ID"}
 
 
 class Machine(ExitStack):
@@ -58,15 +62,22 @@ class Machine(ExitStack):
         self.version = version
         self.installation.replace(version)
 
-    def upgrade(self, node, version=WORKING_TREE):
-        """Install a newer version. :param node: one of ``NODES``."""
-        self.install(version)
-        if node != "old node" and self.node:
+    def stop_node(self):
+        """Stop the node that :meth:`serve` has started, if there is one."""
+        if self.node:
             self.node.terminate()
             assert self.node.wait(WAIT_S) == 0
             self.node = None
-        if node == "new node":
-            self.serve()
+
+    def upgrade(self):
+        """Stop the node, and install the working tree."""
+        self.stop_node()
+        self.install(WORKING_TREE)
+
+    def state_file(self, name):
+        """Return the path of a file in the node's state folder."""
+        [path] = self.base.glob(f".local/state/**/{name}")
+        return path
 
     def start(self, words, env=None, **options):
         """Start a session leader, as a terminal does."""
@@ -138,6 +149,11 @@ class Session:
 
     def json(self, command, *words):
         return [json.loads(line) for line in self(command, "--json", *words).splitlines()]
+
+    def python(self, code, *words):
+        """The output of a program, which runs with the installed sotbus and must succeed."""
+        self.begin(shlex.join(["python-with-sotbus", code, *words]))
+        return self.output()
 
     def begin_hook(self, line, **fields):
         given = {"session_id": self.conversation, "cwd": str(self.folder), **fields}

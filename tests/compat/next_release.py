@@ -4,6 +4,7 @@ import compileall
 import re
 import shutil
 
+import tomlkit
 from compat.installation import packages_of
 from compat.releases import WORKING_TREE, Version
 
@@ -14,10 +15,6 @@ EDITS = {
     "sotbus/config_next/loader.py": (
         "    wake_text = ",
         '    wake_later = setting("wake.later", key.flag, False, "")\n    wake_text = ',
-    ),
-    "sotbus/setup/defaults.py": (
-        *("WAKE = {", 'WAKE = {"wake.later": True, '),
-        *("purposes = {", 'purposes = {"wake.later": "", '),
     ),
 }
 
@@ -30,11 +27,16 @@ def build(folder):
     old_names = re.compile(rf"\bsotbus\.({'|'.join(RENAMED)})\b")
     for path in packages.rglob("*.py"):
         path.write_text(old_names.sub(r"\g<0>_next", path.read_text()))
-    for name, pairs in EDITS.items():
+    for name, (old, new) in EDITS.items():
         text = (packages / name).read_text()
-        for old, new in zip(pairs[::2], pairs[1::2], strict=True):
-            assert text.count(old) == 1, f"{name} has changed; adapt this edit"
-            text = text.replace(old, new)
-        (packages / name).write_text(text)
+        assert text.count(old) == 1, f"{name} has changed; adapt this edit"
+        (packages / name).write_text(text.replace(old, new))
     compileall.compile_dir(packages, quiet=1)
     return Version(WORKING_TREE.source, packages, "next")
+
+
+def add_setting(path):
+    """Write the new setting to a config file, as the next release's setup may."""
+    config = tomlkit.parse(path.read_text() if path.exists() else "")
+    config.setdefault("wake", {})["later"] = True
+    path.write_text(tomlkit.dumps(config))

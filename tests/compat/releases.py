@@ -1,4 +1,4 @@
-"""The releases that the working tree must stay compatible with, installed from git history."""
+"""The releases whose stored data the working tree must open, installed from git history."""
 
 import compileall
 import subprocess
@@ -11,7 +11,7 @@ FIRST = "992cb32"
 """It had mail by handle, the node and links, but no addresses, agent hooks, HTTP or MCP."""
 
 RELEASES = [FIRST, "3c96f41", "882dd3d", "ebf5243", "b5dc04f", "a83383a", "eefc4f33"]
-"""Released commits, oldest first. Each test here runs once for each, unless marked ``since`` or ``before``."""
+"""Released commits, oldest first. A test that uses ``release`` runs for each, unless it is marked ``since``."""
 
 ROOT = Path(__file__).parents[2]
 

@@ -4,7 +4,7 @@ import re
 from types import SimpleNamespace
 
 import pytest
-from compat.machine import NODES, Machine, Session, kill
+from compat.machine import Machine, Session, kill
 
 pytestmark = pytest.mark.since("3c96f41")
 
@@ -44,7 +44,7 @@ def join_each_kind(machine):
     return {name: join(session) for name, session in sessions.items()}
 
 
-@pytest.fixture(scope="module", params=NODES)
+@pytest.fixture(scope="module", params=[False, True], ids=["no node", "node"])
 def upgraded(request, release, tmp_path_factory):
     """A machine with every kind of session, just upgraded. Each test uses another session."""
     with Machine(tmp_path_factory.mktemp("sessions"), release) as machine:
@@ -68,7 +68,9 @@ def upgraded(request, release, tmp_path_factory):
         parent.hook("subagent-start", agent_id="a1", agent_type="reviewer")
         for address in (REGISTERED, "guard", PARKED, f"{PARENT}/reviewer"):
             sender("send", address, f"for {address}")
-        machine.upgrade(request.param)
+        machine.upgrade()
+        if request.param:
+            machine.serve()
         others = {"sender": sender, "registered": registered, "holder": holder, "parent": parent}
         yield SimpleNamespace(machine=machine, node=machine.node, joined=joined, **others)
 
@@ -124,7 +126,7 @@ def test_subagent_in_a_turn(upgraded):
         assert "left unread" in parent("poll", "--wait", "20")
     finally:
         if not upgraded.node:
-            upgraded.machine.upgrade("no node")
+            upgraded.machine.stop_node()
 
 
 def test_sessions_that_joined_before_any_node_ran(machine):
@@ -132,7 +134,7 @@ def test_sessions_that_joined_before_any_node_ran(machine):
     sender = join(Session(machine, "sender"))
     for name, session in joined.items():
         sender("send", f"@{session.handle}", name)
-    machine.upgrade("no node")
+    machine.upgrade()
     for name, session in joined.items():
         assert identity(session) == (session.handle, session.id)
         assert texts(session) == [name]

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from compat.machine import NODES, Session
+from compat.machine import Session
 from support.world import until
 
 pytestmark = pytest.mark.since("3c96f41")
@@ -44,13 +44,11 @@ def sender(machine):
     return session
 
 
-@pytest.mark.parametrize("node", NODES)
 @pytest.mark.parametrize("program", ["claude", "codex"])
-def test_hooks_join_hold_a_turn_wake_and_leave(machine, sender, program, node):
+def test_hooks_join_hold_a_turn_wake_and_leave(machine, sender, program):
     agent = Agent(machine, program)
-    if node == "old node":
-        machine.serve()
-    machine.upgrade(node)
+    machine.upgrade()
+    machine.serve()
     assert "api-vm" in agent.fire("SessionStart", source="startup")
     agent.fire("UserPromptSubmit", prompt="hello")
     agent.fire("PostToolUse", tool_name="Bash", tool_use_id="t1")
@@ -59,8 +57,7 @@ def test_hooks_join_hold_a_turn_wake_and_leave(machine, sender, program, node):
     agent.begin(str(agent.plugin / "bin/comm-poll.sh"))
     assert "during the turn" in agent.output()
     assert agent.fire("Stop", stop_hook_active=True) == ""
-    if machine.node:
-        assert_woken(agent, sender)
+    assert_woken(agent, sender)
     agent.fire("SessionEnd", reason="other")
     assert list(machine.registry()) == ["sender-vm"]
 
@@ -78,22 +75,12 @@ def assert_woken(agent, sender):
         until(lambda: f"queue --thread {CONVERSATION}" in calls.read_text())
 
 
-def test_a_new_node_wakes_a_watcher_that_started_before_the_upgrade(machine, sender):
-    agent = Agent(machine, "claude")
-    machine.serve()
-    agent.fire("SessionStart", source="startup")
-    agent.begin_watcher()
-    until(lambda: sender.json("node")[0]["watchers"] == 1)
-    machine.upgrade("new node")
-    sender("send", CONVERSATION, "wake up")
-    assert agent.result()[0] == 2
-
-
 def test_a_new_node_wakes_a_codex_conversation_that_was_idle_during_the_upgrade(machine, sender):
     agent = Agent(machine, "codex")
     machine.serve()
     agent.fire("SessionStart", source="startup")
     agent.fire("UserPromptSubmit", prompt="hello")
     agent.fire("Stop")
-    machine.upgrade("new node")
+    machine.upgrade()
+    machine.serve()
     assert_woken(agent, sender)

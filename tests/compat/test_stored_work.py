@@ -1,0 +1,125 @@
+"""The jobs and the requests to services that a release left unfinished are finished by the working tree."""
+
+import json
+import shutil
+import subprocess
+from contextlib import contextmanager
+
+import psutil
+import pytest
+from compat.machine import Session, kill
+from support.world import until
+
+pytestmark = pytest.mark.never_rerun
+
+SERVICE = """\
+import threading, sotbus
+
+def handle(request):
+    sys.stdout.write(f"{request.text}\\n")
+    sys.stdout.flush()
+    if request.text in sys.argv[1:]:
+        threading.Event().wait()
+    return request.text.upper()
+
+with sotbus.sync.open_bus("stage") as bus:
+    print("ready", flush=True)
+    bus.serve(handle, workers=2)
+"""
+"""It prints each request that it begins, and never finishes those that its arguments name."""
+
+
+@contextmanager
+def serving(machine, launcher, *unfinished):
+    """Run the service, and kill it at the end of the block."""
+    process = machine.start([*launcher, "python-with-sotbus", SERVICE, *unfinished], stdout=subprocess.PIPE)
+    assert process.stdout.readline() == "ready\n"
+    yield process
+    kill(process)
+
+
+@pytest.fixture
+def client(machine):
+    machine.serve()
+    session = Session(machine, "client")
+    session("join")
+    return session
+
+
+def states(session):
+    return {row["address"].partition("@")[0]: row["state"] for row in session.json("recipients")}
+
+
+@pytest.mark.since("eefc4f33")
+@pytest.mark.parametrize("launcher", [[], ["sotbus", "service", "run", "stage", "--"]], ids=["named", "registered"])
+def test_a_service_runs_its_unfinished_requests_and_no_others(machine, client, launcher):
+    with serving(machine, launcher, "long", "longer") as service:
+        client("send", "stage", "long")
+        assert client("ask", "--body", "stage", "quick") == "QUICK\n"
+        client("send", "stage", "longer")
+        client("send", "stage", "waiting")
+        while service.stdout.readline() != "longer\n":
+            pass
+
+    machine.upgrade()
+    machine.serve()
+
+    until(lambda: states(client)["stage"] == "down")
+    replies = []
+
+    def is_answered():
+        replies.extend(message["msg"] for message in client.json("poll"))
+        return len(replies) >= 3
+
+    with serving(machine, launcher) as service:
+        until(is_answered)
+    assert sorted(replies) == ["LONG", "LONGER", "WAITING"]
+    assert sorted(service.stdout.read().split()) == ["long", "longer", "waiting"]
+
+
+@pytest.mark.since("ebf5243")
+def test_a_job_that_ended_while_no_node_ran_is_reported(machine, client):
+    script = "echo $PPID >supervisor; until [ -e gate ]; do sleep 0.1; done; echo diverged; exit 3"
+    gate, pid_file = client.folder / "gate", client.folder / "supervisor"
+    machine.callback(gate.touch)
+    client("run", "--name", "train", "--", "sh", "-c", script)
+    supervisor = int(until(lambda: pid_file.exists() and pid_file.read_text()))
+    machine.stop_node()
+    gate.touch()
+    until(lambda: has_ended(supervisor))
+
+    machine.upgrade()
+    machine.serve()
+
+    [notice] = until(lambda: client.json("poll"))
+    assert notice["sotbus"]["notice"]["exit_status"] == 3
+    assert "diverged" in notice["msg"]
+
+
+def has_ended(pid):
+    try:
+        return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
+
+
+@pytest.mark.since("b5dc04f")
+@pytest.mark.parametrize("finder", ["old node", "new node"])
+def test_a_new_node_reports_the_work_that_an_old_one_lost(machine, finder):
+    machine.config.write_text('[human]\ninbox = "human"\n')
+    machine.serve()
+    session = Session(machine, "admin")
+    session("track", "--name", "train", "--to", "human", f"pid:{session.process.pid}")
+    session("send", "--from", "ci", "human", "the build is red")
+    machine.stop_node()
+    database = machine.state_file("node.db")
+    shutil.rmtree(database.parent)
+    if finder == "old node":
+        machine.serve()
+        assert database.with_name("lost-work.json").exists()
+
+    machine.upgrade()
+    machine.serve()
+
+    stalls = until(lambda: session.json("node")[0]["stalls"])
+    assert "1 unfinished job (train), unread mail for human" in json.dumps(stalls)
