@@ -58,13 +58,13 @@ class PersonBoxes:
             spoke.trust("fs", self.key, "hub", address, more=f"{AS_HUB}\n{HOLD}")
         self.pids: list[int] = []
         """The running nodes, the hub first."""
-        self._supplement = self.hub.config / "fs.supplement.toml"
-        self._supplement.write_text("[link.all_boxes]\n")
+        self._grants = self.hub.config / "config.toml"
+        self._grants.write_text("[link.all_boxes]\n")
 
     def accept(self, other: PersonBoxes) -> None:
         """Link all boxes with a colleague, whose hub this one then dials."""
         self.hub.trust("fs", other.key, "peer", other.address, AS_COLLEAGUE, user=other.hub.user)
-        with self._supplement.open("a") as file:
+        with self._grants.open("a") as file:
             file.write(f'"{other.hub.name}" = "{other.key}"\n')
 
     def refuse(self, others: Sequence[PersonBoxes]) -> None:

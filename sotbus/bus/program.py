@@ -128,7 +128,7 @@ def client_maker(
             raise FolderError(
                 f"{problem}, so it cannot be used in a file name", hint="set SOT_SELF_HOST to a plain host name"
             )
-        settings = configuration.load_own(environ, box.declared_host, config)
+        settings = configuration.load_own(environ, box.declared_host, config, lenient=True)
         client = assemble(box, environ, settings, notify, partial(ProgramClient, name, project), report)
         client.not_joined = _not_joined
         if comm_home is not None and not _is_selected(client.folder, inherited, settings):

@@ -1405,7 +1405,7 @@ def _config(parser: Parser) -> None:
     check = actions.add_parser(
         "check",
         allow_abbrev=True,
-        help="validate the config file and its supplement; files that they refer to are not read",
+        help="validate the config files; files that they refer to are not read",
     )
     check.add("file", "the files to validate (default: the config file in use)", "file", nargs="*", default=())
     show = actions.add_parser(

@@ -54,11 +54,11 @@ def _cached_script(shell: str) -> str:
     Every new shell asks for it, and generating it takes three times as long as the rest of this command.
     """
     cache = DocumentCache(cache_folder(os.environ), f"completion.{shell}")
-    installation = repr([__version__, *map(os.path.getctime, (__file__, commands.__file__))]).encode()
+    installation = repr([__version__, *map(os.path.getctime, (__file__, commands.__file__))])
     if lines := (cache.read(installation) or {}).get("lines"):
         return "\n".join(lines)
     text = _script(shell)
-    cache.write(installation, {"lines": text.split("\n")}, lambda _: False)
+    cache.write(installation, {"lines": text.split("\n")})
     return text
 
 

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.comm.folder import Folder
-from sotbus.comm.settings import ENDPOINT, WAIT_VARIABLES, Topology, seconds
+from sotbus.comm.session.autostart import hosts_set_up
+from sotbus.comm.settings import ENDPOINT, WAIT_VARIABLES, Topology, config_pair, seconds
 from sotbus.config import loader as configuration
 from sotbus.config.key import OWN
 from sotbus.config.key_file import key_path
@@ -24,7 +25,7 @@ from sotbus.plugin.entry_points import skipped_among
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Collection, Iterator, Mapping
     from typing import Any
 
     from sotbus.config.loader import Config
@@ -97,17 +98,14 @@ def run_config(given: Namespace) -> int:
 
 
 def _check(given: Namespace, here: Box) -> int:
-    """Validate config files with their supplements. Print each problem on standard error, or ``FILE: ok``."""
+    """Validate configs, each with its pair of files. Print each problem on standard error, or ``FILE: ok``."""
     results: list[dict[str, object]] = []
-    for named in given.file or [configuration.find(os.environ, here.declared_host, given.config)]:
-        files = _with_partner(named, here.declared_host)
+    for named in given.file or [given.config or os.environ.get("SOTBUS_CONFIG")]:
+        path = named or configuration.host_file(os.environ, here.declared_host)
         try:
-            problems, ignored = _problems(*files)
+            found, problems, ignored = _problems(path, _find_host(path, here), may_be_missing=not named)
         except configuration.UnreadableConfig as error:
-            problems = [Problem(error.path, None, error.problem)]
-            ignored = []
-        ignored += _missed_edits(files[0], here.declared_host)
-        found = [file for file in files if file and (file == named or os.path.lexists(file))]
+            found, problems, ignored = [error.path], [Problem(error.path, None, error.problem)], []
         if not (found or given.json):
             output.out("no config file: ok, using the defaults")
         for file in found:
@@ -124,24 +122,11 @@ def _check(given: Namespace, here: Box) -> int:
     return 0 if all(result["ok"] for result in results) else EX_FAILED
 
 
-def _missed_edits(file: str | None, host: str) -> list[Problem]:
-    """Return the edit of the common config file that this host misses, if ``file`` is that file or the host's."""
-    from sotbus.config.common_file import missed_edit
-
-    own = configuration.host_file(os.environ, host)
-    missed = missed_edit(os.environ, host, own)
-    if missed and file and os.path.abspath(file) in (own, missed.path):
-        return [Problem(missed.path, None, f"{missed.text}; {missed.remedy}")]
-    return []
-
-
-def _with_partner(file: str | None, host: str) -> tuple[str | None, str]:
-    """Return a config file and its supplement, given either. The config file is None if there is none."""
-    if file is None or not file.endswith(configuration.SUPPLEMENT_ENDING):
-        return file, configuration.supplement_file(os.environ, host, file)
-    stem = file.removesuffix(configuration.SUPPLEMENT_ENDING)
-    common = os.path.join(os.path.dirname(file), configuration.COMMON_LEAF)
-    return next(filter(os.path.lexists, (f"{stem}.toml", f"{stem.removesuffix(f'.{host}')}.toml", common)), None), file
+def _find_host(path: str, here: Box) -> str:
+    """Return the host that reads a config file: another one of this home if it has the file's name, or this one."""
+    folder, leaf = os.path.split(os.path.abspath(path))
+    host = leaf.removesuffix(".toml")
+    return host if host in hosts_set_up(folder) else here.declared_host
 
 
 def _as_json(problems: list[Problem]) -> list[dict[str, object]]:
@@ -175,18 +160,21 @@ def _server(given: Namespace, here: Box) -> int:
     box = setup.facts(tuple(peers) if given.file else None)
     configs = setup.plugins.server_configs(box, given.server, given.folder)
     if not configs:
-        where = setup.config.supplement
-        raise ConfigError("no loaded plugin uses a server", hint=f'for NATS, add "nats" and [plugin.nats] to {where}')
+        hint = f'for NATS, add "nats" to extra_plugins, and [plugin.nats], in {setup.config.own_path}'
+        raise ConfigError("no loaded plugin uses a server", hint=hint)
     for line in "\n".join(configs).splitlines():
         output.out(line)
     return 0
 
 
-def _problems(file: str | None, supplement: str) -> tuple[list[Problem], list[Problem]]:
-    """Return all problems of a config and its plugins, and its ignored keys. *Errors*: UnreadableConfig."""
+def _problems(path: str, host: str, *, may_be_missing: bool) -> tuple[list[str], list[Problem], list[Problem]]:
+    """Return the files of a config, all problems of it and its plugins, and its ignored keys.
+
+    *Errors*: UnreadableConfig.
+    """
     from sotbus.plugin.manager import Plugins
 
-    config, problems = configuration.read(file, None, supplement)
+    config, problems = configuration.read(path, host, may_be_missing=may_be_missing)
 
     def report(error: SotbusError, plugin: str = "") -> None:
         text = f"{error}; {error.hint}" if error.hint else str(error)
@@ -201,7 +189,8 @@ def _problems(file: str | None, supplement: str) -> tuple[list[Problem], list[Pr
     for found in plugins.read_settings(config).values():
         problems += found
     problems += _missing_extras(config, plugins)
-    return sorted(problems, key=Problem.position), sorted([*config.ignored, *plugins.ignored], key=Problem.position)
+    ignored = [*config.ignored, *plugins.ignored]
+    return config.paths, sorted(problems, key=Problem.position), sorted(ignored, key=Problem.position)
 
 
 def _missing_extras(config: Config, plugins: Plugins) -> Iterator[Problem]:
@@ -233,13 +222,12 @@ def _show(given: Namespace, here: Box) -> int:
         output.report(note)
     rows = [*_file_rows(config, here), *_environment_rows(here)]
     if given.json:
-        head = {"config": config.path, "found_by": first[0] if first else None, "supplement": config.supplement}
+        head = {"config": config.path, "found_by": first[0] if first else None, "files": config.paths}
         output.out(json.dumps(head | {"settings": [row.as_json() for row in rows]}))
         return 0
     output.out(f"config file: {output.shown(first[1])} ({first[0]})" if first else "config file: none")
-    if config.supplement:
-        absent = "" if os.path.lexists(config.supplement) else " (absent)"
-        output.out(f"supplement: {output.shown(config.supplement)}{absent}")
+    if len(config.paths) > 1:
+        output.out(f"read: {output.shown(', over '.join(config.paths))}")
     cells = layout.columns([(row.setting, output.shown(_as_text(row.value))) for row in rows])
     for (name, value), row in zip(cells, rows, strict=True):
         output.out(f"{name}  {value}  {output.shown(row.origin() + (f'; {row.note}' if row.note else ''))}")
@@ -251,8 +239,9 @@ def _file_rows(config: Config, here: Box) -> Iterator[SettingRow]:
     for key in configuration.KEYS:
         path: tuple[str, ...] = (key.table, key.name) if key.table else (key.name,)
         row = SettingRow(key.path, getattr(config, key.attribute), DEFAULT)
-        if key.attribute in config.given:
-            path = path if config.source(path) else FORMER_NAMES.get(key.path, path)
+        if not config.source(path):
+            path = FORMER_NAMES.get(key.path, path)
+        if config.source(path):
             row = _row_from_file(config, key.path, row.value, path)
         yield _with_effective_value(row, config, here)
     for plugin, table in config.plugin_tables.items():
@@ -260,15 +249,13 @@ def _file_rows(config: Config, here: Box) -> Iterator[SettingRow]:
 
 
 def _row_from_file(config: Config, setting: str, value: object, path: tuple[str, ...]) -> SettingRow:
-    """Return the row of a key that a file sets, with a note on what the supplement adds or sets in vain."""
+    """Return the row of a key that a file sets, with a note on any other file that sets it."""
     first, *others = (
         SettingRow(setting, value, FILE, *file.locate(path)) for file in config.files if file.get(path) is not None
     )
-    if path == ("plugins",) and (added := config.files[-1]).path == config.supplement and added.get(path):
-        names = ", ".join(added.get(path))
-        first.note = f"{others[0].origin()} adds {names}" if others else f"adds {names} to the default"
-    elif others:
-        first.note = f"overrides {others[0].origin()}"
+    if others:
+        verb = "adds to" if path == ("extra_plugins",) else "overrides"
+        first.note = f"{verb} {others[0].origin()}"
     return first
 
 
@@ -281,6 +268,8 @@ def _overridden(row: SettingRow, value: object, variable: str) -> SettingRow:
 def _with_effective_value(row: SettingRow, config: Config, here: Box) -> SettingRow:
     """Return the row with its effective value, which may also depend on the environment or the machine."""
     match row.setting:
+        case "plugins" if config.extra_plugins:
+            row.note = "; ".join(filter(None, [row.note, "with extra_plugins"]))
         case "topology.hub" if config.hub is not None:  # the note reveals a misspelt host name
             row.note = "this box" if Topology(config.hub).names(here.declared_host) else "another box"
         case "topology.folder":
@@ -383,9 +372,10 @@ def _path(given: Namespace, here: Box) -> int:
     """Print the path of the config file in use, or every candidate with ``--all``. *Errors*: ConfigError."""
     environ = os.environ
     first = configuration.found(environ, here.declared_host, given.config)
-    missing = first is not None and not configuration.is_there(first[1])
+    pair = config_pair(first[1], here.declared_host) if first else ()
+    missing = first is not None and not any(map(configuration.is_there, pair))
     rows = [
-        {"way": way, "file": file, "state": _state(file, (way, file) == first, missing)}
+        {"way": way, "file": file, "state": _state(file, (way, file) == first, missing, pair)}
         for way, file in configuration.candidates(environ, here.declared_host, given.config)
         if given.all or (way, file) == first
     ]
@@ -403,10 +393,10 @@ def _path(given: Namespace, here: Box) -> int:
     return EX_FAILED if missing else 0
 
 
-def _state(file: str | None, is_first: bool, missing: bool) -> str:
+def _state(file: str | None, is_first: bool, missing: bool, pair: Collection[str]) -> str:
     """Return the word that ``sotbus config path`` prints beside a possible config file.
 
-    - ``read``: this is the file that sotbus uses (``is_first``), and it exists.
+    - ``read``: this file selects the config (``is_first``) or is the other of its ``pair``, and it exists.
     - ``missing``: this is the file that sotbus uses, but it does not exist, so commands fail.
     - ``there`` or ``absent``: sotbus does not use this file; it exists, or does not.
     - ``unknown``: sotbus does not use this file, and cannot tell whether it exists.
@@ -417,6 +407,8 @@ def _state(file: str | None, is_first: bool, missing: bool) -> str:
     if is_first:
         return "missing" if missing else "read"
     try:
-        return "there" if configuration.is_there(file) else "absent"
+        if not configuration.is_there(file):
+            return "absent"
     except ConfigError:
         return "unknown"
+    return "read" if file in pair else "there"

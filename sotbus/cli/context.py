@@ -50,7 +50,7 @@ def sending_child(client: Client, named: str | None) -> str | None:
     return named or (None if client.session.conversation else client.session.subagent or None)
 
 
-def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.environ) -> Client:
+def open_client(*, new_config: bool = False, lenient: bool = False, environ: Mapping[str, str] = os.environ) -> Client:
     """Build a command's client from the config and the environment.
 
     Also check who owns the comm folder, which holds the registry and the inboxes.
@@ -59,12 +59,15 @@ def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.env
 
     :param environ: the caller's environment; a server passes the one for the request that it is handling.
     :param new_config: allow the named config file to be missing, because the command will create it.
+    :param lenient: ignore unknown keys in the config, as processes that outlive an upgrade must.
 
     *Errors*: ConfigError, FolderError, PluginError.
     """
     from sotbus.cli import output
 
-    client = load_client(lambda line: output.err(output.shown(line)), new_config=new_config, environ=environ)
+    client = load_client(
+        lambda line: output.err(output.shown(line)), new_config=new_config, lenient=lenient, environ=environ
+    )
     if not is_script:
         client.not_joined = _not_joined
     watchdog.bound(client.settings, client.folder.root)
@@ -75,7 +78,11 @@ def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.env
 
 
 def load_client(
-    notify: Callable[[str], None], *, new_config: bool = False, environ: Mapping[str, str] = os.environ
+    notify: Callable[[str], None],
+    *,
+    new_config: bool = False,
+    lenient: bool = False,
+    environ: Mapping[str, str] = os.environ,
 ) -> Client:
     """Build a client from the config and the environment.
 
@@ -86,5 +93,5 @@ def load_client(
     from sotbus.plugin.assembly import assemble
 
     here = this_box(environ)
-    config = configuration.load_own(environ, here.declared_host, cached=True, may_be_missing=new_config)
+    config = configuration.load_own(environ, here.declared_host, lenient=lenient, may_be_missing=new_config)
     return assemble(here, environ, config, notify, CommClient)

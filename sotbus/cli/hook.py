@@ -62,7 +62,7 @@ def _read_call(event: str, name: str, box: Box, log: HookLog) -> tuple[HookCall,
     """
     given, data = read_input(0, log)
     cache = loader.cache_folder(os.environ)
-    config = loader.load_own(os.environ, box.declared_host, cached=True)
+    config = loader.load_own(os.environ, box.declared_host, lenient=True)
     harnesses.configure(config.plugins, cache, box.declared_host, lambda error: log(str(error)))
     try:
         harness = harnesses.harness_named(name)
@@ -85,6 +85,6 @@ def _wait(call: HookCall, log: HookLog) -> int:
     if not call.is_interactive:
         return 0
     gc.enable()
-    client = open_client(environ=call.environ)
+    client = open_client(lenient=True, environ=call.environ)
     client.notify, log.folder, log.prints = log, client.folder, not client.session.harness
     return wait(call, client, log)

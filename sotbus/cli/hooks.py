@@ -55,7 +55,7 @@ def known_installers() -> dict[str, Installer]:
 def chosen(known: Mapping[str, Installer], name: str) -> Installer:
     """Return the installer for an agent's name. *Errors*: UsageError if it is unknown."""
     if name not in known:
-        hint = f"choose from {', '.join(known)}, or add its plugin to 'plugins' in the config's supplement"
+        hint = f"choose from {', '.join(known)}, or add its plugin to 'extra_plugins' in the config"
         raise UsageError(f"unknown agent {quoted(name)}", hint=hint)
     return known[name]
 

@@ -23,12 +23,14 @@ from sotbus.comm.lock import declared, gate
 from sotbus.comm.session import former_hosts
 from sotbus.comm.session.client import Client
 from sotbus.comm.settings import GUEST, HUB
+from sotbus.config import editing
 from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
-from sotbus.files import first_line, is_there, read_whole
+from sotbus.files import first_line, is_there
 from sotbus.machine import installation, system
 from sotbus.machine.box import host_problem
 from sotbus.package import FOLDER, __version__
+from sotbus.plugin.assembly import assemble
 from sotbus.plugin.entry_points import require_installed
 from sotbus.text import quoted
 
@@ -102,9 +104,12 @@ def _rename(old: str) -> None:
     *Errors*: BadRequest if nothing shows that this machine was ever named ``old``; any error from moving the files.
     """
     was_kept = _give_up_kept_name(old)
-    old_config = configuration.host_file(os.environ, old)  # the old config might set the comm folder
-    default = {"SOTBUS_CONFIG": old_config} if os.path.lexists(old_config) else {}
-    client = open_client(environ={**default, **os.environ})
+    old_config = configuration.load_own(os.environ, old)  # the old config might set the comm folder
+    has_old_config = old_config.own_path in old_config.paths
+    client = open_client()
+    if has_old_config:
+        client = assemble(client.box, os.environ, old_config, client.notify, Client)
+        client.folder.check_owner()
     folder, config_folder = client.folder, configuration.config_folder(os.environ)
     agents = client.registry.agents() if is_there(folder.registry) else {}
     names = former_hosts.other_names(folder, client.box, config_folder, agents)
@@ -116,7 +121,7 @@ def _rename(old: str) -> None:
             f"found no record that this machine was named {quoted(old)}; nothing was moved",
             hint=f"former host names: {', '.join(known)}" if known else "",
         )
-    if default:  # first, so that an interrupted run can be repeated
+    if has_old_config:  # first, so that an interrupted run can be repeated
         _rename_hub(old_config, old, client.box.declared_host)
     wait_s = client.settings.lock_wait_s
     for path in former_hosts.move(folder, client.registry, client.box, config_folder, old, wait_s):
@@ -133,13 +138,10 @@ def _give_up_kept_name(old: str) -> bool:
     return True
 
 
-def _rename_hub(path: str, old: str, new: str) -> None:
+def _rename_hub(config: configuration.Config, old: str, new: str) -> None:
     """Change ``topology.hub`` in this machine's own config file, if this machine is the hub. *Errors*: ConfigError."""
-    from sotbus.config import editing
-
-    supplement = configuration.supplement_file(os.environ, old)
-    if (configuration.load(path, None, supplement).hub or "").lower() == old.lower():
-        editing.edit(path, supplement, lambda config: config.set(("topology", "hub"), new))
+    if (config.hub or "").lower() == old.lower():
+        editing.edit(config, lambda settings: settings.set(("topology", "hub"), new))
         output.answer(f"hub      {new} (was {output.shown(old)}); now run 'sotbus link' for each linked box")
 
 
@@ -190,90 +192,45 @@ def _is_linked_with_hub(client: Client) -> bool:
 
 
 def _write_config(client: Client) -> None:
-    """Create the config file if it is missing, and generate a machine ID if this machine has none.
+    """Create a config file if there is none, and generate a machine ID if this machine has none.
 
-    The ID must be unique, so it is written only to a config file that this machine alone uses. It never goes into a
-    file that other machines may read through a shared home folder.
+    The ID must be unique, so it goes into this host's own file, which no other machine reads.
     """
-    own = configuration.host_file(os.environ, client.box.declared_host)
-    path = configuration.find(os.environ, client.box.declared_host) or own
-    new_id = None if client.box.machine_id else os.urandom(16).hex()
-    if new_id and os.path.basename(own) == configuration.COMMON_LEAF:
+    host = client.box.declared_host
+    config = configuration.load_own(os.environ, host, may_be_missing=True)
+    if not client.box.machine_id and config.own_path == config.common_path:
         raise ConfigError(
-            f"FAILED: this machine has no machine ID, and its host config file would be {own}, which other boxes "
-            "also read",
+            f"FAILED: this machine has no machine ID, and its host config file would be {config.own_path}, which other "
+            "boxes also read",
             hint="set SOT_SELF_HOST to another name",
         )
-    for_path = None if _may_be_shared(path, own) else new_id
-    if os.path.lexists(path):
-        output.answer(f"config   {path} (kept)")
-        if for_path:
-            _propose(for_path, f"add this to {path}")
+    if config.path:
+        output.answer(f"config   {config.path} (kept)")
     else:
+        path = os.environ.get("SOTBUS_CONFIG") or config.own_path
         text = template("reference.toml")
-        if path == own and client.box.machine_id:
+        if path == config.own_path and client.box.machine_id:
             text += f"\n# This machine's ID, used to find this file after a host name change: {client.box.machine_id}\n"
-        _write_new(path, (_with_machine_id(text, for_path) or text) if for_path else text)
+        _write_new(path, text)
         output.answer(f"config   {path} (written)")
-        if for_path:
-            _take_id(client, for_path, path)
-    if new_id and not for_path:
-        _write_own(client, new_id, path, own)
+        if os.path.dirname(os.path.abspath(path)) != configuration.config_folder(os.environ):
+            config = configuration.load(path)  # this box's own, also if its host name changes, as in a container
+    if not client.box.machine_id:
+        _save_machine_id(client, config)
 
 
-def _may_be_shared(path: str, own: str) -> bool:
-    """Return whether other machines that share the home folder may also read the config file at ``path``.
-
-    The result is true for every file in the config folder except ``own``, this machine's own config file. It is false
-    for files in other folders.
-    """
-    folder, leaf = os.path.split(os.path.abspath(path))
-    return leaf != os.path.basename(own) and os.path.realpath(folder) == os.path.realpath(os.path.dirname(own))
-
-
-def _write_own(client: Client, new_id: str, path: str, own: str) -> None:
-    """Copy the shared config file ``path`` to this host's config file ``own``, and add a new machine ID.
-
-    If the copy cannot be made or would not be used, ask the user to add the ID by hand instead.
-    """
-    from sotbus.config.common_file import mark_copy
-
-    text = _with_machine_id(mark_copy(read_whole(path).decode("utf-8-sig")), new_id)
-    if text is None or os.environ.get("SOTBUS_CONFIG") or os.path.lexists(own):
-        _propose(new_id, f"other boxes may also read {path}, so add this to {own} and use that file on this box")
-        return
-    _write_new(own, text)
-    output.answer(f"config   {own} (written: a copy of {path}, which it replaces on this box)")
-    _take_id(client, new_id, own)
-
-
-def _with_machine_id(text: str, new_id: str) -> str | None:
-    """Return the text of a config file with a machine ID added, and nothing else changed.
-
-    Return None if the file's layout does not allow such an edit.
-    """
-    from sotbus.config import documents
-
+def _save_machine_id(client: Client, config: configuration.Config) -> None:
+    new_id = os.urandom(16).hex()
     try:
-        return documents.edit_toml(text, lambda config: documents.put(config, ("box", "machine_id"), new_id))[0]
-    except ValueError:
-        return None
-
-
-def _propose(new_id: str, what: str) -> None:
-    """Print a hint that asks the user to add the machine ID ``new_id`` to a config file by hand.
-
-    :param what: the instruction, such as ``add this to FILE``.
-    """
-    output.err(
-        f'hint: this machine has no machine ID, so no mail can be filed here; {what}:\n[box]\nmachine_id = "{new_id}"'
-    )
-
-
-def _take_id(client: Client, new_id: str, path: str) -> None:
-    """Set the client's machine ID to ``new_id``, and tell the user that the ID was saved in the file ``path``."""
+        editing.edit(config, lambda settings: settings.set(("box", "machine_id"), new_id))
+    except ConfigError:
+        output.err(
+            f"hint: this machine has no machine ID, so no mail can be filed here; add this to {config.own_path}:\n"
+            f'[box]\nmachine_id = "{new_id}"'
+        )
+        return
     client.box.machine_id = new_id
-    output.answer(f"machine  this machine has no /etc/machine-id; generated {new_id} and saved it in {path}")
+    output.answer(f"machine  this machine has no /etc/machine-id; generated {new_id} and saved it in {config.own_path}")
 
 
 def _write_new(path: str, text: str) -> None:

@@ -313,7 +313,7 @@ def _trust_advice(here: NodeKeyContext, public: str) -> Iterator[str]:
 def _hint(here: NodeKeyContext) -> None:
     """Print a hint if a missing plugin or an invalid host name would prevent this node from linking."""
     if not (here.dials() or here.keyless_transports()):
-        output.err(f"hint: links need \"{DEFAULT}\" in the 'plugins' list of {here.config.supplement}")
+        output.err(f"hint: links need \"{DEFAULT}\" in 'extra_plugins' of {here.config.own_path}")
     try:
         peers.split_node_name(here.name, here.user)
     except BadRequest as error:
@@ -377,11 +377,11 @@ def _warn_of_targets(peer: Peer) -> None:
 
 def _revoke_all_boxes(here: NodeKeyContext, peer: Peer) -> None:
     """Delete any grant for all boxes under a peer's name, so that no later entry inherits it."""
-    source = here.config.source(all_boxes.TABLE)
-    if source is None:
-        return
     for name in filter(peer.is_called, here.config.all_boxes or ()):
-        documents.edit(source.path, partial(documents.discard, keys=(*all_boxes.TABLE, name)), suffix=".toml")
+        _merge_stored_config(here)
+        keys = (*all_boxes.TABLE, name)
+        for path in [file.path for file in here.config.files if file.get(keys) is not None]:
+            documents.edit(path, partial(documents.discard, keys=keys), suffix=".toml")
         output.answer(f"revoked     the grant of {name} for all boxes; 'link --accept' with --all-boxes renews it")
 
 
@@ -391,9 +391,16 @@ def _save_roaming(here: NodeKeyContext, peer: Peer) -> None:
     names = [name for name in config.roaming or () if not peer.is_called(name)]
     names += roaming.marked_names([peer])
     if set(names) != set(config.roaming or ()):
-        path = config.path or configuration.host_file(os.environ, here.host)
-        supplement = configuration.supplement_file(os.environ, here.host, config.path)
-        editing.edit(path, supplement, partial(roaming.save, sorted(names)))
+        _merge_stored_config(here)
+        editing.edit(config, partial(roaming.save, sorted(names)))
+
+
+def _merge_stored_config(here: NodeKeyContext) -> None:
+    from sotbus.setup import config_migrations
+
+    for line in config_migrations.merge(here.config):
+        output.err(f"note: {output.shown(line)}")
+    here.config = here.config.reread()
 
 
 def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:

@@ -31,7 +31,7 @@ def run_mcp(given: Namespace) -> int:
     gc.freeze()
     gc.enable()
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt could not stop the thread that reads stdin
-    trio.run(lambda: serve(lambda environ: open_client(environ=environ), reply_only=given.reply_only))
+    trio.run(lambda: serve(lambda environ: open_client(lenient=True, environ=environ), reply_only=given.reply_only))
     return 0
 
 

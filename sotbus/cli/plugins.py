@@ -55,8 +55,9 @@ def run_plugins(given: Namespace) -> int:
     if given.json:
         output.out(json.dumps(rows, ensure_ascii=True))
     else:
-        more = [file.path for file in config.files if file.path == config.supplement and file.get(("plugins",))]
-        output.out(f"plugins in {output.shown(' and '.join([config.path or 'the default config', *more]))}:")
+        listing = [file.path for file in config.files if file.get(("plugins",)) or file.get(("extra_plugins",))]
+        where = " and ".join(listing) or config.path or "the default config"
+        output.out(f"plugins in {output.shown(where)}:")
         _table(rows)
         for plugin in unused:
             output.err(output.shown(f"{'warning' if plugin.remedy else 'note'}: {plugin.text}"))

@@ -6,6 +6,8 @@ and a machine that mounts the folder is a *guest*. See "The lock manager" in the
 
 from __future__ import annotations
 
+import os
+
 from sotbus.label import HUMAN
 from sotbus.machine import mounts, system
 from sotbus.wire.message import MAX_TEXT_BYTES
@@ -17,6 +19,9 @@ if TYPE_CHECKING:
 
     from sotbus.machine.box import Box
 
+
+COMMON_LEAF = "config.toml"
+"""The name of the common config file, which every box that shares this home reads."""
 
 HUB = "hub"
 """The role of the machine that owns the comm folder, and records how its inboxes must be locked."""
@@ -153,6 +158,19 @@ class Topology:
 
 NO_TOPOLOGY = Topology()
 """The default topology: a single box, which is its own hub."""
+
+
+def config_pair(path: str, host: str) -> tuple[str, str]:
+    """Return a host's own config file and the common one that it is read over, given the path of a config.
+
+    ``<host>.toml`` and ``config.toml`` in one folder are such a pair, whichever is given. Any other file, such as
+    ``lab.toml``, is a common one, and has ``lab.<host>.toml``.
+    """
+    folder, leaf = os.path.split(path)
+    own_leaf = f"{host.replace('/', '_')}.toml"
+    if leaf in (COMMON_LEAF, own_leaf):
+        return os.path.join(folder, own_leaf), os.path.join(folder, COMMON_LEAF)
+    return f"{path.removesuffix('.toml')}.{own_leaf}", path
 
 
 class Settings:

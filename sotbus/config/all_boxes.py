@@ -1,9 +1,7 @@
 """The grant that lets a link between two people's hubs cover all their boxes (docs/links.md, All boxes).
 
-    [link.all_boxes]
-    "bob.fs" = "..."    # the public key in the peer's entry; "" on a transport without keys
-
-It is in the config's supplement, because earlier releases refuse a peers file with a key that they do not know.
+[link.all_boxes]
+"bob.fs" = "..."    # the public key in the peer's entry; "" on a transport without keys
 """
 
 from __future__ import annotations

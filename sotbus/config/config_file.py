@@ -1,41 +1,40 @@
-"""The config file and its supplement once they are parsed, and the merging of their settings.
-
-This module is imported only if a file has a key, so that a command without settings starts faster.
-"""
+"""Parsed config files, and the settings that result when each is read over the next."""
 
 from __future__ import annotations
 
-import os
-
 from sotbus.config.schema import validate
-from sotbus.config.table import Problem, parse
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
     from typing import Any
 
     from sotbus.config.key import Key
-    from sotbus.config.table import Lines
+    from sotbus.config.table import Lines, Problem
     from sotbus.config.toml_lines import Path
 
 
 class ConfigFile:
-    """A parsed config file or supplement."""
+    """A parsed config file."""
 
     def __init__(self, path: str, text: str, document: dict[str, Any]) -> None:
-        self.path, self._text, self.document = path, text, document
+        self.path, self.text, self.document = path, text, document
         self._lines: Lines | None = None
 
     def get(self, keys: Path) -> Any:
         return value_at(self.document, keys)
+
+    def names(self, keys: Path) -> list[str]:
+        """Return the strings in a key's list. An invalid value has none."""
+        value = self.get(keys)
+        return [name for name in value if isinstance(name, str)] if isinstance(value, list) else []
 
     def lines(self) -> Lines:
         """Return the line number of each table and key. They are computed on first use, since few callers ask."""
         from sotbus.config.toml_lines import key_lines
 
         if self._lines is None:
-            self._lines = key_lines(self._text)
+            self._lines = key_lines(self.text)
         return self._lines
 
     def locate(self, keys: Path) -> tuple[str, int | None]:
@@ -52,39 +51,30 @@ def value_at(document: Any, keys: Path) -> Any:
     return document
 
 
-def parse_files(contents: Mapping[str, bytes], cache: str | None) -> tuple[list[ConfigFile], list[Problem]]:
-    """Parse files, given by their paths. Return the valid ones, and a problem for each of the others."""
-    files, problems = [], []
-    for path, data in contents.items():
-        kept = None
-        if cache is not None:
-            from sotbus.config.document_cache import DocumentCache
-
-            kept = DocumentCache(cache, os.path.basename(path))
-        if isinstance(parsed := parse(path, data, kept), Problem):
-            problems.append(parsed)
-        else:
-            files.append(ConfigFile(path, *parsed))
-    return files, problems
-
-
 def merge(
-    files: Sequence[ConfigFile], supplement: str | None, keys: Sequence[Key], default_plugins: Sequence[str]
+    files: Sequence[ConfigFile], keys: Sequence[Key], default_plugins: Sequence[str]
 ) -> tuple[dict[str, Any], list[Problem]]:
-    """Validate the config file and then its supplement. Return the values by attribute name, and all problems.
+    """Validate files, of which an earlier one wins key by key. Return the values by attribute name, and all problems.
 
-    The config file wins, key by key, except that the supplement's plugins are appended.
+    The ``extra_plugins`` of all files add up, and are appended to ``plugins``. A common file may have the table of a
+    plugin that it enables and a host's file does not. Such a table is left out.
     """
-    lists = {file.path == supplement: names for file in files if isinstance(names := file.get(("plugins",)), list)}
-    enabled = [name for name in (*lists.get(False, default_plugins), *lists.get(True, ())) if isinstance(name, str)]
+    listing = next((file for file in files if file.get(("plugins",)) is not None), None)
+    listed = listing.names(("plugins",)) if listing else default_plugins
+    extra = [name for file in reversed(files) for name in file.names(("extra_plugins",))]
     merged: dict[str, Any] = {}
     problems = []
     for file in files:
-        values, found = validate(file.path, file.document, file.lines, keys, enabled)
-        if file.path == supplement and "plugins" in values:
-            merged["plugins"] = tuple(dict.fromkeys((*merged.get("plugins", default_plugins), *values["plugins"])))
+        may_have_table = [*listed, *extra, *file.names(("plugins",))]
+        values, found = validate(file.path, file.document, file.lines, keys, may_have_table)
         merged = _overlaid(merged, values)
         problems += found
+    if "extra_plugins" in merged:
+        merged["extra_plugins"] = tuple(dict.fromkeys(extra))
+        merged["plugins"] = tuple(dict.fromkeys((*merged.get("plugins", default_plugins), *extra)))
+    overridden = {name for file in files for name in file.names(("plugins",))}.difference(listed, extra)
+    for name in overridden:
+        merged.get("plugin_tables", {}).pop(name, None)
     return merged, problems
 
 

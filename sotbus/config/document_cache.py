@@ -1,41 +1,36 @@
-"""A cache of the parsed config file as JSON, which saves each command the slow import of a TOML parser.
+"""A cache of JSON documents that are slow to compute, such as the scan of the installed plugins.
 
-See docs/adr/0002-cold-start.md. The cache holds a digest of the file's bytes, so an edit is never missed.
+See docs/adr/0002-cold-start.md.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import stat
 
 from sotbus.comm.folder import make_folder, replace_file
 from sotbus.files import open_regular, read_to_end
-from sotbus.wire import message
-
-try:
-    from _blake2 import blake2b
-except ImportError:  # an interpreter without this C module
-    from hashlib import blake2b
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
     from typing import Any
 
 
 class DocumentCache:
-    """A best-effort cache of one parsed config file. On a miss, the caller parses the file.
+    """A best-effort cache of one document. On a miss, the caller computes it.
 
     :param folder: the cache folder. It is created if needed, but its parent is not.
-    :param name: the config file's name. Files with the same name in different folders share one cache entry.
+    :param name: the name of the document's file, without an ending.
     """
 
     def __init__(self, folder: str, name: str) -> None:
         self._folder = folder
         self._path = f"{folder}/{name}.json"
 
-    def read(self, data: bytes) -> dict[str, Any] | None:
-        """Return the cached document for a config file with these bytes.
+    def read(self, key: str) -> dict[str, Any] | None:
+        """Return the document that was written with this key.
 
         Return None on a cache miss, or if other users can write the cache file.
         """
@@ -45,47 +40,27 @@ class DocumentCache:
                 found = os.fstat(fd)
                 if found.st_uid != os.geteuid() or found.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
                     return None
-                kept = message.parse(read_to_end(fd, self._path))
+                kept = json.loads(read_to_end(fd, self._path))
             finally:
                 os.close(fd)
-        except OSError:
+        except (OSError, ValueError, RecursionError):
             return None
-        if kept is None or kept.get("digest") != _digest(data):
-            return None
-        document = kept.get("document")
-        return document if isinstance(document, dict) else None
+        match kept:
+            case {"key": found_key, "document": dict(document)} if found_key == key:
+                return document
+        return None
 
-    def write(self, data: bytes, document: Mapping[str, Any], is_secret: Callable[[str], bool]) -> None:
-        """Cache a document, unless it contains a secret or a value that JSON cannot represent (a date, ``nan``).
+    def write(self, key: str, document: Mapping[str, Any]) -> None:
+        """Cache a document, unless JSON cannot represent it.
 
-        :param is_secret: returns whether a key holds a secret.
+        :param key: a description of all that the document depends on.
         """
         try:
             above = os.path.dirname(self._folder)
             if os.stat(above).st_uid != os.geteuid():
                 return  # root with a user's HOME would make files there that the user cannot replace
-            if not os.access(self._folder if os.path.isdir(self._folder) else above, os.W_OK):
-                return
-            import json
-
-            kept = {"digest": _digest(data), "document": document}
-            text = json.dumps(kept, allow_nan=False).encode()
-            if _has_secret(document, is_secret) or message.parse(text) != kept:
-                return
+            text = json.dumps({"key": key, "document": document})
             make_folder(self._folder)
-            replace_file(self._path, text, syncs=False)
-        except (OSError, TypeError, ValueError, RecursionError):
+            replace_file(self._path, text.encode(), syncs=False)
+        except (OSError, TypeError, ValueError):
             return
-
-
-def _digest(data: bytes) -> str:
-    return blake2b(data, digest_size=32).hexdigest()
-
-
-def _has_secret(value: object, is_secret: Callable[[str], bool]) -> bool:
-    """Return whether config data has a key that ``is_secret`` matches, or a URL that might include a password."""
-    if isinstance(value, dict):
-        return any(is_secret(key) or _has_secret(item, is_secret) for key, item in value.items())
-    if isinstance(value, list):
-        return any(_has_secret(item, is_secret) for item in value)
-    return isinstance(value, str) and "://" in value and "@" in value

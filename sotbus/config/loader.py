@@ -1,19 +1,26 @@
-"""Finding and loading the config file and its supplement. Each key is declared once, in :class:`Config`.
+"""Finding and loading the config: a host's own file, read over the common one.
 
-The supplement is a second file for each host, which releases before 0.4.0 do not read, and in which unknown keys are
-ignored. It holds what an older release would refuse in the config file (:mod:`sotbus.config.editing`).
-
-Every command reads the file first, so a file without keys (only comments and bare headers, as ``sotbus init`` writes
-it) is read without a TOML parser. :mod:`sotbus.config.schema` validates the content.
+Each key is declared once, in :class:`Config`. :mod:`sotbus.config.schema` validates a file's content.
 """
 
 from __future__ import annotations
 
 import os
 
-from sotbus.comm.settings import INBOX_LOCK_WAIT_S, INBOX_READ_WAIT_S, LOCK_WAIT_S, MOUNT_WAIT_S, WAKE_BUDGET, WAKE_TEXT
-from sotbus.config import key
+from sotbus.comm.settings import (
+    COMMON_LEAF,
+    INBOX_LOCK_WAIT_S,
+    INBOX_READ_WAIT_S,
+    LOCK_WAIT_S,
+    MOUNT_WAIT_S,
+    WAKE_BUDGET,
+    WAKE_TEXT,
+    config_pair,
+)
+from sotbus.config import key, migrations
+from sotbus.config.config_file import ConfigFile, merge
 from sotbus.config.key import Key, setting
+from sotbus.config.table import Problem, parse
 from sotbus.errors import ConfigError
 from sotbus.files import read_whole
 from sotbus.label import HUMAN
@@ -24,19 +31,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
-    from sotbus.config.config_file import ConfigFile
-    from sotbus.config.table import Problem
-
 DEFAULT_PLUGINS = bundled_plugins("lock_manager", "harness")
 """The plugins loaded by default: file locking for local disks and NFS v4, and the supported coding agents."""
 
 OPTION, VARIABLE, HOST_FILE, COMMON_FILE = "--config", "$SOTBUS_CONFIG", "file of this host", "common file"
 """The sources of the config file's path, in order of precedence."""
-
-COMMON_LEAF = "config.toml"
-"""The name of the common config file, read by every box that shares this home and has no file of its own."""
-
-SUPPLEMENT_ENDING = ".supplement.toml"
 
 CLUSTER_PLUGIN, CLUSTERS = "slurm", "clusters"
 """The plugin, and the key of its table, that name the batch clusters which are reached over ssh."""
@@ -48,9 +47,6 @@ MAX_HELD, MAX_HELD_BYTES = 10_000, 64 << 20
 
 They keep mail that is queued for a closed conversation from filling the disk.
 """
-
-_TEXT = bytes([0x09, 0x0A, *range(0x20, 0x7F), *range(0x80, 0x100)])
-"""The bytes allowed in a TOML comment, plus newline."""
 
 
 class UnreadableConfig(ConfigError):
@@ -65,13 +61,17 @@ class UnreadableConfig(ConfigError):
 class Config:
     """The typed settings of one box. Each attribute holds the value of a key in the file, or its default.
 
-    ``path`` is the config file, or None if there is none. ``supplement`` is the path of its supplement, which need not
-    exist. ``files`` are those of the two that set anything. ``plugin_tables`` maps each plugin's name to its raw
-    ``[plugin.NAME]`` table. ``given`` names the settings that the files set. ``ignored`` describes the supplement's
-    unknown keys, except those in the plugins' tables.
+    ``path`` names the config, as ``--config`` would; it is None if there is no config file. ``own_path`` is this
+    host's file, which commands change, and ``common_path`` the one below it; neither need exist. ``paths`` are the
+    files that do, each read over the next, and ``files`` their content.
+
+    ``plugins`` ends with the ``extra_plugins`` of all files. ``plugin_tables`` maps each plugin's name to its raw
+    ``[plugin.NAME]`` table. ``given`` names the settings that the files set. ``ignored`` describes the unknown keys
+    that were tolerated, except those in the plugins' tables.
     """
 
     plugins = setting("plugins", key.plugin_names, DEFAULT_PLUGINS, "plugins to load, in order")
+    extra_plugins = setting("extra_plugins", key.plugin_names, (), "more plugins, loaded after those")
     hub = setting("topology.hub", key.host, None, "host name of the machine that owns the shared comm folder")
     own_folder = setting(
         "topology.folder", key.own_folder, False, "treat the comm folder as owned by this machine on any file system"
@@ -183,8 +183,12 @@ class Config:
     )
     roaming = setting("link.roaming", key.node_names, None, "colleagues' nodes that are often offline")
 
-    def __init__(self, path: str | None = None, supplement: str | None = None) -> None:
-        self.path, self.supplement = path, supplement
+    def __init__(self, selected: str = "", host: str = "", *, lenient: bool = False) -> None:
+        self.host = host
+        self.is_lenient = lenient
+        self.own_path, self.common_path = config_pair(selected, host) if selected and host else (selected, selected)
+        self.path: str | None = None
+        self.paths: list[str] = []
         self.files: list[ConfigFile] = []
         self.plugin_tables: Mapping[str, Mapping[str, object]] = {}
         self.given: Collection[str] = ()
@@ -199,8 +203,18 @@ class Config:
         names = self.plugin_tables.get(CLUSTER_PLUGIN, {}).get(CLUSTERS) if CLUSTER_PLUGIN in self.plugins else None
         return tuple([name for name in names if isinstance(name, str)]) if isinstance(names, list) else ()
 
+    @property
+    def listed_plugins(self) -> list[str]:
+        """The plugins without the extra ones."""
+        listing = self.source(("plugins",))
+        return listing.names(("plugins",)) if listing else list(DEFAULT_PLUGINS)
+
+    def reread(self) -> Config:
+        """Load the same config again, with any file that has appeared since. *Errors*: ConfigError."""
+        return load(self.common_path or None, self.host, lenient=self.is_lenient, may_be_missing=True)
+
     def source(self, keys: tuple[str, ...]) -> ConfigFile | None:
-        """Return the file whose value of a key or table is in effect, or None if neither file has it."""
+        """Return the file whose value of a key or table is in effect, or None if no file has it."""
         return next((file for file in self.files if file.get(keys) is not None), None)
 
     def locate(self, keys: tuple[str, ...]) -> tuple[str, int | None]:
@@ -212,12 +226,15 @@ class Config:
 
     def locate_plugin(self, name: str) -> tuple[str, int | None]:
         """Return the file and the line of the list that enables a plugin."""
-        listing = (file for file in self.files if isinstance(names := file.get(("plugins",)), list) and name in names)
-        return next(listing, self).locate(("plugins",))
+        for file in self.files:
+            for keys in (("extra_plugins",), ("plugins",)):
+                if name in file.names(keys):
+                    return file.locate(keys)
+        return self.locate(("plugins",))
 
     def tolerates(self, problem: Problem) -> bool:
-        """Return whether a problem is only an unknown key in the supplement, which a later release may have written."""
-        return problem.is_unknown and problem.file == self.supplement
+        """Return whether a problem is only an unknown key that this reader ignores."""
+        return problem.is_unknown and (self.is_lenient or migrations.is_supplement(problem.file))
 
 
 KEYS = tuple(found for found in vars(Config).values() if isinstance(found, Key))
@@ -262,21 +279,6 @@ def host_file(environ: Mapping[str, str], declared_host: str) -> str:
     return f"{config_folder(environ)}/{declared_host.replace('/', '_')}.toml"
 
 
-def supplement_file(environ: Mapping[str, str], declared_host: str, config: str | None = None) -> str:
-    """Return the path of a box's supplement to a config file: ``<host>.supplement.toml`` in that file's folder.
-
-    If the config file is named neither ``config.toml`` nor after the host, its name comes first, as in
-    ``lab.<host>.supplement.toml``. But a file that is another host's config has that host's supplement.
-    """
-    own = host_file(environ, declared_host)
-    folder, leaf = os.path.split(config or own)
-    plain = os.path.basename(own).removesuffix(".toml") + SUPPLEMENT_ENDING
-    if leaf in (COMMON_LEAF, os.path.basename(own)):
-        return os.path.join(folder, plain)
-    stem = os.path.join(folder, leaf.removesuffix(".toml"))
-    return stem + SUPPLEMENT_ENDING if os.path.lexists(stem + SUPPLEMENT_ENDING) else f"{stem}.{plain}"
-
-
 def setup_record(environ: Mapping[str, str], declared_host: str) -> str:
     """Return the path of the file that records what ``sotbus setup`` did on this box, and how to start the node."""
     return host_file(environ, declared_host).removesuffix(".toml") + ".setup.json"
@@ -300,7 +302,7 @@ def candidates(
 
 
 def found(environ: Mapping[str, str], declared_host: str, option: str | None = None) -> tuple[str, str] | None:
-    """Return the source and the path of the config file to read, or None if there is no config file.
+    """Return the source and the path of the file that selects the config, or None if there is no config file.
 
     A file named by ``--config`` or ``$SOTBUS_CONFIG`` is returned even if it is missing; reading it then fails.
 
@@ -326,73 +328,72 @@ def load_own(
     declared_host: str,
     option: str | None = None,
     *,
-    cached: bool = False,
+    lenient: bool = False,
     may_be_missing: bool = False,
 ) -> Config:
-    """Load a box's settings: the config file that :func:`found` selects, and its supplement.
+    """Load a box's settings, from the config that ``option`` or the environment selects.
 
-    :param cached: use the cache of parsed files, which is faster but may write to the cache folder.
+    :param lenient: ignore unknown keys. For processes that outlive an upgrade, whose setup may write new ones.
     :param may_be_missing: allow a named config file to be missing, because the command will create it.
 
     *Errors*: :class:`ConfigError` for the first problem.
     """
-    path = find(environ, declared_host, option)
-    supplement = supplement_file(environ, declared_host, path)
-    if may_be_missing and path is not None and not os.path.lexists(path):
-        path = None
-    has_place = path is not None or os.path.isabs(supplement)  # without a home folder, the path is relative
-    return load(path, cache_folder(environ) if cached else None, supplement if has_place else None)
+    if named := option or environ.get("SOTBUS_CONFIG"):
+        return load(named, declared_host, lenient=lenient, may_be_missing=may_be_missing)
+    own = host_file(environ, declared_host)
+    has_home = os.path.isabs(own)
+    return load(own if has_home else None, declared_host, lenient=lenient, may_be_missing=True)
 
 
-def load(path: str | None, cache: str | None = None, supplement: str | None = None) -> Config:
-    """Load the named files, as :func:`read` does. *Errors*: :class:`ConfigError` for the first problem."""
-    config, problems = read(path, cache, supplement)
+def load(path: str | None, host: str = "", *, lenient: bool = False, may_be_missing: bool = False) -> Config:
+    """Load a config, as :func:`read` does. *Errors*: :class:`ConfigError` for the first problem."""
+    config, problems = read(path, host, lenient=lenient, may_be_missing=may_be_missing)
     if problems:
         raise ConfigError(str(problems[0]))
     return config
 
 
-def read(path: str | None, cache: str | None = None, supplement: str | None = None) -> tuple[Config, list[Problem]]:
-    """Read a config file and its supplement, and return their valid settings and all of their problems, in line order.
+def read(
+    path: str | None, host: str = "", *, lenient: bool = False, may_be_missing: bool = False
+) -> tuple[Config, list[Problem]]:
+    """Read a config, and return its valid settings and all of its problems, in line order.
 
-    :param path: the config file, or None for the defaults.
-    :param cache: the cache folder (:mod:`sotbus.config.document_cache`), or None to parse the files each time.
-    :param supplement: a file that need not exist.
+    :param path: a config file, or None for the defaults.
+    :param host: the host whose pair of files to read (:func:`config_pair`). Without it, only ``path`` is read.
 
     *Errors*: :class:`ConfigError` if a file cannot be read at all.
     """
-    config, contents = Config(path, supplement), {}
-    for name in (path, supplement if supplement and is_there(supplement) else None):
-        try:
-            if name is not None and not has_no_key(data := read_whole(name)):
-                contents[name] = data
-        except OSError as error:
-            raise UnreadableConfig(str(name), error) from error
-    if not contents:
+    config = Config(path or "", host, lenient=lenient)
+    if not path:
         return config, []
-    from sotbus.config.config_file import merge, parse_files
-
-    config.files, problems = parse_files(contents, cache)
-    if problems:
+    paths = [name for name in dict.fromkeys((config.own_path, config.common_path)) if is_there(name)]
+    if os.path.basename(config.common_path) == COMMON_LEAF:
+        config.path = paths[0] if paths else None
+    elif path in paths:
+        config.path = path
+    if config.path is None and not may_be_missing:
+        paths = [path]  # reading it gives the error
+    if host:
+        paths = migrations.with_supplement(paths, config.own_path, config.common_path)
+    config.paths = paths
+    parsed = list(map(_parse_file, paths))
+    config.files = [file for file in parsed if isinstance(file, ConfigFile)]
+    if problems := [problem for problem in parsed if isinstance(problem, Problem)]:
         return config, problems
-    values, problems = merge(config.files, supplement, KEYS, DEFAULT_PLUGINS)
-    config.given, config.ignored = values.keys(), list(filter(config.tolerates, problems))
+    values, problems = merge(config.files, KEYS, DEFAULT_PLUGINS)
+    config.given = values.keys()
+    config.ignored = list(filter(config.tolerates, problems))
     for name, value in values.items():
         setattr(config, name, value)
     return config, [problem for problem in problems if not config.tolerates(problem)]
 
 
-def has_no_key(data: bytes) -> bool:
-    """Return whether a config file is valid and sets nothing, without using a TOML parser.
-
-    Such a file has only blank lines, comments and headers of known tables, with no header repeated.
-    """
-    data = data.replace(b"\r\n", b"\n")
-    lines = [text for line in data.split(b"\n") if (text := line.strip(b" \t")) and text[:1] != b"#"]
-    if len({f"[{table}]".encode() for table in TABLES}.intersection(lines)) < len(lines):
-        return False
+def _parse_file(path: str) -> ConfigFile | Problem:
     try:
-        data.decode("utf-8")
-    except UnicodeDecodeError:
-        return False
-    return not data.translate(None, _TEXT)
+        parsed = parse(path, read_whole(path))
+    except OSError as error:
+        raise UnreadableConfig(path, error) from error
+    if isinstance(parsed, Problem):
+        return parsed
+    kind = migrations.Supplement if migrations.is_supplement(path) else ConfigFile
+    return kind(path, *parsed)

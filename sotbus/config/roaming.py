@@ -1,9 +1,7 @@
 """The marks of the colleagues who are often offline although they have an address (:attr:`Peer.roams`).
 
-    [link]
-    roaming = ["bob.laptop"]
-
-They are in the config's supplement, because earlier releases refuse a peers file with a key that they do not know.
+[link]
+roaming = ["bob.laptop"]
 """
 
 from __future__ import annotations
@@ -32,7 +30,4 @@ def marked_names(peers: Iterable[Peer]) -> list[str]:
 
 def save(names: list[str], config: ConfigEdit) -> None:
     """Write these marks, and delete all others."""
-    if names:
-        config.set(KEY, names)
-    else:
-        config.discard(KEY)
+    config.set_list(KEY, names)

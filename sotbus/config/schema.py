@@ -1,11 +1,8 @@
-"""Validation of a parsed config file against the declared tables and keys.
-
-This module is imported only if the file has a key, so that a command without settings starts faster.
-"""
+"""Validation of a parsed config file against the declared tables and keys."""
 
 from __future__ import annotations
 
-from sotbus.config.table import TableReader, nearest, plugin_header, quoted, shown
+from sotbus.config.table import TableReader, nearest, plugin_header, quoted, shown, similar_name
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,7 +19,7 @@ DEFAULT_TRANSPORT = "zmq"
 """The transport plugin that identifies a node by its key file."""
 
 FORMER_NAMES = {"node.key_file": (PLUGIN, DEFAULT_TRANSPORT, "key_file")}
-"""The locations that some config keys had in earlier releases. Both the old and the new location are read."""
+"""The aliases of config keys. Both locations are read."""
 
 _awaited: set[str] = set()
 
@@ -37,11 +34,11 @@ def validate(
     document: Mapping[str, Any],
     lines: Callable[[], Lines],
     keys: Sequence[Key],
-    enabled: Sequence[str] | None = None,
+    enabled: Sequence[str],
 ) -> tuple[dict[str, Any], list[Problem]]:
     """Validate a document. Return its values by attribute name, and all of its problems in line order.
 
-    :param enabled: the plugins that may have a table; by default those that the document enables.
+    :param enabled: the plugins that may have a table.
     """
 
     def elsewhere(name: str) -> str:
@@ -67,9 +64,9 @@ def validate(
             instead = elsewhere(name) or nearest(name, [*above, *tables, PLUGIN])
             reader.wrong((name,), f"unknown top-level table or key {quoted(name)}{instead}", is_unknown=True)
     if PLUGIN in document:
-        readable = "plugins" in values or "plugins" not in document  # else one mistake would be reported twice
-        plugins: Any = enabled or values.get("plugins", above["plugins"].default)
-        values["plugin_tables"] = _plugin_tables(document, plugins if readable else None, reader)
+        # An invalid list would otherwise be reported again for each table.
+        is_readable = all(name in values for name in above if name in document)
+        values["plugin_tables"] = _plugin_tables(document, enabled if is_readable else None, reader)
     for key in keys:
         if key.path in FORMER_NAMES:
             _read_former_name(key, document, values, reader)
@@ -103,18 +100,18 @@ def _plugin_tables(document: Mapping[str, Any], plugins: Sequence[str] | None, r
             reader.table((PLUGIN, name), header, table, {})
         elif plugins is not None and name not in plugins and name not in _awaited:
             if misspelt := _misspelling(name, plugins):
-                where = ("plugins",) if misspelt in document.get("plugins", ()) else (PLUGIN, name)
-                text = f"'plugins' has {quoted(misspelt)}, which is not installed; did you mean {quoted(name)}?"
+                listing = "extra_plugins" if misspelt in document.get("extra_plugins", ()) else "plugins"
+                where = (listing,) if misspelt in document.get(listing, ()) else (PLUGIN, name)
+                text = f"'{listing}' has {quoted(misspelt)}, which is not installed; did you mean {quoted(name)}?"
             else:
                 where = (PLUGIN, name)
-                text = f"{header} has no effect: {quoted(name)} is not in 'plugins'{_remedy(name, plugins)}"
+                text = f"{header} has no effect: {quoted(name)} is not enabled{_remedy(name, plugins)}"
             reader.wrong(where, text, is_unknown=True)
     return {name: table for name, table in tables.items() if isinstance(table, dict)}
 
 
 def _misspelling(name: str, plugins: Sequence[str]) -> str:
     """Return the entry of ``plugins`` that misspells a table's name, or ``""`` if the list is not at fault."""
-    from sotbus.config.table import similar_name  # a process from before an upgrade may have an older module
     from sotbus.machine.installation import installed_plugins
 
     if not similar_name(name, plugins):  # saves a slow search of the installed packages
@@ -124,7 +121,5 @@ def _misspelling(name: str, plugins: Sequence[str]) -> str:
 
 
 def _remedy(name: str, plugins: Sequence[str]) -> str:
-    from sotbus.config.table import similar_name
-
     similar = similar_name(name, plugins)
-    return f"; did you mean {similar!r}?" if similar else "; add it there, or delete the table"
+    return f"; did you mean {similar!r}?" if similar else "; add it to 'extra_plugins', or delete the table"

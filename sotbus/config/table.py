@@ -1,9 +1,11 @@
 """Validation of TOML tables against their declared keys, with uniform error messages and line numbers.
 
-It serves the config file, its plugin tables and the peers file, and is imported only if a file has a key.
+It serves the config file, its plugin tables and the peers file.
 """
 
 from __future__ import annotations
+
+import tomli
 
 from sotbus.config.key import MAX_SHOWN, NAME_CHARACTERS
 from sotbus.text import UndecodableTextError, decode_text, lookalike_note, syntax_error
@@ -13,7 +15,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from typing import Any
 
-    from sotbus.config.document_cache import DocumentCache
     from sotbus.config.key import Key
     from sotbus.config.toml_lines import Path
 
@@ -46,21 +47,11 @@ class Problem:
         return f"{self.file}: {self.text}" if self.line is None else f"{self.file}:{self.line}: {self.text}"
 
 
-def parse(file: str, data: bytes, cache: DocumentCache | None = None) -> tuple[str, dict[str, Any]] | Problem:
-    """Parse a TOML file. Return its text and its document, or a :class:`Problem` if it is invalid.
-
-    :param cache: stores the document for the next command.
-    """
+def parse(file: str, data: bytes) -> tuple[str, dict[str, Any]] | Problem:
+    """Parse a TOML file. Return its text and its document, or a :class:`Problem` if it is invalid."""
     try:
         text = decode_text(data)
-        document = cache.read(data) if cache is not None else None
-        if document is None:
-            import tomli
-
-            document = tomli.loads(text)
-            if cache is not None:
-                cache.write(data, document, is_secret)
-        return text, document
+        return text, tomli.loads(text)
     except UndecodableTextError as error:
         return Problem(file, error.line, str(error))
     except (RecursionError, ValueError) as error:

@@ -12,7 +12,6 @@ from sotbus.doctor.checks import agents as agent_checks
 from sotbus.doctor.checks import all_boxes as grant_checks
 from sotbus.doctor.checks import box as box_checks
 from sotbus.doctor.checks import clusters as cluster_checks
-from sotbus.doctor.checks import common_config as common_checks
 from sotbus.doctor.checks import container as container_checks
 from sotbus.doctor.checks import folder as folder_checks
 from sotbus.doctor.checks import hooks as hook_checks
@@ -56,7 +55,6 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
     """Return each check's name and function, in output order. The names are stable, because programs read them."""
     return (
         ("config", box_checks.config),
-        ("common-config", common_checks.common_config),
         ("plugins", box_checks.plugins),
         ("host-name", box_checks.host_name),
         ("identity", box_checks.identity),

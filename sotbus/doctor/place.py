@@ -146,8 +146,7 @@ class Place:
         """The loaded config. *Errors*: :class:`NotChecked` if it is known to be invalid; ConfigError."""
         if self.config_problem is not None:
             raise NotChecked("the config is invalid (see config)")
-        supplement = configuration.supplement_file(self.environ, self.box.declared_host, self.config_path)
-        return configuration.load(self.config_path, None, supplement)
+        return configuration.load(self.config_path, self.box.declared_host)
 
     @cached_property
     def client(self) -> Client:

@@ -391,7 +391,7 @@ def start(call: HookCall, client: Client) -> str:
     if is_contained(client):
         jobs = wording.CONTAINED if is_woken else wording.CONTAINED_WITHOUT_WAKE
     else:
-        config = load_own(client.environ, client.box.declared_host, cached=True)
+        config = load_own(client.environ, client.box.declared_host, lenient=True)
         jobs = wording.job_usage(is_woken=is_woken, clusters=config.clusters)
     return wording.greeting(handle, own_node_name(client), call.harness.how_to_use(), jobs, client.settings.human_inbox)
 

@@ -47,7 +47,7 @@ def load_schedulers(client: Client) -> dict[str, GuardedScheduler]:
 
     A bundled one is needed even if it is not enabled: otherwise its submitting command would be taken for the job.
     """
-    config = loader.load_own(client.environ, client.box.declared_host, cached=True)
+    config = loader.load_own(client.environ, client.box.declared_host, lenient=True)
     names = [*(name for name in config.plugins if name not in BUNDLED_PLUGINS), *bundled_plugins("scheduler")]
     plugins = Plugins.load(names, lambda error: client.notify(f"warning: {error}"), if_installed=True)
     plugins.read_settings(config)

@@ -48,5 +48,5 @@ def remove(settings: Collection[str], config: ConfigEdit) -> None:
         if setting in _KEYS:
             config.discard(_KEYS[setting])
     for kind, _, plugin in (setting.partition(" ") for setting in settings):
-        if kind == PLUGIN and config.disable(plugin or DEFAULT):
-            config.discard_default_plugins()
+        if kind == PLUGIN:
+            config.disable(plugin or DEFAULT)

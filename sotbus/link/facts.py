@@ -24,7 +24,7 @@ class Facts:
     :param hub: the host name of the box that forwards this box's mail, from the config; ``""`` if not set.
     :param listen: the listen address in the config; ``""`` if not set.
     :param config: the path of the config file that linking will edit.
-    :param copy_of: a config file that several boxes share. If ``config`` is missing, it starts as a copy of this file.
+    :param hub_file: the config file that sets ``hub``.
     :param is_set_up: whether ``sotbus setup`` has recorded how to start the box's node.
     :param on_own_disk: whether the comm folder (``~/.sot-comm``) is on a local disk of the box.
     :param can_file: whether the box may append to inboxes directly. It may not if its way of locking them differs from
@@ -32,7 +32,6 @@ class Facts:
     :param needs_own_folder: whether a spoke would take its comm folder for another box's, as it is on no local disk.
     :param folder_obstacle: why the box must not declare that folder its own; ``""`` if it may.
     :param in_pool: whether the box is a host of a login pool.
-    :param supplement: the path of the config's supplement, which linking edits too.
     :param lock: the box's lock manager for its comm folder.
     :param folder_owner: if the box cannot file, the host that has set its comm folder up; ``""`` if unknown.
     :param inbox: ``human.inbox`` in the config.
@@ -48,14 +47,13 @@ class Facts:
     listen: str = ""
     peers: tuple[Peer, ...] = ()
     config: str = ""
-    copy_of: str = ""
+    hub_file: str = ""
     is_set_up: bool = True
     on_own_disk: bool = False
     can_file: bool = True
     needs_own_folder: bool = False
     folder_obstacle: str = ""
     in_pool: bool = False
-    supplement: str = ""
     lock: str = ""
     folder_owner: str = ""
     inbox: str = ""

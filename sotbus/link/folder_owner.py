@@ -17,7 +17,9 @@ from sotbus.comm.lock.holder import name_in_record
 from sotbus.comm.lock.managers import identity_of
 from sotbus.comm.lock.mismatch import IF_GONE, RENEWING
 from sotbus.comm.session.autostart import hosts_set_up
+from sotbus.comm.settings import COMMON_LEAF
 from sotbus.config import documents, loader
+from sotbus.config.migrations import SUPPLEMENT_ENDING
 from sotbus.errors import ConfigError
 from sotbus.machine import mounts
 from sotbus.machine.box import Box
@@ -118,7 +120,7 @@ def find_owner(config_folder: str, *own: str) -> str:
     for path in _other_configs(config_folder, *own):
         host = os.path.basename(path).removesuffix(".toml")
         with suppress(ConfigError):
-            settings = loader.load(path, None, loader.supplement_file(os.environ, host, path))
+            settings = loader.load(path, host)
             if settings.own_folder or (settings.hub or "").lower() == host.lower():
                 return host
     return ""
@@ -128,6 +130,6 @@ def _other_configs(config_folder: str, *own: str) -> list[str]:
     return [
         path
         for path in sorted(glob.glob(os.path.join(glob.escape(config_folder), "*.toml")))
-        if path not in own and os.path.basename(path) != loader.COMMON_LEAF
-        if not path.endswith((".peers.toml", loader.SUPPLEMENT_ENDING))
+        if path not in own and os.path.basename(path) != COMMON_LEAF
+        if not path.endswith((".peers.toml", SUPPLEMENT_ENDING))
     ]

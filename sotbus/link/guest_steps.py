@@ -48,7 +48,7 @@ def _has_hub_elsewhere(owner: str) -> bool:
     """Return whether a host of this home has a hub that does not share the home."""
     path = loader.host_file(os.environ, owner)
     try:
-        hub = loader.load(path, None, loader.supplement_file(os.environ, owner, path)).hub or owner
+        hub = loader.load(path, owner).hub or owner
     except ConfigError:  # linking reports it
         return False
     return hub.lower() not in map(str.lower, (owner, *hosts_set_up(os.path.dirname(path))))

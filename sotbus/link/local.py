@@ -11,8 +11,6 @@ from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from functools import cached_property, partial
 
-import tomli
-
 from sotbus.client.inbox import InboxClient
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.lock.flock import LockTimeoutError
@@ -21,7 +19,7 @@ from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.session import autostart
 from sotbus.comm.session.pool import card_path, members
 from sotbus.comm.settings import HUB, PEER
-from sotbus.config import common_file, documents, editing, key_file, loader, peers, peers_edit, roaming
+from sotbus.config import documents, editing, key_file, loader, peers, peers_edit, roaming
 from sotbus.config.all_boxes import apply_grants
 from sotbus.config.pool_cards import read_card
 from sotbus.errors import ConfigError, SotbusError
@@ -58,9 +56,6 @@ LOCK_WAIT_S = 60.0
 
 POLL_S = 0.1
 
-COPIED = "file"
-"""The marker in :attr:`Memo.added` that means that a link created the box's config file by copying the shared file."""
-
 UNIT, AUTOSTART = "unit", "autostart"
 
 
@@ -78,15 +73,12 @@ class LocalBox:
         self.node = NodeControl(box)
         self.node.client.folder.check_owner()
         host, folder = box.declared_host, loader.config_folder(os.environ)
-        own, self._common = loader.host_file(os.environ, host), f"{folder}/{loader.COMMON_LEAF}"
-        # Even a home on a local disk may be exported to other boxes, so the common file is never changed.
-        self._config = os.environ.get("SOTBUS_CONFIG") or own
-        if self._config == self._common:
+        self._config = self.node.config.own_path
+        if self._config == self.node.config.common_path:
             raise ConfigError(
-                f"cannot change {self._common}, because other boxes may share it",
-                hint=f"copy it to {own} and use that file",
+                f"cannot change {self._config}, because other boxes may share it",
+                hint="set SOT_SELF_HOST to another name",
             )
-        self._supplement = loader.supplement_file(os.environ, host, self._config)
         self._peers = peers.peers_file(folder, host)
         self._key_file = key_file.key_path(self.node.config.node_key_file, folder, host)
         self._card = card_path(folder, host)
@@ -95,6 +87,7 @@ class LocalBox:
         self._was_set_up = self.node.is_recorded
         self._restarted = self._needs_restart = self._has_begun = self._has_new_inbox = False
         self._were_up: set[str] = set()
+        self._notes: list[str] = []
 
     @property
     def memo(self) -> Memo:
@@ -111,7 +104,7 @@ class LocalBox:
     @property
     def _listen_file(self) -> str:
         source = self.node.config.source(("plugin", config_edit.DEFAULT, "listen"))
-        return source.path if source else self._supplement
+        return source.path if source else self._config
 
     @cached_property
     def _key(self) -> key_file.KeyPair:
@@ -144,8 +137,7 @@ class LocalBox:
                 listen=self._listen,
                 peers=self._read_peers(),
                 config=self._config,
-                supplement=self._supplement,
-                copy_of=self._common if config.path == self._common else "",
+                hub_file=config.locate(("topology", "hub"))[0],
                 is_set_up=self._was_set_up,
                 on_own_disk=on_own_disk,
                 can_file=access.can_file,
@@ -296,9 +288,8 @@ class LocalBox:
                 hint=f"set SOT_SELF_HOST={own.host} on that box, or link with --peer",
             )
         plugin = first.via or config_edit.DEFAULT
-        # Other processes refuse a config file with a plugin's table until that plugin is enabled.
-        source = self.node.config.source(("plugin", plugin))
-        is_refused = plugin not in self.node.config.plugins and source and source.path != self.node.config.supplement
+        # Other commands refuse a config with a plugin's table until that plugin is enabled.
+        is_refused = plugin not in self.node.config.plugins and self.node.config.source(("plugin", plugin))
         if not is_refused:
             self._initialise()
         self._begin()
@@ -307,12 +298,11 @@ class LocalBox:
         memo = self.memo
         before = Facts.from_json(self.facts())
         if pinned := addresses.pin_inbox(before, added):
-            self._set_inbox(memo, pinned)
+            self._set_inbox(pinned)
         self._save_link_table(before.peers)  # first, so that no stale grant or mark ever matches a new entry
         replaced = [self._put(peer, memo) for peer in added]
-        self._ensure_config(memo)
         edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=plugin)
-        memo.added = sorted({*memo.added, *editing.edit(self._config, self._supplement, edit)})
+        memo.added = sorted({*memo.added, *editing.edit(self.node.config, edit)})
         self._save_link_table(grants.with_entries(before.peers, added, own.user))
         if listen:
             memo.callers = sorted({*memo.callers, *(peer.name for peer in added)})
@@ -338,7 +328,7 @@ class LocalBox:
                 name, _, node = memo.inbox.partition("@")
                 if old.is_called(node) and self.node.config.human_inbox == memo.inbox:
                     memo.inbox = f"{name}@{peer.name}"
-                    self._set_inbox(memo, memo.inbox)
+                    self._set_inbox(memo.inbox)
         return peers_edit.put(self._peers, peer)
 
     def grant(self, keys: dict[str, str]) -> None:
@@ -367,12 +357,7 @@ class LocalBox:
             grants.save(entries, config)
             roaming.save(roaming.marked_names(entries), config)
 
-        editing.edit(self._config, self._supplement, save)
-
-    def _ensure_config(self, memo: Memo) -> None:
-        if not os.path.lexists(self._config):
-            common_file.copy(self._common, self._config)
-            memo.added.append(COPIED)
+        editing.edit(self.node.config, save)
 
     def remember(self, node: str, ssh: list[str]) -> None:
         """Record the ssh destination and the remote command that reach another spoke of this box's hub."""
@@ -396,12 +381,9 @@ class LocalBox:
         """
         self._begin()
         self._save_key()
-        if not os.path.lexists(self._config):
-            common_file.copy(self._common, self._config)
         memo = self.memo
-        added = editing.edit(self._config, self._supplement, partial(config_edit.add, first, listen))
+        added = editing.edit(self.node.config, partial(config_edit.add, first, listen))
         memo.added = sorted({*memo.added, *added})
-        memo.added = [setting for setting in memo.added if setting != COPIED]  # the node's record names this file
         memo.save(self._memo)
 
     def leave_pool(self, names: Sequence[str]) -> None:
@@ -455,7 +437,6 @@ class LocalBox:
             config_edit.HUB_HOST: any(peer.role != PEER for peer in entries),
             config_edit.LISTEN: any(not peer.address or peer.name in memo.callers for peer in by_default),
             config_edit.FOLDER: any(peer.role == HUB for peer in entries),
-            COPIED: bool(entries),
         }
         if self._in_pool:
             needed |= dict.fromkeys((config_edit.PLUGIN, config_edit.HUB_HOST, config_edit.LISTEN), True)
@@ -463,11 +444,7 @@ class LocalBox:
         # Remove the listen address even if the user set it: the last unlink closes the port.
         if self._listen and not (by_default or self._in_pool):
             unused.add(config_edit.LISTEN)
-        if unused and not os.path.lexists(self._config):
-            common_file.copy(self._common, self._config)
-        editing.edit(self._config, self._supplement, partial(config_edit.remove, unused))
-        if COPIED in unused and os.path.exists(self._common) and _settings(self._config) == _settings(self._common):
-            os.unlink(self._config)
+        editing.edit(self.node.config, partial(config_edit.remove, unused))
         memo.added = sorted(set(memo.added) - unused)
 
     # The person's inbox
@@ -485,7 +462,7 @@ class LocalBox:
         state = inbox_state.read(self.node, memo)
         is_name_taken = state.configured != self.node.config.human_inbox
         if is_name_taken or not state.is_own:
-            self._set_inbox(memo, state.name)
+            self._set_inbox(state.name)
         memo.inbox = memo.own_inbox = ""
         memo.inbox_senders = sorted({*memo.inbox_senders, *senders})
         memo.save(self._memo)
@@ -495,7 +472,7 @@ class LocalBox:
         self._begin()
         memo = self.memo
         memo.inbox, memo.own_inbox = address, inbox_state.read(self.node, memo).name
-        self._set_inbox(memo, address)
+        self._set_inbox(address)
         memo.save(self._memo)
 
     def require_inbox(self, address: str) -> None:
@@ -508,12 +485,11 @@ class LocalBox:
     def _reopen_inbox(self, memo: Memo) -> None:
         """Undo :meth:`point_inbox`, unless the user has changed the setting since."""
         if memo.own_inbox and self.node.config.human_inbox == memo.inbox:
-            self._set_inbox(memo, memo.own_inbox)
+            self._set_inbox(memo.own_inbox)
         memo.inbox = memo.own_inbox = ""
 
-    def _set_inbox(self, memo: Memo, value: str) -> None:
-        self._ensure_config(memo)
-        editing.edit(self._config, self._supplement, lambda config: config.set(("human", "inbox"), value))
+    def _set_inbox(self, value: str) -> None:
+        editing.edit(self.node.config, lambda config: config.set(("human", "inbox"), value))
         self._has_new_inbox = True
         self.node.reload()
 
@@ -527,16 +503,21 @@ class LocalBox:
         self._restarted, self._were_up = True, self._links_up()
         if self._was_set_up:
             self._apply()
-            return [node_steps.LINGER_NOTE] if node_steps.stops_at_logout(self.node) else []
+            if node_steps.stops_at_logout(self.node):
+                self._notes.append(node_steps.LINGER_NOTE)
+            return self._notes
         plan = SetupPlan()
         libraries.install(plan)
         node_steps.install(plan, self.node, [], None)
         for step in plan.steps:
             step.apply()
-        return [*plan.notes, "To connect your coding agents, run 'sotbus setup'."]
+        return [*self._notes, *plan.notes, "To connect your coding agents, run 'sotbus setup'."]
 
-    def refresh(self) -> None:
-        """Make the node use the changed config and peers files if it is running. A stopped node is not started."""
+    def refresh(self) -> list[str]:
+        """Make the node use the changed config and peers files if it is running. A stopped node is not started.
+
+        Return notes for the user.
+        """
         pid = self.node.pid(recorded=True)
         if pid and not self._was_set_up:
             self.node.reload_peers()
@@ -544,6 +525,7 @@ class LocalBox:
             self._apply()
         elif self._was_set_up:
             node_steps.record_config(self.node)
+        return self._notes
 
     def _apply(self) -> None:
         """Reload the node if only its peers have changed, so that mail on its other links goes on; else restart it."""
@@ -649,8 +631,9 @@ class LocalBox:
         self._lock.callback(lock.release)
         self._has_begun = True
         self.node.reload()  # another run may have changed the grants while the user read the plan
+        self._notes += self.node.merge_stored_config()  # it stays merged if the link fails
         # They are restored in reverse order.
-        for path in (self._memo, self._key_file, self._peers, self._supplement, self._config):
+        for path in (self._memo, self._key_file, self._peers, self._config):
             self._undo.callback(_restore, path, _content(path))
 
     def _save_key(self) -> None:
@@ -671,7 +654,3 @@ def _restore(path: str, content: bytes | None) -> None:
         remove_quietly(path)
     elif content != _content(path):
         documents.write_bytes(path, content)
-
-
-def _settings(path: str) -> dict[str, object]:
-    return {key: value for key, value in tomli.loads(documents.read(path)).items() if value != {}}

@@ -358,7 +358,7 @@ class Pairing:
         for side in cut_off:  # first, so that the command can be repeated if this fails
             side.do("keep_inbox", [])
             side.do("commit")
-            side.do("refresh")
+            self._refresh(side)
         by_hand = f"To finish, run 'sotbus unlink --local {here.facts.name}' on {entry.host}."
         if entry.is_colleague:
             by_hand = (
@@ -368,7 +368,7 @@ class Pairing:
             try:
                 side.do("remove", name)
                 side.do("commit")  # the entry stays removed even if the node does not start again
-                side.do("refresh")
+                self._refresh(side)
             except SotbusError as error:
                 error.hint = error.hint if side is here else by_hand
                 raise
@@ -378,6 +378,10 @@ class Pairing:
         if not (entry.public_key or entry.via):  # known by a certificate, which the transport's servers check
             self.say(f"The servers still accept the certificate of {entry.name}.")
             self.say("To revoke it, reload them with the output of 'sotbus config server'.")
+
+    def _refresh(self, side: Side) -> None:
+        for note in side.refresh():
+            self.say(f"- On {side.facts.host}: {note}")
 
     def _reach_senders(self, home: Side, peer: str, there: Side | None) -> Iterator[Side]:
         """Connect to the third boxes that reach the inbox on ``home`` only through ``peer``. Name any that fail.

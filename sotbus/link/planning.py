@@ -290,7 +290,7 @@ def way_out(spoke: Facts) -> str:
         return f"run 'sotbus setup --no-pool' on {spoke.host}"
     if spoke.hub_entry:
         return f"run 'sotbus unlink --local {spoke.hub_entry.name}' on {spoke.host}"
-    return f"delete the key 'hub' from [topology] in {spoke.copy_of or spoke.config} on {spoke.host}"
+    return f"delete the key 'hub' from [topology] in {spoke.hub_file} on {spoke.host}"
 
 
 def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute], hub: Facts | None) -> Facts:

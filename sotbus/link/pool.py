@@ -22,6 +22,7 @@ from sotbus.comm.session.pool import LoginPool, card_path, cards_folder, members
 from sotbus.comm.settings import GUEST, HUB
 from sotbus.config import documents, editing, key_file, loader, peers, variables
 from sotbus.config.config_file import value_at
+from sotbus.config.migrations import supplement_of
 from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer
 from sotbus.config.pool_cards import read_card, trust_members
@@ -38,7 +39,7 @@ from sotbus.node.store.database import make_folder, network_mount
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 from sotbus.resolve.nodes import KnownNode, select
-from sotbus.setup import node_steps, systemd
+from sotbus.setup import config_migrations, node_steps, systemd
 from sotbus.setup.control import START_S, NodeControl
 from sotbus.setup.plan import SetupPlan
 
@@ -157,39 +158,41 @@ def _copy_variables(node: NodeControl, pool: LoginPool) -> None:
 
 
 def _copy_config(node: NodeControl, pool: LoginPool, *, needs_state: bool) -> None:
-    """Write this host's config and supplement: the first host's settings, and its own that concern only itself."""
+    """Write this host's config file: the settings in the first host's, and its own that concern only itself."""
     host = node.box.declared_host
-    sources, paths = _config_files(pool.first), _config_files(host)
-    first, own = loader.load(sources[0], None, sources[1]), [documents.load(path) for path in paths]
-    transports = _transports({*first.plugins, *(name for file in own for name in file.get("plugins", ()))}, host)
-    new = [documents.load(source) for source in sources]
-    for copy, kept, default_plugins in zip(new, own, (loader.DEFAULT_PLUGINS, ()), strict=True):
-        for keys in (*HOST_KEYS, *(("plugin", name) for name in transports)):
-            documents.discard(copy, keys)
-            if (value := value_at(kept, keys)) is not None:
-                documents.put(copy, keys, value)
-        plugins = [name for name in copy.pop("plugins", default_plugins) if name not in transports]
-        plugins += [name for name in kept.get("plugins", ()) if name in transports]
-        copy |= {"plugins": plugins} if tuple(plugins) != default_plugins else {}
-    config = editing.ConfigEdit(*new)
+    node.merge_stored_config()
+    first, path = _host_config(pool.first), loader.host_file(os.environ, host)
+    kept = documents.load(path)
+    copy = documents.load(first.own_path)
+    config_migrations.add_supplement(first, copy)
+    kept_plugins = [*kept.get("plugins", ()), *kept.get("extra_plugins", ())]
+    transports = _transports({*first.plugins, *kept_plugins}, host)
+    for keys in (*HOST_KEYS, *(("plugin", name) for name in transports)):
+        documents.discard(copy, keys)
+    config = editing.ConfigEdit(copy, documents.load(first.common_path))
+    for name in transports:
+        config.disable(name)
+        if name in kept_plugins:
+            config.enable(name)
+    for keys in (*HOST_KEYS, *(("plugin", name) for name in transports)):
+        if (value := value_at(kept, keys)) is not None:
+            config.set(keys, value)
     if "@" not in (inbox := first.human_inbox):  # one inbox, wherever the person logs in next
         config.set(("human", "inbox"), f"{inbox}@{OwnNode.of(first, pool.first).name}")
-    if needs_state and not config.get(("node", "state")):
+    if needs_state and not config.get_own(("node", "state")):
         make_folder(state := _choose_state(node, first))
         config.set(("node", "state"), state)
     if not node.box.machine_id:
         config.set(("box", "machine_id"), os.urandom(16).hex())
     node.record.enrolled = True
     node.record.save()
-    # The config file comes last, since commands that wait for the enrolment read both once it exists.
-    for source, path, copy, kept in reversed(list(zip(sources, paths, new, own, strict=True))):
-        if copy != kept or not os.path.lexists(path):
-            documents.write(path, HEADER.format(source=os.path.basename(source)) + tomlkit.dumps(copy))
+    if copy != kept or not os.path.lexists(path):
+        documents.write(path, HEADER.format(source=os.path.basename(first.own_path)) + tomlkit.dumps(copy))
     node.reload()
 
 
-def _config_files(host: str) -> tuple[str, str]:
-    return loader.host_file(os.environ, host), loader.supplement_file(os.environ, host)
+def _host_config(host: str) -> loader.Config:
+    return loader.load(loader.host_file(os.environ, host), host)
 
 
 def _transports(names: Collection[str], host: str) -> list[str]:
@@ -270,7 +273,8 @@ def prepare_start(box: Box) -> None:
     listen = _configured_listen(node)
     if listen and node.client.topology.names(box.declared_host) and can_move(listen) and _is_taken(listen):
         moved = probes.free_listen(host=endpoints.split(listen)[0])
-        editing.edit(node.config.path or "", node.config.supplement or "", partial(config_edit.add, "", moved))
+        node.merge_stored_config()
+        editing.edit(node.config, partial(config_edit.add, "", moved))
         node.reload()
     write_card(node)
     trust_members(config_folder(), box.declared_host)  # another host may have replaced a leaked key meanwhile
@@ -329,9 +333,11 @@ def _stop_following(host: str, nodes: Collection[str]) -> None:
             config.set(("human", "inbox"), name)
 
     header = re.escape(HEADER).replace(re.escape("{source}"), r"\S+")
-    for path in filter(os.path.lexists, _config_files(host)):
-        documents.write(path, re.sub(header, "", documents.read(path)))
-    editing.edit(*_config_files(host), change)
+    stored = _host_config(host)
+    config_migrations.merge(stored)
+    if os.path.lexists(stored.own_path):
+        documents.write(stored.own_path, re.sub(header, "", documents.read(stored.own_path)))
+    editing.edit(stored, change)
 
 
 def _delete_setup(host: str, unit: str) -> None:
@@ -341,7 +347,8 @@ def _delete_setup(host: str, unit: str) -> None:
     trusted, memo = peers.peers_file(folder, host), memo_path(os.environ, host)
     locks = (f"{path}.lock" for path in (trusted, memo))
     of_setup = (record, autostart.stop_marker(record), variables.variables_file(record))
-    for path in (*of_setup, *_config_files(host), trusted, memo, *locks):
+    config = loader.host_file(os.environ, host)
+    for path in (*of_setup, config, supplement_of(config), trusted, memo, *locks):
         remove_quietly(path)
     remove_quietly(key_file.key_path(None, folder, host))
     remove_quietly(card_path(folder, host))  # last: its node then checks whether the record is gone too

@@ -36,8 +36,8 @@ def renew(host: str, record: SetupRecord) -> None:
 def _stamp(pool: LoginPool) -> str:
     """Return a hash of all that a host gets when it enrols, so that a setup that changes nothing disturbs no host."""
     first = (os.environ, pool.first)
-    files = (loader.host_file(*first), loader.supplement_file(*first))
+    config = loader.load(loader.host_file(*first), pool.first, may_be_missing=True)
     saved = variables.read(loader.setup_record(*first))
     home = json.dumps(pool.node["environ"].get("HOME", "~")).strip('"')  # hosts may have it at different paths
     fields = vars(pool) | {"stamp": "", "node": json.dumps(pool.node | {"place": {}}).replace(home, "~")}
-    return launch.fingerprint([fields, saved], filter(os.path.exists, files))
+    return launch.fingerprint([fields, saved], config)

@@ -137,8 +137,7 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
 
 def _box_rows(box: Facts, inbox: Sequence[str]) -> Iterator[tuple[str, str]]:
     yield from (("" if number else "inbox", line) for number, line in enumerate(inbox))
-    copy = f" (a new copy of {box.copy_of}, which this host will stop reading)" if box.copy_of else ""
-    yield "config", f"{box.config}{copy}{f', and {box.supplement}' if box.supplement else ''}"
+    yield "config", box.config
     yield (
         "node",
         "reload it, or restart it if its config changes"

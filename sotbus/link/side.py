@@ -91,6 +91,9 @@ class Side:
     def restart(self) -> list[str]:
         return list(self._ask(lambda value: convert(list[str], value), "restart"))
 
+    def refresh(self) -> list[str]:
+        return list(self._ask(lambda value: convert(list[str], value), "refresh"))
+
     def round_trip(self, name: str, wait_s: float) -> float:
         return float(self._ask(lambda value: float(convert(float, value)), "round_trip", name, wait_s))
 

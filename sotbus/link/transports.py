@@ -50,9 +50,9 @@ def _require_table(name: str, plugins: Plugins, config: Config, host: str) -> No
     if kind is None or not (missing := missing_keys(table, kind)):
         return
     lines = ", ".join(f"{key} = <{expected}>" for key, expected in missing.items())
-    where = f"under {header} in {source.path}" if source else f"under a new header {header} in {config.supplement}"
+    where = f"under {header} in {source.path}" if source else f"under a new header {header} in {config.own_path}"
     raise ConfigError(
         f"the plugin {quoted(name)} lacks required settings on {host}; nothing was changed",
-        hint=f"on {host}, write {lines} {where}. Each of the two boxes needs its own table; 'sotbus link' adds the "
-        "plugin to 'plugins'",
+        hint=f"on {host}, write {lines} {where}. Each of the two boxes needs its own table; 'sotbus link' then "
+        "enables the plugin",
     )

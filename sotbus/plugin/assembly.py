@@ -65,8 +65,8 @@ def assemble(
         return [peer.role for peer in peers.read(peers_path())]
 
     def reread() -> None:
-        if configuration.find(environ, box.declared_host) != config.path:
-            own = configuration.load_own(environ, box.declared_host, cached=True)
+        own = configuration.load_own(environ, box.declared_host, lenient=True)
+        if own.path != config.path:
             new = assemble(box, environ, own, notify, Client, report)
             vars(settings).update(vars(new.settings), reread=lambda: None)
             for name in Topology.__slots__:
@@ -74,7 +74,7 @@ def assemble(
 
     # A program may pass a config file that the environment does not select.
     own = configuration.host_file(environ, box.declared_host)
-    settings.may_enrol = config.path in (None, own, f"{os.path.dirname(own)}/{configuration.COMMON_LEAF}")
+    settings.may_enrol = config.path is None or config.own_path == own
     settings.config_path, settings.reread, settings.peer_roles = config.path, reread, peer_roles
     return kind(folder, box, environ, settings=settings, notify=notify, topology=topology, has_others=has_others)
 

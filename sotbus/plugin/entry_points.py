@@ -91,7 +91,7 @@ def cached_entry_points(wanted: Collection[str], folder: str, host: str) -> list
 
     cache = DocumentCache(folder, cache_name("entry-points", host))
     distributions = installed_versions()
-    key = ascii(distributions).encode()
+    key = ascii(distributions)
     try:
         kept = cache.read(key) or {}
         points = [EntryPoint(*map(str, fields)) for fields in kept["points"]]
@@ -103,7 +103,7 @@ def cached_entry_points(wanted: Collection[str], folder: str, host: str) -> list
     # Read before the scan, so that an installation during the scan invalidates its result.
     declared = {path: text for path, _ in distributions if f"[{GROUP}" in (text := _declared(path))}
     points = entry_points()
-    cache.write(key, {"declared": declared, "points": [[*vars(point).values()] for point in points]}, lambda _: False)
+    cache.write(key, {"declared": declared, "points": [[*vars(point).values()] for point in points]})
     return points
 
 
@@ -162,7 +162,7 @@ def not_installed(name: str, installed: list[EntryPoint]) -> PluginError:
     guess = f" (did you mean {meant!r}?)" if (meant := similar_name(name, known)) else ""
     return PluginError(
         f"plugin {name!r} is not installed{guess}; installed plugins: {', '.join(known) or 'none'}",
-        hint=f"install its package ({plugin_hint()}), or remove it from 'plugins' in the config or its supplement",
+        hint=f"install its package ({plugin_hint()}), or remove it from the config's 'plugins' or 'extra_plugins'",
     )
 
 

@@ -37,7 +37,7 @@ def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Call
 
     others = [name for name in plugins if name not in BUNDLED_PLUGINS]
     cache = DocumentCache(cache_folder, cache_name("harnesses", host))
-    key = ascii((table.__file__, table.BUNDLED, others, installed_versions() if others else None)).encode()
+    key = ascii((table.__file__, table.BUNDLED, others, installed_versions() if others else None))
     try:
         kept = cache.read(key) if cache_folder else None
         if kept is not None and all(_version(path) == version for path, version in kept["sources"].items()):
@@ -48,7 +48,7 @@ def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Call
     found, is_complete = _collect(others)
     _use(found, report)
     if is_complete and cache_folder:
-        cache.write(key, found, lambda _: False)
+        cache.write(key, found)
 
 
 def _use(document: Mapping[str, Any], report: Callable[[SotbusError], object]) -> None:
@@ -139,7 +139,7 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHar
     from sotbus.plugin.manager import Plugins
     from sotbus.text import quoted
 
-    config = loader.load_own(environ, Box.here(environ).declared_host)
+    config = loader.load_own(environ, Box.here(environ).declared_host, lenient=True)
     errors: list[SotbusError] = []
     for _, harness in Plugins.configured(config, errors.append, if_installed=True).harnesses():
         if harness.name == name:
@@ -148,7 +148,7 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHar
         raise errors[0]
     raise PluginError(
         f"no loaded plugin provides the harness {quoted(name)}",
-        hint=f"add its plugin to 'plugins' in {config.supplement}",
+        hint=f"add its plugin to 'extra_plugins' in {config.own_path}",
     )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from collections.abc import Callable, Container, Coroutine, Iterable, Iterator, Mapping, Set
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
@@ -186,6 +187,16 @@ class Plugins:
         plugins.require_settings(config)
         return plugins
 
+    @classmethod
+    def find_ignored(cls, config: Config) -> list[Problem]:
+        """Return the unknown keys that a config tolerates, also those in the tables of the plugins that load."""
+        plugins = cls(lambda _: None)
+        for name in config.plugin_tables.keys() & config.plugins:
+            with suppress(PluginError):  # whoever needs the plugin reports it
+                plugins.add_installed(name)
+        plugins.read_settings(config)
+        return sorted([*config.ignored, *plugins.ignored], key=Problem.position)
+
     def require_settings(self, config: Config) -> None:
         """Call :meth:`read_settings`. *Errors*: ConfigError for the first problem."""
         for problems in self.read_settings(config).values():
@@ -194,7 +205,7 @@ class Plugins:
     def read_settings(self, config: Config) -> dict[str, list[Problem]]:
         """Parse each loaded plugin's table in the config into ``settings``. Return the problems found.
 
-        Unknown keys in the config's supplement are no problems, and are described in ``ignored``.
+        Unknown keys that the config tolerates are no problems, and are described in ``ignored``.
         """
         types = self.settings_types()
         problems = {}

@@ -24,7 +24,7 @@ from sotbus.machine.runtime_folder import lock_path, peer_credentials
 from sotbus.machine.terminals import wait_until
 from sotbus.node.sockets.node_lock import is_locked, read_running
 from sotbus.plugin.assembly import assemble
-from sotbus.setup import systemd
+from sotbus.setup import config_migrations, systemd
 from sotbus.setup.record import SetupRecord
 from sotbus.wire.operations import StatusRequest
 
@@ -55,8 +55,15 @@ class NodeControl:
 
     def reload(self) -> None:
         """Read the config again."""
-        self.config = loader.load_own(os.environ, self.box.declared_host, cached=True, may_be_missing=True)
+        self.config = loader.load_own(os.environ, self.box.declared_host, may_be_missing=True)
         self.client = assemble(self.box, os.environ, self.config, lambda _: None, Client)
+
+    def merge_stored_config(self) -> list[str]:
+        """Prepare the config for an edit (:func:`sotbus.setup.config_migrations.merge`). Return notes for the user."""
+        notes = config_migrations.merge(self.config)
+        if notes:
+            self.reload()
+        return notes
 
     @property
     def is_recorded(self) -> bool:

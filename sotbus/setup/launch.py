@@ -5,17 +5,14 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from sotbus.config import documents
-from sotbus.config.loader import supplement_file
+from sotbus.config.loader import Config
 from sotbus.files import read_whole
 from sotbus.machine import harnesses, installation
-from sotbus.machine.box import Box
 from sotbus.plugin.entry_points import entry_points
 
 INHERITED = (
@@ -39,7 +36,7 @@ FINGERPRINT = "SOTBUS_FINGERPRINT"
 
 
 def describe(
-    environ: Mapping[str, str], config: str, comm_home: str, state: str, renewed: Sequence[str] = ()
+    environ: Mapping[str, str], config: Config, comm_home: str, state: str, renewed: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Return how to start the node: a dict of its ``command``, its ``environ`` and its ``state`` folder.
 
@@ -48,11 +45,13 @@ def describe(
 
     *Errors*: OSError.
     """
-    own = inherited(environ, renewed) | {"SOTBUS_CONFIG": os.path.abspath(config), "SOT_COMM_HOME": comm_home}
+    own = inherited(environ, renewed) | {
+        "SOTBUS_CONFIG": os.path.abspath(config.path or config.own_path),
+        "SOT_COMM_HOME": comm_home,
+    }
     launch = {"command": installation.command(), "environ": own, "state": state}
     launch |= {"renewed": list(renewed)} if renewed else {}
-    supplement = supplement_file(environ, Box.here(environ).declared_host, config)
-    own[FINGERPRINT] = fingerprint(launch, [config, *filter(os.path.exists, [supplement])])
+    own[FINGERPRINT] = fingerprint(launch, config)
     return launch
 
 
@@ -65,23 +64,16 @@ def inherited(environ: Mapping[str, str], renewed: Sequence[str]) -> dict[str, s
     return {name: environ[name] for name in names if environ.get(name)} | {"PATH": path}
 
 
-def fingerprint(value: object, files: Iterable[str]) -> str:
-    """Return a hash of a JSON value, the content of config files, and the installed code. *Errors*: OSError."""
-    digest = hashlib.sha256(json.dumps(value).encode())
-    for file in files:
-        digest.update(_read_settings(file))
+def fingerprint(value: object, config: Config) -> str:
+    """Return a hash of a JSON value, the settings in a config's files, and the installed code. *Errors*: OSError.
+
+    It leaves out ``[link]``. A reload applies that table, so a new colleague restarts no node.
+    """
+    settings = [{name: item for name, item in file.document.items() if name != "link"} for file in config.files]
+    digest = hashlib.sha256(json.dumps([value, *filter(None, settings)], default=str).encode())
     for path in _source_files():
         digest.update(read_whole(path))
     return digest.hexdigest()[:16]
-
-
-def _read_settings(path: str) -> bytes:
-    """Read a config file without ``[link]``. A reload applies that table, so a new colleague restarts no node."""
-    content = read_whole(path)
-    with suppress(ValueError):  # the node reports an invalid file
-        text = documents.edit_toml(content.decode("utf-8-sig"), lambda settings: settings.pop("link", None))[0]
-        return "\n".join(filter(None, text.splitlines())).encode()
-    return content
 
 
 def _source_files() -> list[Path]:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from sotbus.comm.folder import Folder, remove_quietly
 from sotbus.comm.mailbox.state_folder import open_work_path, state_path
 from sotbus.comm.session.autostart import stop_marker
-from sotbus.config import common_file, editing, key_file, loader, peers, variables
+from sotbus.config import editing, key_file, loader, peers, variables
 from sotbus.config.node_name import own_user
 from sotbus.config.schema import DEFAULT_TRANSPORT
 from sotbus.errors import ConfigError, PluginError
@@ -25,7 +25,7 @@ from sotbus.node.store.database import check_folder, make_folder, network_mount,
 from sotbus.plugin.entry_points import require_installed
 from sotbus.plugin.harnesses import is_configured
 from sotbus.plugin.manager import Plugins
-from sotbus.setup import batch_systems, drop_ins, inbox_name, launch, node_variables, systemd
+from sotbus.setup import batch_systems, config_migrations, drop_ins, inbox_name, launch, node_variables, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan, SetupStep
 
@@ -92,7 +92,7 @@ def install(
             hint="unset it; to change the node's socket, set node.socket in the config",
         )
     require_installed(node.config.plugins)  # or the running node would be stopped, and none could start
-    shared = network_mount(loader.config_folder(os.environ), node.box.mountinfo()) is not None
+    _plan_merge(plan, node)
     unit = systemd.unit_path(os.environ) if node.record.systemd else ""
     environ = _node_environ(node)
     keys: dict[str, object] = {}
@@ -111,7 +111,7 @@ def install(
     if inbox == node.config.human_inbox:
         inbox = None
     if keys or inbox or plugins or any(tables.values()) or clusters is not None:
-        _plan_config(plan, node, shared, _Changes(keys, inbox, tables, plugins, clusters))
+        _plan_config(plan, node, _Changes(keys, inbox, tables, plugins, clusters))
     _plan_first_key(plan, node)
     if before_start:
         plan.steps.append(before_start)
@@ -135,7 +135,7 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
     record = node.record
     if not record.node:
         return
-    config = record.node["environ"]["SOTBUS_CONFIG"]
+    config = loader.load(record.node["environ"]["SOTBUS_CONFIG"], node.box.declared_host, may_be_missing=True)
 
     def stop() -> str:
         node.stop(recorded=True)
@@ -145,30 +145,28 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
         remove_quietly(open_work_path(Folder(record.node["environ"]["SOT_COMM_HOME"]), node.box.declared_host))
         return "stopped"
 
-    def restore(settings: editing.ConfigEdit) -> str:
+    def withdraw(settings: editing.ConfigEdit) -> None:
         for key, before in record.replaced.items():
             if before is None:
                 settings.discard(("node", key), keep_table=True)
-            elif settings.get(("node", key)) is not None:
+            elif settings.get_own(("node", key)) is not None:
                 settings.set(("node", key), before)
         for key, value in record.defaults.items():
             settings.withdraw(tuple(key.split(".")), value, keep_table=True)
         batch_systems.undo(settings, record)
         for table in (*record.default_tables, *(["node"] if record.added_table else [])):
-            if settings.config.get(table) == {}:
-                del settings.config[table]
+            settings.withdraw((table,), {})
         for name in record.plugins:
             settings.disable(name)
-        if record.added_plugin_list:
-            settings.discard_default_plugins()
+
+    def restore() -> str:
+        config_migrations.merge(config)
+        editing.edit(config, withdraw)
         return "restored"
 
     deletes = record.unit and not systemd.is_foreign(record.unit)
     plan.add("node", f"stop the node, and delete {record.unit}" if deletes else "stop the node", stop)
-    supplement = loader.supplement_file(os.environ, node.box.declared_host, config)
-    files = f"{config} and {supplement}" if os.path.lexists(supplement) else config
-    undo = partial(editing.edit, config, supplement, restore)
-    plan.add("config", f"remove the settings and plugins that setup added to {files}", undo)
+    plan.add("config", f"remove the settings and plugins that setup added to {config.own_path}", restore)
     plan.notes.append(f"Your mail stays in {record.node['environ']['SOT_COMM_HOME']} and {record.node['state']}.")
 
 
@@ -184,7 +182,7 @@ def is_current(node: NodeControl) -> bool:
     node.reload()
     pid, saved = node.pid(recorded=True), node.record.node
     environ, renewed = saved["environ"], plugin_variables(node.config)
-    wanted = launch.describe(environ, node.config.path or "", environ["SOT_COMM_HOME"], saved["state"], renewed)
+    wanted = launch.describe(environ, node.config, environ["SOT_COMM_HOME"], saved["state"], renewed)
     return bool(pid and environ_at_start(pid).get(launch.FINGERPRINT) == wanted["environ"][launch.FINGERPRINT])
 
 
@@ -205,7 +203,7 @@ def record_config(node: NodeControl) -> None:
     variables.write(record.path, values := node_variables.choose(record, renewed))
     environ = record.node["environ"] | values
     home, state = environ["SOT_COMM_HOME"], record.node["state"]
-    record.node = record.node | launch.describe(environ, node.config.path or "", home, state, renewed)
+    record.node = record.node | launch.describe(environ, node.config, home, state, renewed)
     if not renewed:
         record.node.pop("renewed", None)
     record.save()
@@ -273,38 +271,29 @@ def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], w
     return wanted
 
 
-def _config_path(node: NodeControl, shared: bool) -> str:
-    """Return the config file that setup should edit.
+def _plan_merge(plan: SetupPlan, node: NodeControl) -> None:
+    """Add the step that brings stored config files into today's form, if they need it."""
 
-    Normally this is the file that is in effect. But if several machines share the home folder and that file is common
-    to all of them, return the path of this machine's own config file, so that the others are not affected.
-    """
-    own = loader.host_file(os.environ, node.box.declared_host)
-    way, path = loader.found(os.environ, node.box.declared_host) or (loader.HOST_FILE, own)
-    return own if shared and way == loader.COMMON_FILE else path
+    def merge() -> str:
+        node.merge_stored_config()
+        return "merged"
 
-
-def _plan_config(plan: SetupPlan, node: NodeControl, shared: bool, changes: _Changes) -> None:
-    """Add the step that changes the config file and its supplement. It shows each change under its file."""
-    in_config: list[str] = []
-    in_supplement: list[str] = []
-    for keys, _, line in changes.settings():
-        (in_config if editing.belongs_in_config(node.config, keys) else in_supplement).append(line)
-    in_supplement += [f'add "{name}" to plugins' for name in changes.plugins]
-    path, lines = _config_path(node, shared and bool(in_config)), []
-    if in_config:
-        copy = f", a new copy of {node.config.path} for this host" if node.config.path not in (None, path) else ""
-        lines += [f"in {path}{copy}:", *in_config]
-    if in_supplement:
-        lines += [f"{'and ' if in_config else ''}in {node.config.supplement}:", *in_supplement]
-    plan.add("config", lines[0], partial(_configure, node, shared and bool(in_config), changes), lines[1:])
+    if lines := config_migrations.describe(node.config):
+        plan.add("config", lines[0], merge, lines[1:])
 
 
-def _configure(node: NodeControl, shared: bool, changes: _Changes) -> str:
+def _plan_config(plan: SetupPlan, node: NodeControl, changes: _Changes) -> None:
+    """Add the step that changes this host's config file."""
+    lines = [line for _, _, line in changes.settings()]
+    lines += [f'add "{name}" to extra_plugins' for name in changes.plugins]
+    plan.add("config", f"in {node.config.own_path}:", partial(_configure, node, changes), lines)
+
+
+def _configure(node: NodeControl, changes: _Changes) -> str:
     def change(config: editing.ConfigEdit) -> None:
         # --remove restores only this key of [node]. It keeps node.state, because that folder holds mail.
         if "autostart" in changes.node:
-            record.replaced.setdefault("autostart", config.get(("node", "autostart")))
+            record.replaced.setdefault("autostart", config.get_own(("node", "autostart")))
         record.save()
         for keys, value, _ in changes.settings():
             if value is None:
@@ -316,9 +305,7 @@ def _configure(node: NodeControl, shared: bool, changes: _Changes) -> str:
 
     if "state" in changes.node:
         make_folder(str(changes.node["state"]))
-    record, path = node.record, _config_path(node, shared)
-    if node.config.path and not os.path.lexists(path):
-        common_file.copy(node.config.path, path)
+    record = node.record
     if changes.inbox:
         record.defaults[INBOX] = changes.inbox
     record.plugins = sorted({*record.plugins, *changes.plugins})
@@ -327,7 +314,7 @@ def _configure(node: NodeControl, shared: bool, changes: _Changes) -> str:
         record.clusters = [
             name for name in changes.clusters if name in record.clusters or name not in node.config.clusters
         ]
-    editing.edit(path, loader.supplement_file(os.environ, node.box.declared_host, path), change)
+    editing.edit(node.config, change)
     return "updated"
 
 
@@ -353,12 +340,12 @@ def _plan_first_key(plan: SetupPlan, node: NodeControl) -> None:
 
 
 def _run(node: NodeControl, environ: Mapping[str, str], unit: str, has_new_settings: bool) -> str:
-    with suppress(OSError):  # without this folder every command would parse the config
+    with suppress(OSError):  # without this folder every hook would load the plugins
         os.makedirs(loader.cache_folder(os.environ), 0o700, exist_ok=True)
     node.reload()
     record, state = node.record, state_path(environ, node.config.node_state)
     values = node_variables.choose(record, renewed := plugin_variables(node.config))
-    wanted = launch.describe(values | dict(environ), node.config.path or "", node.client.folder.root, state, renewed)
+    wanted = launch.describe(values | dict(environ), node.config, node.client.folder.root, state, renewed)
     pid = node.pid(recorded=True)
     running = environ_at_start(pid).get(launch.FINGERPRINT) if pid else None
     is_same = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from typing import Any, Protocol, cast
 
 import trio
@@ -23,7 +22,7 @@ from sotbus.node.notify.switch import NOTIFY_PLUGIN
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 from sotbus.plugin.protocols import BoxFacts, Notification
-from sotbus.setup import node_steps
+from sotbus.setup import config_migrations, node_steps
 from sotbus.setup.control import START_S, NodeControl
 from sotbus.wire.operations import NotifyRequest
 
@@ -92,7 +91,7 @@ class NotifierSetup:
         before = self._read()
         self._write(after := self.urls.add(before, url))
         try:
-            self._switch(self._host, self._node.config, is_on=True)
+            self._switch(self._node.config, is_on=True)
         except (SotbusError, OSError):
             self._write(before)
             raise
@@ -101,7 +100,7 @@ class NotifierSetup:
         for host, config in self._find_siblings().items():
             with self._noting(host):
                 self._share_variables(host)
-                self._switch(host, config, is_on=True)
+                self._switch(config, is_on=True)
                 self.shared_with.append(OwnNode.of(config, host).name)
         return after != before
 
@@ -110,15 +109,15 @@ class NotifierSetup:
         before, siblings = self._read(), self._find_siblings()
         after = self.urls.remove(before, url)
         if is_last := not self.urls.find(after):
-            self._switch(self._host, self._node.config, is_on=False)
+            self._switch(self._node.config, is_on=False)
         for host, config in siblings.items():
             with self._noting(host):
                 if is_last:
-                    self._switch(host, config, is_on=False)
+                    self._switch(config, is_on=False)
                 self.shared_with.append(OwnNode.of(config, host).name)
         if after != before:
             self._write(after)
-        if is_last:
+        if is_last and NOTIFY_PLUGIN not in self._node.config.reread().plugins:
             with self._noting(self._host):
                 self._update_node(is_on=False)
         return after != before
@@ -184,14 +183,17 @@ class NotifierSetup:
             if values != saved:
                 variables.write(record, values)
 
-    def _switch(self, host: str, config: loader.Config, *, is_on: bool) -> None:
-        edit = partial(editing.edit, config.path or loader.host_file(os.environ, host), config.supplement or "")
+    def _switch(self, config: loader.Config, *, is_on: bool) -> None:
+        self.notes += config_migrations.merge(config)
         if is_on:
-            edit(lambda settings: settings.enable(NOTIFY_PLUGIN))
+            editing.edit(config, lambda settings: settings.enable(NOTIFY_PLUGIN))
             return
-        edit(_disable)
-        if config.plugin_tables.get(NOTIFY_PLUGIN):
-            self.notes.append(f"Removed [plugin.{NOTIFY_PLUGIN}] from {config.locate((PLUGIN, NOTIFY_PLUGIN))[0]}.")
+        editing.edit(config, _disable)
+        rest = config.reread()
+        if NOTIFY_PLUGIN in rest.plugins:
+            self.notes.append(f"The plugin {NOTIFY_PLUGIN} stays enabled in {rest.locate_plugin(NOTIFY_PLUGIN)[0]}.")
+        elif config.plugin_tables.get(NOTIFY_PLUGIN):
+            self.notes.append(f"Removed [plugin.{NOTIFY_PLUGIN}] from {config.own_path}.")
 
     def _update_node(self, *, is_on: bool) -> None:
         """Make this host's node follow the settings.
@@ -229,8 +231,7 @@ class NotifierSetup:
 
 def _disable(settings: editing.ConfigEdit) -> None:
     settings.discard((PLUGIN, NOTIFY_PLUGIN))  # a table without its plugin is an error
-    if not settings.disable(NOTIFY_PLUGIN):  # both files may list it
-        settings.disable(NOTIFY_PLUGIN)
+    settings.disable(NOTIFY_PLUGIN)
 
 
 def _raise(error: SotbusError) -> None:

@@ -20,7 +20,6 @@ class SetupRecord:
     :param unit: the path of the node's systemd unit.
     :param link: the target of the symlink that setup made in ``~/.local/bin``.
     :param plugins: the plugins added to the config.
-    :param added_plugin_list: whether setup added the key ``plugins`` to the config file.
     :param plugin_settings: the settings written to the tables of scheduler plugins, by plugin.
     :param clusters: the clusters added by ``--cluster``.
     :param defaults: the settings added in place of built-in defaults, such as ``human.inbox``, by dotted key.
@@ -40,7 +39,6 @@ class SetupRecord:
     unit: str = ""
     link: str = ""
     plugins: list[str] = field(default_factory=list)
-    added_plugin_list: bool = False
     plugin_settings: dict[str, dict[str, str]] = field(default_factory=dict)
     clusters: list[str] = field(default_factory=list)
     defaults: dict[str, Any] = field(default_factory=dict)

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import NodeClient
+from sotbus.comm.settings import COMMON_LEAF
 from sotbus.config import loader
 from sotbus.errors import ConfigError, NeedsNode
 from sotbus.machine import system
@@ -121,17 +122,14 @@ def _make_folders(root: str, host: str) -> PrivateBus:
 
 def _write_config(bus: PrivateBus, settings: str) -> None:
     """Write the caller's settings, and the defaults that they override. *Errors*: ConfigError."""
-    path = Path(bus.config)
-    path.write_text(settings, encoding="utf-8")
+    Path(bus.config).write_text(settings, encoding="utf-8")
     config = loader.load(bus.config)
     for key in PLACES:
         if config.source(tuple(key.split("."))):
             raise ConfigError(f"a private bus chooses its own {key}", hint="remove that key from the settings")
-    if "plugins" not in config.given:  # a supplement can only add plugins
-        path.write_text(f"plugins = {list(PLUGINS)}\n{settings}", encoding="utf-8")
     machine_id = os.urandom(16).hex()  # used only where the system has none, as in many containers
-    supplement = Path(loader.supplement_file(_variables(bus), bus.host))
-    supplement.write_text(f'box.machine_id = "{machine_id}"\n', encoding="utf-8")
+    common = Path(bus.config).with_name(COMMON_LEAF)
+    common.write_text(f'plugins = {list(PLUGINS)}\nbox.machine_id = "{machine_id}"\n', encoding="utf-8")
 
 
 def _variables(bus: PrivateBus) -> dict[str, str]:

@@ -161,7 +161,6 @@ class Box:
         return path
 
     def reconfigure(self, text):
-        self.config.with_suffix(".supplement.toml").unlink(missing_ok=True)
         self.config.write_text(f"{text}\n[node]\nautostart = true\n")
         self.sotbus("node", "restart")
 

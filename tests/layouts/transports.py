@@ -38,7 +38,7 @@ class OverTransport(People):
         for hub, other in itertools.permutations(SPOKES):
             self._trust(shells, hub, other, f"--allow {TALK} --no-view")
             grant = f'[link.all_boxes]\n"{other}" = ""'
-            shells[hub].write(f".config/sotbus/{shells[hub].box.name}.supplement.toml", grant)
+            shells[hub].write(".config/sotbus/config.toml", grant)
         self.start(shells)
         for shell in shells.values():
             shell.run(SETUP)

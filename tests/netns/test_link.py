@@ -194,7 +194,7 @@ def test_two_boxes_on_one_home(network):
     assert (roles(desk), roles(gpu)) == ({"ann.gpu": "hub"}, {"ann.desk": "guest"})
     files = desk.files()
     assert files.pop("config.toml") == shared
-    kinds = ("toml", "supplement.toml", "peers.toml", "key")
+    kinds = ("toml", "peers.toml", "key")
     assert set(files) == {f"{host}.{kind}" for host in ("desk", "gpu") for kind in kinds}
     exchange_mail(desk, gpu, "{host}@{user}.{host}")
     for shell in (desk, gpu):

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from netns.boxes import wait_until
-from support.config_files import load_config, supplement_of
+from support.config_files import load_config
 from support.keeper import kill_both
 from support.pool_agent import agent_command
 
@@ -178,7 +178,7 @@ def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network
         wait_for_link(first, host)
     assert "linked through the login pool" in first.run("sotbus unlink node1 --yes", 1)
 
-    first.run("sed -i 's/^budget = 30/budget = 7/' ~/.config/sotbus/gpu.supplement.toml")
+    first.run("sed -i '1i wake.budget = 7' ~/.config/sotbus/gpu.toml; sed -i '/^.wake.$/d' ~/.config/sotbus/gpu.toml")
     assert "'gpu,node*,d?sk'" in second.run("sotbus setup --yes").replace('"', "'")
     assert load_config(second.config).wake_budget == 7
 
@@ -197,7 +197,7 @@ def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network
     assert "@HANDLE" in outside.run("SLURM_JOB_ID=7 sotbus send --from job human done", 1)
     second.run("sotbus node restart")
     assert "gets an inbox of its own" in second.run("sotbus setup --yes --no-pool")
-    assert "login pool" not in second.config.read_text() + supplement_of(second.config).read_text()
+    assert "login pool" not in second.config.read_text()
     assert "delivered -> human@ann.node1" in second.run("sotbus send --from me human hello")
     second.run("sotbus setup --yes --remove; rm ~/.config/sotbus/node1.*")
 

@@ -1,11 +1,7 @@
-"""A host's config file, ``<host>.toml``, together with its supplement."""
+"""A host's config: its file ``<host>.toml``, read over ``config.toml``."""
 
 from sotbus.config import loader
 
 
-def supplement_of(config):
-    return config.with_suffix(".supplement.toml")
-
-
 def load_config(config):
-    return loader.load(str(config), None, str(supplement_of(config)))
+    return loader.load(str(config), config.stem, may_be_missing=True)

@@ -70,9 +70,9 @@ class Site(NodeWorld):
             self.process.reload()
 
     def grant_all_boxes(self, *hubs: Site) -> None:
-        """Replace the grants in the supplement, and have a running node read them."""
+        """Replace the grants in the common config file, and have a running node read them."""
         lines = [f'"{hub.name}" = "{hub.key.public}"\n' for hub in hubs]
-        (self.settings / f"{self.host}.supplement.toml").write_text("[link.all_boxes]\n" + "".join(lines))
+        (self.settings / "config.toml").write_text("[link.all_boxes]\n" + "".join(lines))
         if self.process is not None:
             self.process.reload()
 

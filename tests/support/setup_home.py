@@ -15,7 +15,7 @@ from sotbus.machine import system
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
 from support import fork_server, patience
-from support.config_files import load_config, supplement_of
+from support.config_files import load_config
 from support.home_processes import kill_processes_with_home, processes_with_home
 from support.keeper import is_keeper, kill_keeper
 from support.system import pidfd_open
@@ -51,10 +51,6 @@ class SetupHome:
             "SOT_COMM_SELF_FILE": str(path / "self"),
             **patience.inherited(),
         }
-
-    @property
-    def supplement(self):
-        return supplement_of(self.config)
 
     def run(self, *words, status=0, stdin=subprocess.DEVNULL, **environ):
         """The command's output and errors."""

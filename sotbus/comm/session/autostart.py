@@ -14,6 +14,7 @@ import os
 import time
 
 from sotbus.comm.folder import make_folders
+from sotbus.comm.settings import config_pair
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
 from sotbus.machine import NO_NODE, harnesses, system
@@ -422,15 +423,16 @@ def read_record(path: str) -> dict[str, Any]:
 def serves(launch: Mapping[str, Any], client: Client, config: str) -> bool:
     """Check whether the node that ``sotbus setup`` configured is the one that this client would connect to.
 
-    Both must use the same config file and comm folder, and the client must not set ``$SOT_SOCKET``, except to a
+    Both must use the same config and comm folder, and the client must not set ``$SOT_SOCKET``, except to a
     ``sotd``.
     """
     from sotbus.client.node import is_sotd_socket
     from sotbus.client.served_folder import is_same_folder
 
-    environ, real = launch["environ"], os.path.realpath
+    environ = launch["environ"]
+    names = map(os.path.realpath, config_pair(config, client.box.declared_host) if config else ())
     return bool(
-        real(config) == real(environ["SOTBUS_CONFIG"])
+        os.path.realpath(environ["SOTBUS_CONFIG"]) in names
         and is_same_folder(client.folder.root, environ["SOT_COMM_HOME"])
         and (not (named := client.environ.get("SOT_SOCKET")) or is_sotd_socket(named))
     )

@@ -21,7 +21,7 @@ from sotbus.files import is_there
 from sotbus.machine import mounts, system
 from sotbus.machine.processes import pid_namespace
 from sotbus.machine.runtime_folder import NODE_LOCK
-from sotbus.text import duration
+from sotbus.text import decode_text, duration
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -188,7 +188,7 @@ def _peers_files(config_folder: str) -> dict[str, dict[str, object]]:
     for name in _names(config_folder):
         if name.endswith(PEERS_ENDING):
             try:
-                peers = tomllib.loads(read_file(f"{config_folder}/{name}", follow=True).decode("utf-8-sig"))["peers"]
+                peers = tomllib.loads(decode_text(read_file(f"{config_folder}/{name}", follow=True)))["peers"]
                 found[name.removesuffix(PEERS_ENDING)] = {node: entry.get("role") for node, entry in peers.items()}
             except (OSError, ValueError, KeyError, AttributeError):
                 continue

@@ -38,7 +38,7 @@ def all_boxes(place: Place) -> Check:
         return warning(
             shown("; ".join(problems)),
             "link the two hubs again with --all-boxes, or delete that line under [link.all_boxes] in "
-            f"{source.path if source else place.config.supplement}",
+            f"{source.path if source else place.config.own_path}",
         )
     text = f"your boxes are open to those of {some(granted)}"
     for peer in peers:

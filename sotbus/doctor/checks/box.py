@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import shlex
-from contextlib import suppress
 
 from sotbus.comm.lock.boots import ALIVE_S, PREFIX, REMEDY
 from sotbus.comm.session.former_hosts import other_names
@@ -13,7 +12,6 @@ from sotbus.config import loader as configuration
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
 from sotbus.doctor.checks.locks import machine_id_remedy
 from sotbus.doctor.place import Place
-from sotbus.errors import SotbusError
 from sotbus.machine.box import host_problem
 from sotbus.package import BUNDLED_PLUGINS
 from sotbus.plugin.error_text import flattening, one_line
@@ -24,35 +22,20 @@ from sotbus.text import duration
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from sotbus.config.loader import Config
-    from sotbus.config.table import Problem
 
 
 def config(place: Place) -> Check:
-    """Check that the config file and its supplement are valid, and name the keys that are ignored."""
+    """Check that the config files are valid, and name the keys that are ignored."""
     problem = place.config_problem
     if problem is not None:
         return fault(str(problem), problem.hint or "run 'sotbus config check' to list all errors")
-    settings = place.config
-    files = [path for path in (settings.path, settings.supplement) if path and os.path.lexists(path)]
-    if ignored := _ignored(settings):
-        return warning(
-            f"ignored: {some(list(map(str, ignored)))}", "correct or delete it, unless it is for a newer sotbus"
-        )
+    files = place.config.paths
+    if ignored := Plugins.find_ignored(place.config):
+        return warning(f"ignored: {some(list(map(str, ignored)))}", "correct or delete it")
     if not files:
         return ok("no config file; using the defaults")
     return ok(f"{' and '.join(files)} {'are' if files[1:] else 'is'} valid")
-
-
-def _ignored(config: Config) -> list[Problem]:
-    """Return the unknown keys of the config's supplement, also those in the tables of plugins that load."""
-    ignored = list(config.ignored)
-    if config.plugin_tables:
-        with suppress(SotbusError):  # the plugins check reports it
-            ignored += Plugins.configured(config, lambda _: None, if_installed=True).ignored
-    return ignored
 
 
 def plugins(place: Place) -> Check:
@@ -65,8 +48,9 @@ def plugins(place: Place) -> Check:
     if not unused:
         return ok(loaded)
     name, earlier = next(iter(unused.items()))
-    order = list(dict.fromkeys([name, *_plugins_without_supplement(place.config)]))
-    path = place.config.path or configuration.host_file(place.environ, place.box.declared_host)
+    order = list(dict.fromkeys([name, *place.config.listed_plugins]))
+    listing = place.config.source(("plugins",))
+    path = listing.path if listing else place.config.own_path
     return warning(
         f"{loaded}; the delivery of {name!r} gets no mail, because {earlier!r} comes first",
         f"to use it instead, set plugins = {json.dumps(order)} at the top of {path}, and run 'sotbus node restart'",
@@ -79,12 +63,6 @@ def _unused_deliveries(place: Place) -> dict[str, str]:
         return {}
     status = place.node.status
     return status.unused_deliveries if status else {}
-
-
-def _plugins_without_supplement(config: Config) -> Sequence[str]:
-    """Return the plugins that the config file names, or else the default ones."""
-    alone, _ = configuration.read(config.path)
-    return alone.plugins
 
 
 def loadable(config: Config, faults: PluginFaults | None = None) -> str:

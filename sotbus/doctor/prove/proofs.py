@@ -61,9 +61,15 @@ def process(pair: Pair, work: str) -> Iterator[subprocess.Popen[bytes]]:
     path = os.pathsep.join(filter(None, [package, os.environ.get("PYTHONPATH")]))
     place = pair.place
     facts = work, pair.root, place.folder.root, place.box.machine_id, place.box.mountinfo_path, place.plugin_names
-    files = (None, None) if place.config_problem else (place.config.path, place.config.supplement)
+    config = (None, "") if place.config_problem else (place.config.path, place.box.declared_host)
     child = subprocess.Popen(
-        [sys.executable, "-P", "-m", "sotbus.doctor.prove.worker", json.dumps([*facts, place.box.shared_locks, files])],
+        [
+            sys.executable,
+            "-P",
+            "-m",
+            "sotbus.doctor.prove.worker",
+            json.dumps([*facts, place.box.shared_locks, config]),
+        ],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,

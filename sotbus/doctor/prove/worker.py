@@ -29,7 +29,7 @@ def main(
     mountinfo: str,
     plugins: Sequence[str] | None,
     shared_locks: str | None = None,
-    config_files: tuple[str | None, str | None] = (None, None),
+    config: tuple[str | None, str] = (None, None),
 ) -> None:
     """Run the helper process of a probe.
 
@@ -38,12 +38,12 @@ def main(
     :param comm: the real comm folder, which determines the lock manager.
     :param plugins: the plugins that provide lock managers, or None for the bundled ones.
     :param shared_locks: the mount whose locks are declared to work between machines, if any.
-    :param config_files: the config file and its supplement, which have the plugins' settings.
+    :param config: the path of the config and the host that reads it. It has the plugins' settings.
     """
     box = Box("probe", "probe", machine_id, None, mountinfo)
     box.shared_locks = shared_locks
     place = Place(Folder(comm), box, plugin_names=plugins, plugins=str)  # passed on to the helpers of this one
-    place.config = loader.load(config_files[0], None, config_files[1])
+    place.config = loader.load(*config)
     if plugins is not None:
         box.lock_managers = resolve(plugins, _fail, config=place.config)
     pair = Pair(place, root)

@@ -95,15 +95,16 @@ class NotifierSwitch:
         return self.wakers
 
     def _follow(self) -> None:
-        path, supplement = self._setup.config.path, self._setup.config.supplement
-        refresh_folder(os.path.dirname(supplement or self._record))
-        versions = [file_version(file or "") for file in (path, supplement, variables.variables_file(self._record))]
+        config = self._setup.config
+        refresh_folder(os.path.dirname(config.own_path or self._record))
+        files = (config.own_path, config.common_path, *config.paths, variables.variables_file(self._record))
+        versions = list(map(file_version, files))
         if versions == self._seen:
             return
-        config = loader.load(path, None, supplement)
+        config = config.reread()
         if self._is_enabled and NOTIFY_PLUGIN not in config.plugins:
             time.sleep(CONFIRM_S)
-            config = loader.load(path, None, supplement)
+            config = config.reread()
         if NOTIFY_PLUGIN in config.plugins:
             plugins = Plugins.load([NOTIFY_PLUGIN], self._setup.faults)
             self._take_variables(plugins.variables())

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.config import loader
 from sotbus.config.roaming import marked_names
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import is_there
@@ -112,9 +111,8 @@ class Reloading:
 
     def _read_link_table(self) -> tuple[dict[str, str], Collection[str]]:
         """Read ``[link] all_boxes`` and ``roaming`` again. An invalid config keeps both, and delays no removal."""
-        config = self._setup.config
         try:
-            config = loader.load(config.path, None, config.supplement)
+            config = self._setup.config.reread()
         except ConfigError:
             peers = self._links.peers.values()
             return {peer.name: peer.public_key for peer in peers if peer.all_boxes}, marked_names(peers)

@@ -50,7 +50,7 @@ def check_wakes(box):
 @scenario()
 def setup_twice(box):
     agents = [box.start(Claude), box.start(Codex)]
-    files = [box.config, box.config.with_suffix(".supplement.toml"), *(box.home.path / name for name in SETTINGS)]
+    files = [box.config, *(box.home.path / name for name in SETTINGS)]
     before = [path.read_text() for path in files]
     box.run("sotbus", "setup", "--yes")
     assert [path.read_text() for path in files] == before

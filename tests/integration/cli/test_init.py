@@ -94,30 +94,26 @@ def test_a_common_file_is_kept_and_used_and_no_other_is_written(home: Home) -> N
     assert home.files() == before
 
 
-def test_a_machine_id_never_goes_into_the_common_file_but_into_a_copy_for_this_host(home: Home) -> None:
+def test_a_machine_id_never_goes_into_the_common_file_but_into_this_hosts(home: Home) -> None:
     home.write("config.toml", template("shared-home.toml").replace('"hub-host"', '"one"'))
     before = home.files()
     made = {host: made_id(home.init(host, machine="")) for host in ("one", "two")}
     assert home.files()["config.toml"] == before["config.toml"]
     assert set(home.files()) == {"config.toml", "one.toml", "two.toml"}
     for host, machine in made.items():
-        loaded = home.loaded(f"{host}.toml")
-        assert (loaded.machine_id, loaded.hub) == (machine, "one")
-        assert before["config.toml"] in home.files()[f"{host}.toml"]
+        assert tomli.loads(home.files()[f"{host}.toml"]) == {"box": {"machine_id": machine}}
     assert home.record.read_text() == f"local {made['one']}\n{made['one']}\n"
 
 
-def test_the_hosts_copy_of_the_config_replaces_the_common_file(home: Home) -> None:
+def test_the_hosts_new_file_selects_the_config(home: Home) -> None:
     common = home.write("config.toml", "[message]\nmax_bytes = 5\n")
     done = home.init(machine="")
     own = home.config / "vm.toml"
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.startswith(
         f"config   {common} (kept)\n"
-        f"config   {own} (written: a copy of {common}, which it replaces on this box)\n"
         f"machine  this machine has no /etc/machine-id; generated {made_id(done)} and saved it in {own}\n"
     )
-    assert home.loaded("vm.toml").max_text_bytes == 5
     shown = home.world.run("config", "path", cwd=home.world.base)
     assert shown.stdout == f"{own}\n"
     again = home.init(machine="")
@@ -125,36 +121,20 @@ def test_the_hosts_copy_of_the_config_replaces_the_common_file(home: Home) -> No
     assert again.stdout.startswith(f"config   {own} (kept)\nfolder ")
 
 
-@pytest.mark.parametrize("name", ["config.toml", "far.toml"])
+@pytest.mark.parametrize(("name", "own"), [("config.toml", "vm.toml"), ("far.toml", "far.vm.toml")])
 @pytest.mark.parametrize("there", [True, False])
-def test_a_named_file_of_the_home_that_is_not_this_hosts_gets_no_id(name: str, there: bool, home: Home) -> None:
+def test_a_named_file_of_the_home_that_is_not_this_hosts_gets_no_id(name, own, there, home):
     path = home.write(name, "") if there else home.config / name
     done = home.init(machine="", SOTBUS_CONFIG=str(path))
-    assert home.files() == {name: "" if there else template("reference.toml")}
-    assert f"add this to {home.config}/vm.toml and use that file on this box:" in done.stderr
-    assert "machine  " not in done.stdout
+    assert home.files()[name] == ("" if there else template("reference.toml"))
+    assert home.loaded(own).machine_id == made_id(done)
 
 
-@pytest.mark.parametrize("there", [True, False])
-def test_a_named_config_outside_the_home_belongs_to_this_box(there: bool, home: Home) -> None:
+def test_a_config_that_init_creates_outside_the_home_belongs_to_this_box(home: Home) -> None:
     path = home.world.base / "mine.toml"
-    if there:
-        path.touch()
     done = home.init(machine="", SOTBUS_CONFIG=str(path))
     assert home.files() == {}
-    if there:
-        assert f"add this to {path}:" in done.stderr
-        assert path.read_text() == ""
-    else:
-        assert config.load(str(path)).machine_id == made_id(done)
-
-
-def test_a_host_file_without_an_id_is_kept_and_the_id_proposed(home: Home) -> None:
-    own = home.write("vm.toml", "[message]\n")
-    home.write("config.toml", "")
-    done = home.init(machine="")
-    assert home.files() == {"vm.toml": "[message]\n", "config.toml": ""}
-    assert f"so no mail can be filed here; add this to {own}:\n[box]\nmachine_id = " in done.stderr
+    assert config.load(str(path)).machine_id == made_id(done)
 
 
 def test_a_host_whose_own_file_is_the_common_one_gets_no_id(home: Home) -> None:
@@ -169,7 +149,7 @@ def test_a_host_whose_own_file_is_the_common_one_gets_no_id(home: Home) -> None:
 
 @pytest.mark.parametrize("text", ["[box]", "[box] # b\r\n[comm]\r\n", "box = {} # b\n", "# b\ncomm.lock_wait_s = 1"])
 def test_a_machine_id_is_added_and_nothing_else_is_changed(home, text):
-    home.write("config.toml", text)
+    home.write("vm.toml", text)
     machine = made_id(home.init(machine=""))
     made = home.files()["vm.toml"]
     assert tomli.loads(made) == tomli.loads(text) | {"box": {"machine_id": machine}}

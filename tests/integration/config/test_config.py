@@ -107,8 +107,8 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
         ("[messages]\n", "1: unknown top-level table or key 'messages'; did you mean 'message'?"),
         (
             "\n\nqqq = 1\n",
-            "3: unknown top-level table or key 'qqq'; choose from: box, comm, http, human, limits, link, mail, "
-            "message, node, notify, plugin, plugins, spawn, topology, wake",
+            "3: unknown top-level table or key 'qqq'; choose from: box, comm, extra_plugins, http, human, "
+            "limits, link, mail, message, node, notify, plugin, plugins, spawn, topology, wake",
         ),
         ("max_bytes = 5\n", "1: unknown top-level table or key 'max_bytes'; it belongs in [message]"),
         (
@@ -187,11 +187,11 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
         ("[plugin]\nzmq = 5\n", "2: [plugin.zmq] must be a table, not a single value"),
         (
             "[plugin.filesytem]\n",
-            "1: [plugin.filesytem] has no effect: 'filesytem' is not in 'plugins'; did you mean 'filesystem'?",
+            "1: [plugin.filesytem] has no effect: 'filesytem' is not enabled; did you mean 'filesystem'?",
         ),
         (
             'plugins = []\n[plugin."a.b"]\n',
-            "2: [plugin.'a.b'] has no effect: 'a.b' is not in 'plugins'; add it there, or delete the table",
+            "2: [plugin.'a.b'] has no effect: 'a.b' is not enabled; add it to 'extra_plugins', or delete the table",
         ),
     ],
 )
@@ -253,7 +253,7 @@ def test_every_file_of_conf_loads(path: Path) -> None:
 def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples):
     text = re.sub(r"^# ([a-z_]+ = .+|\[.+\])$", r"\1", (CONF / "reference.toml").read_text(), flags=re.MULTILINE)
     text = text if examples else re.sub(r".*# example\n", "", text)
-    text = text.replace("plugins = [", 'plugins = ["zmq", "nats", "ssh", "slurm", "apprise", ')
+    text = text.replace("extra_plugins = [", 'extra_plugins = ["zmq", "nats", "ssh", "slurm", "apprise"')
     made, default = read(file, text), Config()
     kinds = {"zmq": ZmqSettings, "claude": ClaudeSettings, "opencode": OpencodeSettings, "slurm": SlurmSettings}
     for name, kind in (kinds | {"apprise": AppriseSettings, "ssh": SshSettings}).items():
@@ -266,26 +266,10 @@ def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples)
     if examples:
         assert set(made.given) >= {key.attribute for key in config.KEYS}
         return
-    assert made.plugins[5:] == default.plugins
+    assert made.plugins[:-5] == default.plugins
     assert Folder.of({}, made.comm_home).root == Folder.of({}).root
-    for name in set(made.given) - {"plugins", "plugin_tables", "comm_home"}:
+    for name in set(made.given) - {"plugins", "extra_plugins", "plugin_tables", "comm_home"}:
         assert getattr(made, name) == getattr(default, name), name
-
-
-def test_the_reference_file_is_read_without_a_toml_parser(file: Path) -> None:
-    code = (
-        "import sys\nfrom sotbus.config import loader\nloader.load(sys.argv[1])\n"
-        "slow = {'tomli', 'typing', 'dataclasses', 'difflib', 'sotbus.config.table', 'sotbus.config.toml_lines'}\n"
-        "print(sorted(slow & set(sys.modules)))"
-    )
-    done = subprocess.run(
-        [sys.executable, "-S", "-c", code, str(CONF / "reference.toml")],
-        env={"PYTHONPATH": str(CONF.parent)},
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    assert done.stdout == "[]\n"
 
 
 def test_a_valid_file_is_read_without_computing_line_numbers(file: Path) -> None:
@@ -296,25 +280,6 @@ def test_a_valid_file_is_read_without_computing_line_numbers(file: Path) -> None
     )
     done = subprocess.run([sys.executable, "-c", code, str(file)], capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"
-
-
-@pytest.mark.parametrize(
-    ("data", "nothing"),
-    [
-        (b"", True),
-        (b"\xef\xbb\xbf", False),
-        (b" # x \xc3\xa9\r\n\t[box] \n[comm]", True),
-        (b"[box]\n[box]\n", False),
-        (b"[bax]\n", False),
-        (b"# \xc3\n", False),
-        (b"# \x07\n", False),
-        (b"#\r#\n", False),
-        (b"\x0c\n", False),
-        (b"[message]\nx=1", False),
-    ],
-)
-def test_has_no_key_is_true_only_for_valid_files_without_keys(data: bytes, nothing: bool) -> None:
-    assert config.has_no_key(data) is nothing
 
 
 # Any text
@@ -375,34 +340,6 @@ def test_any_file_gives_settings_or_a_config_error(tmp_path_factory: pytest.Temp
         assert isinstance(made, Config)
         assert main(["--config", str(path), "config", "show", "--json"]) == 0
     assert not said or (said.startswith(f"{path}:") and said.isprintable())
-
-
-NOTHING = [
-    b"#",
-    b"# x",
-    b" ",
-    b"\t",
-    b"\n",
-    b"\n",
-    b"\r",
-    b"\xc3",
-    b"\xa9",
-    b"\x0b",
-    b"\n[box]\n",
-    b"[comm]",
-    b"[comm ]",
-    b"[plugin]",
-]
-
-
-@pytest.mark.slow
-@settings(max_examples=300, deadline=None)
-@given(data=ANY | st.lists(st.sampled_from(NOTHING), max_size=12).map(b"".join))
-def test_a_file_judged_keyless_is_valid_toml_without_keys(data: bytes) -> None:
-    if config.has_no_key(data):
-        document = tomli.loads(data.decode())
-        assert set(document) <= set(config.TABLES)
-        assert not any(document.values())
 
 
 # Lines
@@ -693,8 +630,8 @@ def test_check_prints_ok_or_every_problem(world: World) -> None:
     done = world.run("--config", broken, "config", "check", cwd=world.base)
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == (
-        f"{broken}:1: unknown top-level table or key 'x'; choose from: box, comm, http, human, limits, link, mail, "
-        f"message, node, notify, plugin, plugins, spawn, topology, wake\n"
+        f"{broken}:1: unknown top-level table or key 'x'; choose from: box, comm, extra_plugins, http, human, "
+        f"limits, link, mail, message, node, notify, plugin, plugins, spawn, topology, wake\n"
         f"{broken}:3: [box] has no key 'y'; choose from: machine_id\n"
     )
     done = world.run("config", "check", "--json", broken, sound, "none.toml", cwd=world.base)
@@ -757,6 +694,7 @@ def test_show_marks_the_other_values_as_default_or_machine(world: World) -> None
     defaults = {name: row["value"] for name, row in rows.items() if row["source"] == "default"}
     assert {name: value for name, value in defaults.items() if value is not None} == {
         "plugins": ["filesystem", "nfs", "claude", "codex", "pi", "opencode", "hermes", "antigravity"],
+        "extra_plugins": [],
         "comm.home": f"{world.base}/.sot-comm",
         "comm.lock_wait_s": 10,
         "comm.inbox_lock_wait_s": 2,

@@ -111,7 +111,7 @@ def test_a_grant_that_does_not_count_is_a_warning_with_its_reason(federation, na
     found = findings(hub)["all-boxes"]
     assert found["status"] == "ok"
     assert reason in found["text"].partition(f"the grant for {name} ")[2]
-    assert "fs.supplement.toml" in found["remedy"]
+    assert "config.toml" in found["remedy"]
 
 
 def test_a_spoke_that_colleagues_cannot_reach_is_named(federation):

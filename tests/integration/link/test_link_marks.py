@@ -32,9 +32,8 @@ def test_a_mark_outlasts_edits_but_not_its_entry(home):
     assert not marks(home)
 
 
-def test_a_mark_that_an_older_release_left_behind_does_not_revive(home):
-    home.write(".config/sotbus/vm.toml", "")
-    home.write(".config/sotbus/vm.supplement.toml", '[link]\nroaming = ["bob.lab", "cy.lab"]\n')
+def test_a_mark_without_an_entry_does_not_revive(home):
+    home.write(".config/sotbus/vm.toml", '[link]\nroaming = ["bob.lab", "cy.lab"]\n')
     home.run(*TRUST, *ENTRY)
     assert marks(home) == ("cy.lab",)
 

@@ -104,7 +104,7 @@ def test_serve_check_and_doctor_name_hooks_that_return_the_wrong_thing(box):
 def test_a_broken_hook_is_blamed_instead_of_the_file_that_it_describes(box, hook):
     box.let(hook, "wrong")
     if hook == "sotbus_settings":
-        (box.config / "sotbus/vm.supplement.toml").write_text("[plugin.sock]\nport = 1\n")
+        (box.config / "sotbus/config.toml").write_text("[plugin.sock]\nport = 1\n")
     checked = box.command("serve", "--check")
     assert checked.returncode == 1
     assert f"{hook} returned" in checked.stdout

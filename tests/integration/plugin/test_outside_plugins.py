@@ -82,13 +82,12 @@ def install(world, monkeypatch):
         sys.modules.pop(module, None)
 
 
-def configure(world, plugins, server="a:1", leaf="vm.toml"):
+def configure(world, plugins, server="a:1", key="plugins"):
     """Write a config file, and return the settings of the box."""
     (folder := world.base / ".config/sotbus").mkdir(parents=True, exist_ok=True)
     table = f'[plugin.vault]\nserver = "{server}"\n' if server else ""
-    (folder / leaf).write_text(f"plugins = {json.dumps(plugins)}\n{table}")
-    path = folder / "vm.toml"
-    return loader.read(str(path) if path.exists() else None, None, str(folder / "vm.supplement.toml"))[0]
+    (folder / "vm.toml").write_text(f"{key} = {json.dumps(plugins)}\n{table}")
+    return loader.read(str(folder / "vm.toml"), "vm")[0]
 
 
 def run(world, *words):
@@ -128,7 +127,7 @@ def test_a_hook_that_takes_no_settings_needs_neither_them_nor_the_main_module(wo
 @pytest.mark.slow
 def test_commands_and_the_probes_of_doctor_lock_with_the_settings(world, install):
     install(TWO, SETTINGS, LOCKS)
-    configure(world, ["vault"], leaf="vm.supplement.toml")
+    configure(world, ["vault"], key="extra_plugins")
     world.mountinfo.write_text(FUSE)
     for words in (["init"], ["join", "--name", "a"], ["send", "@a", "hello"]):
         assert (done := run(world, *words)).returncode == 0, done.stderr
@@ -186,10 +185,10 @@ def test_doctor_and_plugins_say_why_a_lock_manager_is_unused(world, install):
     assert [line.split()[:2] for line in examined.stdout.splitlines() if said in line] == [["warning", "lock-manager"]]
 
 
-@pytest.mark.parametrize("leaf", ["vm.toml", "vm.supplement.toml"])
-def test_a_misspelt_name_in_plugins_is_blamed_and_not_the_table(world, install, leaf):
+@pytest.mark.parametrize("key", ["plugins", "extra_plugins"])
+def test_a_misspelt_name_in_plugins_is_blamed_and_not_the_table(world, install, key):
     install(ONE, SETTINGS)
-    configure(world, ["valut"], leaf=leaf)
+    configure(world, ["valut"], key=key)
     for words in (["list"], ["keys", "show"], ["node"]):
         said = run(world, *words).stderr
         assert "'valut', which is not installed; did you mean 'vault'" in said
@@ -201,8 +200,8 @@ def test_link_says_what_to_write_for_a_required_setting_and_where(world, install
     config = configure(world, ["filesystem"], server="")
     with pytest.raises(ConfigError, match="lacks required settings on vm") as caught:
         transports.load("vault", config, "vm")
-    assert f"server = <a quoted string> under a new header [plugin.vault] in {config.supplement}" in caught.value.hint
-    assert transports.load("vault", configure(world, [], leaf="vm.supplement.toml"), "vm").own_address == "vault:a:1"
+    assert f"server = <a quoted string> under a new header [plugin.vault] in {config.own_path}" in caught.value.hint
+    assert transports.load("vault", configure(world, []), "vm").own_address == "vault:a:1"
 
 
 def test_keys_show_needs_no_key_unless_a_transport_does(world, install):

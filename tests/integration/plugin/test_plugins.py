@@ -212,7 +212,7 @@ def test_a_plugin_that_is_not_installed_is_named_with_those_that_are(world: Worl
         "plugin 'spol' is not installed (did you mean 'spool'?); installed plugins: antigravity, apprise, claude, "
         "codex, filesystem, hermes, nats, nfs, opencode, pi, slurm, spool, ssh, tmux, zmq",
         f"hint: install its package ({shlex.quote(sys.executable)} -m pip install <PACKAGE>), "
-        "or remove it from 'plugins' in the config or its supplement",
+        "or remove it from the config's 'plugins' or 'extra_plugins'",
     ]
 
 

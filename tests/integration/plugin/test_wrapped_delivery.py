@@ -41,10 +41,10 @@ NAMES = ("inbound", "anywhere", "pager", "plain")
 POINTS = "[sotbus]\narchive = archive\n" + "".join(f"{name} = others:{name}\n" for name in NAMES)
 
 
-def install(site, supplement):
+def install(site, plugins):
     lay_out(site.base / "site", "audit", POINTS, archive=ARCHIVE, others=OTHERS)
     site.more_environ["PYTHONPATH"] = str(site.base / "site")
-    (site.settings / f"{site.host}.supplement.toml").write_text(f"plugins = {json.dumps(supplement)}\n")
+    (site.settings / "config.toml").write_text(f"extra_plugins = {json.dumps(plugins)}\n")
 
 
 def restart_with(site, line):
@@ -67,7 +67,7 @@ def archived(site):
     return [json.loads(line)[2] for line in lines]
 
 
-def test_doctor_says_why_a_delivery_in_the_supplement_gets_no_mail_and_its_remedy_works(federation):
+def test_doctor_says_why_an_extra_delivery_gets_no_mail_and_its_remedy_works(federation):
     desk = federation.site("ann.desk")
     install(desk, ["archive"])
     federation.start()

@@ -31,20 +31,20 @@ def test_setup_adds_slurm_follows_its_changes_and_removes_it(home):
     before = f'# mine\n[box]\nmachine_id = "{"a" * 32}"\n'
     home.write(home.config, before)
     home.run("setup", "--yes")
-    assert "slurm" not in home.supplement.read_text()
+    assert "slurm" not in home.config.read_text()
 
     shown = home.run("setup", "--yes", **install_slurm(home, "old"), SLURM_CONF="/opt/slurm.conf")
-    assert 'add "slurm" to plugins' in shown
+    assert 'add "slurm" to extra_plugins' in shown
     assert 'plugin.slurm.conf = "/opt/slurm.conf"' in shown
-    config = tomli.loads(home.supplement.read_text())
-    assert config["plugins"] == ["slurm"]
+    config = tomli.loads(home.config.read_text())
+    assert config["extra_plugins"] == ["slurm"]
     assert config["plugin"] == {"slurm": {"programs": str(home.path / "old"), "conf": "/opt/slurm.conf"}}
 
     assert "remove plugin.slurm.conf" in home.run("setup", "--yes", **install_slurm(home, "new"))
-    assert tomli.loads(home.supplement.read_text())["plugin"] == {"slurm": {"programs": str(home.path / "new")}}
+    assert tomli.loads(home.config.read_text())["plugin"] == {"slurm": {"programs": str(home.path / "new")}}
 
     home.run("setup", "--remove", "--yes")
-    assert not home.supplement.exists()
+    assert home.config.read_text() == before
     assert not (home.path / "squeue-ran").exists()
 
 
@@ -60,9 +60,11 @@ def test_setup_keeps_the_users_values_and_asks_third_party_plugins(home):
     environ = {"PYTHONPATH": str(home.path / "site"), "TEST_COLD": "1", **install_slurm(home, "slurm")}
 
     home.run("setup", "--yes", **environ, FAKE_SCHEDULER="1", SLURM_CONF_SERVER="ctl1")
-    config = tomli.loads(home.supplement.read_text())
-    assert (config["plugins"], config["plugin"]) == (["pbs"], {"slurm": {"conf_server": "ctl1"}})
-    assert home.config.read_text() == before
+    config = tomli.loads(home.config.read_text())
+    assert (config["extra_plugins"], config["plugin"]) == (
+        ["pbs"],
+        {"slurm": {"programs": "/mine", "conf_server": "ctl1"}},
+    )
 
     home.run("setup", "--remove", "--yes", **environ)
-    assert (home.config.read_text(), home.supplement.exists()) == (before, False)
+    assert home.config.read_text() == before

@@ -54,9 +54,9 @@ def files(home):
 def test_clusters_are_added_kept_and_removed(home):
     install_program(home.bin, "claude")
     shown = home.run("setup", "--yes", "--cluster", "hpc", SSH_AUTH_SOCK=str(home.path / "agent"), OTHER="1")
-    assert all(text in shown for text in ('clusters = ["hpc"]', 'add "slurm" to plugins', "SSH_AUTH_SOCK"))
-    assert ("Warning" in shown, "plugin" in tomli.loads(home.config.read_text())) == (False, False)
-    assert tomli.loads(home.supplement.read_text())["plugin"] == {"slurm": {"clusters": ["hpc"]}}
+    assert all(text in shown for text in ('clusters = ["hpc"]', 'add "slurm" to extra_plugins', "SSH_AUTH_SOCK"))
+    assert "Warning" not in shown
+    assert tomli.loads(home.config.read_text())["plugin"] == {"slurm": {"clusters": ["hpc"]}}
     rules = json.loads((home.path / ".claude/settings.json").read_text())["permissions"]["allow"]
     assert not [rule for rule in rules if "run" in rule or "ssh" in rule]
     assert "SSH_AUTH_SOCK" in home.record.with_suffix(".env").read_text()
@@ -70,18 +70,17 @@ def test_clusters_are_added_kept_and_removed(home):
     assert "unfinished" not in home.run("setup", "--yes", "--no-cluster", "hpc")
     assert load_config(home.config).clusters == ("ann@lab",)
     home.run("setup", "--remove", "--yes")
-    assert (home.supplement.exists(), len(logins(home))) == (False, 2)
+    assert (load_config(home.config).plugin_tables, len(logins(home))) == ({}, 2)
 
 
 @pytest.mark.slow
 def test_the_users_table_and_clusters_stay(home):
-    before = f'plugins = ["filesystem", "slurm"]\n{MACHINE}[plugin.slurm]\ninterval_s = 90\n'
+    before = f'plugins = ["filesystem", "slurm"]\n{MACHINE}[plugin.slurm]\ninterval_s = 90\nclusters = ["mine"]\n'
     home.write(home.config, before)
-    home.write(home.supplement, '[plugin.slurm]\nclusters = ["mine"]\n')
     home.run("setup", "--yes", "--cluster", "hpc", "--cluster", "mine")
     assert load_config(home.config).plugin_tables == {"slurm": {"interval_s": 90, "clusters": ["mine", "hpc"]}}
     home.run("setup", "--remove", "--yes")
-    assert (home.config.read_text(), home.supplement.read_text()) == (before, '[plugin.slurm]\nclusters = ["mine"]\n')
+    assert home.config.read_text() == before
 
 
 @pytest.mark.slow
@@ -95,7 +94,7 @@ def test_a_running_node_follows_a_new_cluster_and_its_removal_names_the_jobs(hom
 
     plan, _, result = home.run("setup", "--yes", "--no-cluster", "hpc").partition("Done.")
     assert ("1 unfinished job" in plan, "1 unfinished job" in result) == (True, True)
-    assert "plugin" not in tomli.loads(home.supplement.read_text())
+    assert "plugin" not in tomli.loads(home.config.read_text())
 
 
 @pytest.mark.slow
@@ -176,10 +175,10 @@ def test_a_guest_of_a_login_pool_refers_to_the_first_host(home):
 @pytest.mark.slow
 def test_the_greeting_names_the_clusters(desk):
     agents = desk.claude(conversation(1)), desk.codex(conversation(2))
-    supplement = desk.nodes.config / "sotbus/vm.supplement.toml"
-    supplement.parent.mkdir(parents=True, exist_ok=True)
-    supplement.write_text('plugins = ["slurm"]\n[plugin.slurm]\nclusters = ["hpc", "ann@lab"]\n')
+    config = desk.nodes.config / "sotbus/config.toml"
+    config.parent.mkdir(parents=True, exist_ok=True)
+    config.write_text('extra_plugins = ["slurm"]\n[plugin.slurm]\nclusters = ["hpc", "ann@lab"]\n')
     for agent in agents:
         assert "Slurm (hpc/ann@lab): sotbus run -- ssh hpc 'cd DIR && sbatch FILE'" in agent.hook("start")
-    supplement.write_text('plugins = ["slurm"]\n[plugin.slurm]\nclusters = "hpc"\n')  # the node reports it
+    config.write_text('extra_plugins = ["slurm"]\n[plugin.slurm]\nclusters = "hpc"\n')  # the node reports it
     assert "commands or sbatch" in agents[0].hook("start")

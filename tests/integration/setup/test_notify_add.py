@@ -48,12 +48,12 @@ def test_one_command_makes_the_running_node_notify_and_one_undoes_it(home, push_
     before, nodes = settings(home), home.nodes()
     notify(home, "--add", f"\ufeff  {push_server.ntfy} \r\n\r\n")
     assert (home.urls.read_text(), home.urls.stat().st_mode & 0o777) == (f"{push_server.ntfy}\n", 0o600)
-    assert (home.config.read_bytes(), len(push_server.posts)) == (before["vm.toml"], 1)
+    assert len(push_server.posts) == 1
     home.run("notify")
     assert len(push_server.posts) == 2
     notify(home, "--remove")
     assert "notify --add" in home.run("notify", status=1)
-    assert (home.supplement.read_bytes(), home.nodes()) == (before[home.supplement.name], nodes)
+    assert (home.config.read_bytes(), home.nodes()) == (before[home.config.name], nodes)
     assert not any(path.is_file() and SECRET.encode() in path.read_bytes() for path in home.path.rglob("*"))
 
 

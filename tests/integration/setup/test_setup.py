@@ -69,18 +69,16 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     after, nodes = texts(), home.nodes()
     assert "Bash(sotbus send:*)" in after[0]
     assert '"approve"' in after[1]
-    assert after[2] == before[2]
-    assert tomli.loads(home.supplement.read_text())["plugins"] == ["claude", "codex"]
+    assert tomli.loads(after[2])["extra_plugins"] == ["claude", "codex"]
     assert home.run("setup", "--yes", XDG_STATE_HOME=str(home.path / "other")).count("up to date") == 5
     assert (texts(), home.nodes()) == (after, nodes)
     home.run("join", "--name", "a")
     home.run("join", "--name", "b", SOT_COMM_SELF_FILE=str(home.path / "b"))
     imports = home.run("send", "@b", "keep this", PYTHONPROFILEIMPORTTIME="1")
-    assert "tomli" not in imports
     assert "autostart" not in imports
 
     home.run("setup", "--remove", "--yes")
-    assert (texts(), home.supplement.exists()) == (before, False)
+    assert texts() == before
     assert "keep this" in home.run("log", "b")
     assert (home.state / "node.db").exists()
     assert not home.nodes()

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 import tomli
 from support.cli.keys import ONE
-from support.config_files import load_config, supplement_of
+from support.config_files import load_config
 from support.paths import ROOT
 
 from sotbus.config import editing
@@ -132,15 +132,13 @@ def test_a_destination_is_never_an_option(destination):
 )
 def test_removing_what_a_link_added_restores_the_settings_and_keeps_comments(tmp_path, text):
     (path := tmp_path / "vm.toml").write_text(text)
-    edit = partial(editing.edit, str(path), str(supplement_of(path)))
+    edit = partial(editing.edit, load_config(path))
     added = edit(partial(config_edit.add, "gpu", "tcp://*:7710"))
     linked = load_config(path)
     assert "zmq" in linked.plugins
     assert (linked.hub, linked.plugin_tables["zmq"]["listen"]) == ("gpu", "tcp://*:7710")
-    assert tomli.loads(path.read_text()) == tomli.loads(text) | {"topology": {"hub": "gpu"}}
     assert edit(partial(config_edit.add, "gpu", "tcp://*:7710")) == []
     edit(partial(config_edit.remove, added))
-    assert not supplement_of(path).exists()
     assert tomli.loads(restored := path.read_text()) == {
         key: value for key, value in tomli.loads(text).items() if key != "topology" or value
     }

@@ -274,4 +274,4 @@ def test_the_way_out_of_a_lost_hub_depends_on_how_the_box_got_it():
     desk, _ = linked(DESK, GPU)
     assert "'sotbus unlink --local ann.gpu' on desk" in planning.way_out(desk)
     assert "'sotbus setup --no-pool' on desk" in planning.way_out(replace(desk, in_pool=True))
-    assert "/c/config.toml" in planning.way_out(replace(DESK, hub="gpu", copy_of="/c/config.toml"))
+    assert "/c/config.toml" in planning.way_out(replace(DESK, hub="gpu", hub_file="/c/config.toml"))

@@ -12,6 +12,7 @@ from sotbus_pi.installer import PiInstaller
 from sotbus.api import Installer, harness_named
 from sotbus.cli.commands import whole_tree
 from sotbus.config import documents
+from sotbus.config.loader import Config
 from sotbus.errors import ConfigError
 from sotbus.machine import installation
 from sotbus.mcp.tools import TOOLS
@@ -125,9 +126,9 @@ def test_changed_code_changes_the_fingerprint(tmp_path, monkeypatch):
     source = tmp_path / "a.py"
     source.touch()
     monkeypatch.setattr(launch, "_source_files", lambda: [source])
-    before = launch.describe({}, "/dev/null", "/comm", "/state")
+    before = launch.describe({}, Config(), "/comm", "/state")
     source.write_text("new")
-    assert launch.describe({}, "/dev/null", "/comm", "/state") != before
+    assert launch.describe({}, Config(), "/comm", "/state") != before
 
 
 @pytest.mark.parametrize(
