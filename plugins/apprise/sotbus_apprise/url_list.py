@@ -40,7 +40,7 @@ class AppriseUrlList:
 
     def remove(self, text: str, url: str) -> str:
         kept = []
-        for line in re.split(r"(?<=\n)", text):
+        for line in text.splitlines(keepends=True):
             if url not in (found := split_line(line)):
                 kept.append(line)
             elif others := [other for other in found if other != url]:

@@ -29,7 +29,7 @@ def split_line(line: str) -> list[str]:
 def find_urls(text: str) -> dict[str, str]:
     """Return each URL in a text with its place, such as "line 2", in order."""
     urls = {}
-    for number, found in enumerate(map(split_line, text.split("\n")), 1):
+    for number, found in enumerate(map(split_line, text.splitlines()), 1):
         for index, url in enumerate(found, 1):
             urls[url] = f"line {number}, URL {index}" if len(found) > 1 else f"line {number}"
     return urls

@@ -122,8 +122,10 @@ async def test_an_unusable_file_is_named_with_a_remedy(waker, urls, content, pro
     assert SECRET not in str(raised.value)
 
 
-def test_a_file_that_powershell_saved_is_read(urls):
-    urls.write_bytes("# Zoë\r\nworks://a\r\n".encode("utf-16"))
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("ending", ["\r\n", "\r"])
+def test_encodings_and_line_ends_of_the_file(urls, encoding, ending):
+    urls.write_bytes(f"# Zoë{ending}works://a{ending}".encode(encoding))
     assert read_urls(str(urls)) == {"works://a": "line 2"}
 
 
