@@ -20,12 +20,12 @@ from sotbus.label import ANONYMOUS
 from sotbus.times import local_stamp
 from sotbus.top.needs import dismissal_line, pasteable_text
 from sotbus.wire.boxes import command_on
+from sotbus.wire.message import shown_text
 from sotbus.wire.operations import DismissRequest
 
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
-    from sotbus.wire.message import shown_text
-from sotbus.wire.results import InboxMessage
+    from sotbus.wire.results import InboxMessage
 
 LOG_COUNT = 20
 """Number of messages that ``sotbus human log`` shows by default."""
