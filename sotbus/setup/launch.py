@@ -16,7 +16,7 @@ from sotbus.machine import harnesses, installation
 from sotbus.plugin.entry_points import entry_points
 
 INHERITED = (
-    *("HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "PYTHONPATH"),
+    *("HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ", "PYTHONPATH"),
     *("XDG_CONFIG_HOME", "XDG_CACHE_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR"),
     *("SOT_SELF_HOST", "SOT_COMM_TEST_HOST", "SOT_RELAY_ENDPOINT"),
 )

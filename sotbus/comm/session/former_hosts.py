@@ -16,7 +16,7 @@ from sotbus.comm.registry.entry import LIVE_S, PROCESS_FIELDS, Entry, age_s
 from sotbus.comm.session import node_presence
 from sotbus.comm.session.pool import members, pool_path
 from sotbus.comm.session.self_file import row_leaf
-from sotbus.comm.settings import GUEST
+from sotbus.comm.settings import COMMON_LEAF, GUEST
 from sotbus.files import is_there
 from sotbus.machine import mounts, system
 from sotbus.machine.processes import pid_namespace
@@ -40,8 +40,6 @@ CONFIG_ENDINGS = (".setup.json", ".setup.env", ".links.json", PEERS_ENDING, ".su
 The files by which the old name is detected come last, so that an interrupted move can be repeated.
 """
 
-COMMON_CONFIG = "config.toml"
-"""The config file for hosts that have none of their own."""
 
 HOST_SEPARATOR = "__"
 """The separator after the host name in the name of a self file, which stores a session's handle."""
@@ -254,11 +252,11 @@ def _hosts_in_config(folder: str, box: Box) -> tuple[set[str], set[str]]:
     for name in _names(folder):
         if name.endswith(".key"):
             keyed.add(name.removesuffix(".key"))
-        elif box.machine_id and name != COMMON_CONFIG and next(filter(name.endswith, CONFIG_ENDINGS), "") == ".toml":
+        elif box.machine_id and name != COMMON_LEAF and next(filter(name.endswith, CONFIG_ENDINGS), "") == ".toml":
             try:
-                if box.machine_id.encode() in read_file(f"{folder}/{name}", follow=True):
+                if box.machine_id in decode_text(read_file(f"{folder}/{name}", follow=True)):
                     with_id.add(name.removesuffix(".toml"))
-            except OSError:
+            except (OSError, UnicodeDecodeError):
                 continue
     return keyed, with_id
 
