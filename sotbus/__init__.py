@@ -1,6 +1,6 @@
 """sotbus: a durable message bus for the sessions people run on lab machines.
 
-``docs/upgrading.md`` lists what is public and stays compatible.
+``docs/upgrading.md`` says what stays compatible.
 """
 
 from sotbus.package import __version__ as __version__
