@@ -38,7 +38,6 @@ vars(argparse)["_"] = str
 
 class Formatter(argparse.RawDescriptionHelpFormatter):
     def __init__(self, prog: str) -> None:
-        # Without a width, argparse imports shutil and three compression libraries as soon as an option is declared.
         columns = os.environ.get("COLUMNS", "")
         super().__init__(prog, width=((columns.isdecimal() and int(columns)) or output.terminal_width(1) or 120) - 2)
 
@@ -67,6 +66,11 @@ class Parser(argparse.ArgumentParser):
         self.add(
             "--config", "read this config file", "file", metavar="FILE", type=self._file, default=argparse.SUPPRESS
         )
+
+    def add_argument(self, *names: str, **settings: Any) -> argparse.Action:
+        """Add an argument through its group. The parser would build a formatter, which is slow from Python 3.14 on."""
+        group = self._optionals if names[0].startswith("-") else self._positionals
+        return group.add_argument(*names, **settings)
 
     def describe(self, description: str, examples: str) -> None:
         self.description, self.epilog = description, f"examples:\n{examples}"
