@@ -123,6 +123,12 @@ class Agent(Parent):
             raise RuntimeError(ran.output)
         return ran
 
+    def respond(self, output: str) -> None:
+        """Record in the transcript that the model has answered a hook's output, as the next hook checks."""
+        response = {"type": "assistant", "message": {"id": str(uuid.uuid4()), "model": "model"}}
+        with self.transcript.open("a") as transcript:
+            transcript.write(f"{output}{json.dumps(response)}\n")
+
     def watch(self) -> int:
         """Start the watcher that follows the end of a turn, and return its pid."""
         return self.start(SOTBUS, "hook", "wait", "--harness", "claude", given=self.hook_input())

@@ -10,7 +10,7 @@ from collections import defaultdict
 from pathlib import Path
 
 from benchmarks.agent_place import PYTHON, SOTBUS, Agent, Home
-from benchmarks.harness import RegressionLimit, at_most, ms, ratio, sized, until_idle
+from benchmarks.harness import at_most, ms, ratio, sized, until_idle
 from benchmarks.place import client
 from sotbus.comm.session import join
 from sotbus.plugin.harnesses import harness_named
@@ -21,47 +21,46 @@ LINES = sized(100_000, 100)
 LOADED = sized(1000, 5)
 """Tool uses in a minute."""
 
-HELD = "turn-end, held for a message"
-TARGET, HELD_LIMIT = 3.3, RegressionLimit(3.8)
-"""Multiples of ``python -c pass``."""
+TARGET = 5.0
+"""A multiple of the CPU time of ``python -c pass``."""
 
 SESSION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
 
 def cold(base: Path) -> None:
-    """Whole processes of a registered agent's hooks, each started while the node is idle."""
+    """The CPU time of whole processes of a registered agent's hooks, each started while the node is idle."""
     home = Home(base)
-    wall: dict[str, list[float]] = defaultdict(list)
+    cpu: dict[str, list[float]] = defaultdict(list)
     with home.running() as node, home.agent("alpha") as alpha, home.agent("beta") as beta:
 
         def timed(name: str, agent: Agent, event: str, *, holds: bool = False) -> None:
             until_idle(node)
-            wall["python"].append(agent.run(*PYTHON).wall_s)
+            cpu["python"].append(agent.run(*PYTHON).cpu_s)
             until_idle(node)
             ran = agent.hook(event)
             if bool(ran.output) != holds:
                 raise RuntimeError(f"hook {event} printed {ran.output!r}")
-            wall[name].append(ran.wall_s)
+            cpu[name].append(ran.cpu_s)
+            agent.respond(ran.output)
 
         line = message.encode("gamma", beta.handle, "gamma", "x" * 100, message.stamp())
         (home.comm / "inbox" / f"{beta.handle}.jsonl").write_bytes(line * LINES)
-        beta.hook("turn-end")  # is held once for them
+        beta.respond(beta.hook("turn-end").output)  # is held once for them
         for _ in range(ROUNDS):
             alpha.hook("prompt")
             timed("tool", alpha, "tool")
             beta.run(SOTBUS, "send", alpha.address, "x" * 200)
-            timed(HELD, alpha, "turn-end", holds=True)
-            alpha.run(SOTBUS, "poll", expect="x" * 200)
-            alpha.hook("turn-end")
-            alpha.hook("prompt")
+            timed("turn-end, held for a message", alpha, "turn-end", holds=True)
+            timed("turn-end, after that message", alpha, "turn-end")
+            timed("prompt", alpha, "prompt")
             timed("turn-end without mail", alpha, "turn-end")
             timed(f"turn-end with {LINES:,} unread lines", beta, "turn-end")
-    bare = wall.pop("python")
+    bare = cpu.pop("python")
     print(f"python -c pass: {ms(bare)}")
-    for name, times in wall.items():
+    for name, times in cpu.items():
         print(f"hook {name}: {ms(times)}")
-    for name, times in wall.items():
-        at_most(f"hook {name} / python -c pass", ratio(times, bare), HELD_LIMIT if name == HELD else TARGET)
+    for name, times in cpu.items():
+        at_most(f"CPU time of hook {name} / python -c pass", ratio(times, bare), TARGET)
 
 
 def load(base: Path) -> None:

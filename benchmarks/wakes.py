@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import socket
 import subprocess
@@ -135,9 +134,7 @@ def whole(base: Path) -> None:
             ran["the watcher that wakes"] = woke = beta.finish(2, "you have mail")
             ran["the prompt hook"] = prompt = beta.hook("prompt", prompt=woke.output)
             until_idle(node, beta.watch())
-            response = {"type": "assistant", "message": {"id": f"response-{number}", "model": "model"}}
-            with beta.transcript.open("a") as transcript:
-                transcript.write(f"{prompt.output}{json.dumps(response)}\n")
+            beta.respond(prompt.output)
             ran["poll"] = beta.run(sotbus, "poll", expect=text)
             ran["the turn-end hook"] = end = beta.hook("turn-end")
             if text not in prompt.output or end.output:
