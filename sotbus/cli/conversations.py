@@ -73,7 +73,8 @@ def _print_message(client: Client, given: Namespace) -> int:
     output.out(f"{found.state} -> {found.address}")
     width = len(local_stamp(stamp()))
     for fact in found.facts:
-        output.out(output.shown(f"  {fact.state:<14} {local_stamp(fact.at):<{width}}  {fact.by}".rstrip()))
+        by = " ".join(map(local_stamp, fact.by.split(" ")))  # that of held mail says until when it is held
+        output.out(output.shown(f"  {fact.state:<14} {local_stamp(fact.at):<{width}}  {by}".rstrip()))
     return status
 
 

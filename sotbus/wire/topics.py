@@ -43,11 +43,9 @@ def split_topics(items: Iterable[str]) -> list[str]:
     """Return the distinct topics in a list, each of whose items may be a list as people or models write it.
 
     ``gpu, cryo``, ``gpu; cryo`` and ``["gpu", "cryo"]`` are the same two topics. Invisible characters are removed, and
-    of several spellings of a topic the first is kept. The topics are not validated.
+    of several spellings of a topic the last is kept. The topics are not validated.
     """
-    topics: dict[str, str] = {}
-    for topic in _split(",".join(items)):
-        topics.setdefault(topic_key(topic), topic)
+    topics = {topic_key(topic): topic for topic in _split(",".join(items))}
     return list(topics.values())
 
 

@@ -47,11 +47,12 @@ def test_two_agents_write_to_each_other(one: Parent, two: Parent) -> None:
 
 
 def test_send_reaches_all_agents_or_a_topic_that_an_agent_has_set(one: Parent, two: Parent) -> None:
-    assert use(two, ("topics", {"topics": "gpu, Parser"})) == [{"topics": ["gpu", "Parser"]}]
+    lists = [("topics", {"topics": text}) for text in ("gpu, Parser", '["gpu","Parser"]')]
+    assert use(two, *lists) == [{"topics": ["gpu", "Parser"]}] * 2
     listed, to_all, to_topic, nobody, both, neither = use(
         one,
         ("list", {"topic": "parser"}),
-        ("send", {"all": True, "text": "stop"}),
+        ("send", {"all": True, "text": "stop", "expect": "", "expires": "", "idempotency_key": ""}),
         ("send", {"to": "", "all": False, "topic": "GPU", "text": "free?", "expect": "1h"}),
         ("send", {"topic": "cryostat", "text": "x"}),
         ("send", {"to": V, "all": True, "text": "x"}),

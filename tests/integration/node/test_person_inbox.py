@@ -85,6 +85,19 @@ def test_senders_learn_the_name_of_a_renamed_inbox_and_a_script_is_offered_no_re
     assert ("from cron" in done.stdout, done.stderr) == (True, "")
 
 
+def test_the_person_sees_local_time_and_a_text_from_notepad_like_a_clean_one(nodes):
+    Place(nodes, "")
+    nodes.command("send", "--from", "cron", "human", "\ufeffone\r\ntwo\rthree\r")  # as from "$(cat FILE)"
+    local = {"TZ": "XXX-9"}
+    heading, text = nodes.command("human", env=local).stdout.split("\n", 1)
+    assert text == "    one\n    two\\x0dthree\n"
+    at = heading.rpartition(" ")[2]
+    assert at.endswith("+09:00)")
+    feed = nodes.command("human", "feed", "--since", at, env=local).stdout
+    assert feed.endswith("  one\n    two\\x0dthree\n")
+    assert at[12:17] in feed
+
+
 @pytest.mark.slow
 def test_only_the_persons_mail_wakes_a_paused_agent_and_it_stays_paused(nodes):
     desk = Desk(nodes)

@@ -84,6 +84,12 @@ async def test_a_text_is_one_short_line_and_never_in_the_title(nursery, autojump
     assert person.waker.notified[0].title == "sotbus on ann.vm: 1 message"
 
 
+async def test_a_text_from_notepad_is_shown_like_a_clean_one(nursery, autojump_clock):
+    person = Person(nursery, with_text=True)
+    await person.mail("web", "\ufeffone\r\ntwo\r\n")
+    assert await person.bodies() == ["web sent you a message: one two"]
+
+
 async def test_other_mail_quiet_mail_and_a_retry_notify_nobody(nursery, autojump_clock):
     person = Person(nursery)
     await person.mail(message_id="first")

@@ -200,6 +200,23 @@ def test_removal_leaves_the_users_text(tmp_path, monkeypatch, name):
 
 
 @pytest.mark.parametrize("name", FORMATS)
+def test_a_settings_file_in_utf_16_is_edited_and_restored(tmp_path, monkeypatch, name):
+    monkeypatch.setattr(agent_steps, "_link_command", lambda *_: None)
+    relative, generate, _ = FORMATS[name]
+    original = generate(random.Random(1)).encode("utf-16")
+    path = tmp_path / relative
+    path.parent.mkdir(parents=True)
+    path.write_bytes(original)
+    record, installer = SetupRecord(str(tmp_path / "record.json")), installer_in(tmp_path, name)
+    agent_steps.install(plan := SetupPlan(), record, [installer])
+    apply(plan)
+    assert "sotbus" in path.read_text("utf-16")
+    agent_steps.disconnect(plan := SetupPlan(), record, installer)
+    apply(plan)
+    assert path.read_bytes() == original
+
+
+@pytest.mark.parametrize("name", FORMATS)
 def test_a_settings_file_that_setup_created_is_deleted(tmp_path, name):
     installer = installer_in(tmp_path, name)
     installer.install()

@@ -19,7 +19,7 @@ LISTS = [
     "['gpu', 'cryo']",
     "[gpu, cryo]",
     "\u201cgpu\u201d, \u201ccryo\u201d",
-    "\ufeffgpu,\xa0cryo\u200b,GPU",
+    "\ufeffGPU,\xa0cryo\u200b,gpu",
 ]
 
 
