@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -28,6 +29,8 @@ pytest_plugins = ["support.linux_only", "support.reports", "support.suites", "su
 def pytest_configure(config):
     settings.register_profile("seeded", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
     settings.load_profile("seeded")
+    os.environ["TZ"] = "UTC"  # commands print local time, and tests compare it with stored timestamps
+    time.tzset()
     runner.isolate(is_worker=hasattr(config, "workerinput"))
 
 
