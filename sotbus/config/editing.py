@@ -94,6 +94,12 @@ def edit(config: Config, change: Callable[[ConfigEdit], T]) -> T:
     has_common = config.common_path != config.own_path and os.path.lexists(config.common_path)
     common = documents.load(config.common_path, suffix=".toml") if has_common else {}
     result = documents.edit(config.own_path, lambda own: change(ConfigEdit(own, common)), suffix=".toml")
-    if has_common and not documents.read(config.own_path).strip() and not os.path.islink(config.own_path):
+    if has_common and _is_blank(config.own_path) and not os.path.islink(config.own_path):
         remove_quietly(config.own_path)
     return result
+
+
+def _is_blank(path: str) -> bool:
+    """Return whether a config file has neither a setting nor a comment."""
+    has_setting = any(value != {} for value in documents.load(path, suffix=".toml").values())
+    return not has_setting and "#" not in documents.read(path)

@@ -50,7 +50,7 @@ def describe(config: Config) -> list[str]:
     if config.own_path in config.paths:
         if inherited := list(_newly_inherited(config, common)):
             lines.append(f"this host now also gets from {config.common_path}: {', '.join(inherited)}")
-    elif any(keys[0] in PLACES for keys, _ in _settings(common)):
+    elif _creates_own_file(config) and any(keys[0] in PLACES for keys, _ in _settings(common)):
         lines.append(f"restart agents and programs from before the upgrade, which would miss {config.common_path}")
     return lines
 
@@ -129,6 +129,12 @@ def _newly_inherited(config: Config, common: Mapping[str, Any]) -> Iterator[str]
         is_used = keys[0] != PLUGIN or keys[1] in config.plugins
         if is_used and source and source.path == config.common_path:
             yield ".".join(keys)
+
+
+def _creates_own_file(config: Config) -> bool:
+    document: dict[str, Any] = {}
+    add_supplement(config, document)
+    return bool(document)
 
 
 def _is_copy(config: Config) -> bool:

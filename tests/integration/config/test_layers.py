@@ -116,6 +116,14 @@ def test_the_node_follows_an_edit_of_the_common_file_after_setup_and_an_invitati
     assert "restarted" in home.run("setup", "--yes")
 
 
+def test_removing_a_setup_leaves_only_the_common_file(home):
+    home.config.rename(home.common)
+    home.run("setup", "--yes")
+    assert tomli.loads(home.config.read_text()) == {"node": {"autostart": True}}
+    home.run("setup", "--remove", "--yes")
+    assert (home.config.exists(), home.common.read_text()) == (False, MACHINE)
+
+
 def test_a_node_set_up_with_the_common_file_is_still_started_once_the_host_has_its_own(home):
     home.config.unlink()
     home.write(home.common, f"{MACHINE}[node]\nautostart = true\n")

@@ -99,6 +99,12 @@ def test_after_setup_a_host_that_had_a_copy_follows_the_common_file(home):
     assert config.machine_id == "a" * 32
 
 
+@pytest.mark.parametrize(("stored", "has_own"), [(SETUP_WROTE, True), ("wake.budget = 30", False)])
+def test_running_programs_are_named_only_if_a_new_file_hides_their_paths(home, stored, has_own):
+    notes = config_migrations.merge(store(home, stored, common='comm.home = "/comm"'))
+    assert (home.config.exists(), "restart agents" in notes[-1]) == (has_own, has_own)
+
+
 def test_an_empty_supplement_stays_for_the_container_that_mounts_it(home):
     assert config_migrations.merge(store(home, "", MACHINE)) == []
     assert home.supplement.exists()
