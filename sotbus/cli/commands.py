@@ -1333,7 +1333,7 @@ def _node(parser: Parser) -> None:
     )
     parser.add("action", "the action (default: status)", nargs="?", choices=("status", "stop", "restart"))
     parser.flag("--json", "print one JSON object")
-    parser.flag("--revive", SUPPRESS)  # for sotbus.setup.keeper, also that of an earlier release
+    parser.flag("--revive", SUPPRESS)  # for sotbus.setup.keeper
 
 
 @command(ADMINISTRATION, "notify", "set up or test notifications to your phone")

@@ -146,6 +146,4 @@ class OwnNode:
 def own_node_name(context: Context) -> str:
     """Return the name of this box's node, which need not be running. *Errors*: as :meth:`OwnNode.of`."""
     environ, host = context.environ, context.box.declared_host
-    if not hasattr(loader, "load_own"):  # a send of 0.3.0 has waited for its input during the upgrade
-        return OwnNode.of(loader.load(loader.find(environ, host)), host).name
     return OwnNode.of(loader.load_own(environ, host, lenient=True), host).name
