@@ -144,7 +144,7 @@ def _is_target(name: str) -> bool:
 def _hold(value: Any) -> str:
     with suppress(ValueError):
         if isinstance(value, str):
-            value = with_plain_units(value)  # older releases read the file that this value is written to
+            value = with_plain_units(value)  # so that a form such as 12:00:00 ends with a unit
         has_unit = isinstance(value, str) and value[-1:].isalpha()
         if value == NO_HOLD or (has_unit and duration_s(value) <= MAX_HOLD_DAYS * DAY_S):
             return str(value)

@@ -421,14 +421,14 @@ class Node:
 
     async def _greet(self, peer: str) -> None:
         """Ask a connected peer which role it gives this node, and log a warning if the two nodes' roles conflict."""
-        with contextlib.suppress(SotbusError):  # the link is down again, or the peer's release has no such request
+        with contextlib.suppress(SotbusError):  # the link is down again
             await self.links.greet(peer)
         self.parts.retry_mail()
         clash = self.links.clash(peer)
         if clash:
             self.log.warning("link roles", peer=peer, role=self.links.role(peer), error=clash)
-        if problem := self.links.names.problems.get(peer):
-            self.log.warning("link names", peer=peer, error=problem)
+        if problem := self.links.greetings.problems.get(peer):
+            self.log.warning("link names" if problem.misnamed else "link release", peer=peer, error=problem.why)
 
     async def _take_signals(self, signals: AsyncIterator[int]) -> None:
         """Handle signals until cancelled: SIGHUP reloads the peers file, and the others stop the node."""

@@ -5,7 +5,7 @@ import re
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.results import Need, Session
 
-ANSWERED, DOWN, TOO_OLD, WITHHELD = "answered", "down", "too_old", "withheld"
+ANSWERED, DOWN, WITHHELD = "answered", "down", "withheld"
 """The outcomes of asking a node for its :class:`BoxReport`."""
 
 NEEDS, ROWS = "needs", "rows"
@@ -137,13 +137,13 @@ class NeedsRequest(Request[Needs], op="sotbus.needs", for_agents=False):
 
 
 class PeerBox(Request[BoxReport], op="box", for_agents=False):
-    """A request for the report of another node of the same user. Older nodes do not know it."""
+    """A request for the report of another node of the same user."""
 
     work: str = ""
 
 
 class PeerSpokeBoxes(Request[BoxContacts], op="spoke_boxes", for_agents=False):
-    """A spoke's request that its hub ask the user's other spokes for their reports. Older nodes do not know it."""
+    """A spoke's request that its hub ask the user's other spokes for their reports."""
 
     work: str = ""
     wait_s: float = 0.0

@@ -1,4 +1,4 @@
-"""The requests and results of a message to many (docs/protocol.md). Nodes of 0.5.0 and older do not know them."""
+"""The requests and results of a message to many (docs/protocol.md)."""
 
 from typing import Any
 

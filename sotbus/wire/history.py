@@ -1,6 +1,6 @@
 """The requests and results with which commands look up past mail and the names of sessions (docs/protocol.md).
 
-They are served only on ``agent.sock``, except for :class:`PeerNameHint`. Older nodes do not know them.
+They are served only on ``agent.sock``, except for :class:`PeerNameHint`.
 """
 
 from sotbus.wire.fields import Request, Result

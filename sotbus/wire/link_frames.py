@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from sotbus.errors import FILE_HINT, BadRequest
+from sotbus.package import __version__
 from sotbus.text import quoted
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.frames import JSONError, parse_json
@@ -19,16 +20,21 @@ MAX_BYTES = 1 << 20
 
 
 class LinkRequest(NamedTuple):
-    """A decoded request. ``left_s`` is how many more seconds its sender will wait; older releases omit it (None)."""
+    """A decoded request.
+
+    :param left_s: how many more seconds its sender will wait, or None if it does not say.
+    :param release: the version of sotbus that its sender runs, or ``""`` if it does not say.
+    """
 
     op: str
     payload: dict[str, Any]
     left_s: float | None
+    release: str
 
 
 def encode_request(op: str, payload: dict[str, Any], left_s: float | None = None) -> bytes:
     """Encode a request. *Errors*: BadRequest if it is longer than ``MAX_BYTES``."""
-    document: dict[str, Any] = {"v": VERSION, "op": op, "payload": payload}
+    document: dict[str, Any] = {"v": VERSION, "release": __version__, "op": op, "payload": payload}
     if left_s is not None:
         document["left_s"] = round(left_s, 3)
     return _encode(document)
@@ -58,7 +64,7 @@ def decode_request(data: bytes) -> LinkRequest:
     left_s = document.get("left_s")
     if left_s is not None and (isinstance(left_s, bool) or not isinstance(left_s, (int, float))):
         raise BadRequest("left_s is not a number of seconds")
-    return LinkRequest(op, document["payload"], left_s)
+    return LinkRequest(op, document["payload"], left_s, str(document.get("release", "")))
 
 
 def decode_response(data: bytes) -> dict[str, Any]:

@@ -337,7 +337,7 @@ def check_fields(given: object) -> dict[str, Any]:
 def with_time_left(fields: Mapping[str, Any]) -> Mapping[str, Any]:
     """Add the seconds until a message expires to its fields, for another machine, whose clock may differ.
 
-    Call this just before sending. ``exp`` stays, because older nodes read only that.
+    Call this just before sending. The receiver replaces ``exp`` with a time on its own clock.
     """
     if "exp" not in fields:
         return fields

@@ -82,7 +82,6 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
         return request
 
     def payload(self) -> "dict[str, Any]":
-        """Return the payload to send. Older releases of sotbus ignore ``offer``, ``others`` and ``sotbus``."""
         payload: dict[str, Any] = {"from": self.sender, "to": self.to, "text": self.text, "broadcast": self.broadcast}
         if self.forwarded:
             payload["forwarded"] = True

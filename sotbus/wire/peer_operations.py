@@ -48,7 +48,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail
 
 
 class GuestFile(Request[results.Filed], op="file_for_guest", for_agents=False, is_mail=True):
-    """A guest's request that its hub append a message to the inbox of the handle ``to``. Older nodes do not know it.
+    """A guest's request that its hub append a message to the inbox of the handle ``to``.
 
     The guest has resolved an address to that handle, but cannot append. ``sotbus["id"]`` makes a repeat harmless.
 
@@ -66,7 +66,7 @@ class GuestFile(Request[results.Filed], op="file_for_guest", for_agents=False, i
 class PeerMoved(Request[Result], op="moved", for_agents=False, is_mail=True):
     """A request between two nodes of one comm folder, about the conversation ``session`` that has moved between them.
 
-    A hub passes it on if ``node`` is another. Older nodes do not know it.
+    A hub passes it on if ``node`` is another.
 
     :param action: ``file``, to its new node, with a mailbox line as ``body``. Or ``send`` or ``ack``, to a former node,
         with the session's request to respond to a message that was filed there; the result is that request's.
@@ -82,7 +82,7 @@ class PeerHolder(Request[results.RecipientState], op="holder", for_agents=False)
     """A request for the state of the session that holds a handle on ``node``, which shares the caller's comm folder.
 
     ``id`` names the message in the handle's inbox that awaits an answer. A hub passes the request on if ``node`` is
-    another. Older nodes do not know it.
+    another.
     """
 
     node: str
@@ -107,7 +107,7 @@ class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
     """A request to another node for a message's delivery state, on behalf of its sender.
 
     ``sotbus["id"]`` is the message's ID. With ``recipient``, the receipt also says what the recipient is doing, if the
-    requesting node may list recipients. Older nodes ignore it.
+    requesting node may list recipients.
     """
 
     sotbus: dict[str, "Any"]
@@ -122,8 +122,8 @@ class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=Fa
 
     ``status``, ``name``, ``down`` and ``topic`` filter the list; see :class:`sotbus.wire.listing.Filter`. If
     ``states`` is true, each entry includes its ``harness`` and ``state``, and ``to`` if its label resolves to it.
-    Another node of the same user also gets ``project`` and ``summary``. Older nodes ignore these fields. The entry
-    of a service always has its ``state``.
+    Another node of the same user also gets ``project`` and ``summary``. The entry of a service always has its
+    ``state``.
 
     With ``node``, a hub lists that spoke's recipients instead of its own. It is a name from :class:`PeerSpokes`.
     """
@@ -143,7 +143,7 @@ class PeerAllRecipients(Request[results.Recipients], op="all_recipients", for_ag
     """A request that the colleague's hub ``hub`` list the recipients on all its boxes, or only on ``node``.
 
     A spoke sends it to its own hub, which passes it on. The rows have their public details, and the result's ``nodes``
-    names each box. The other fields are as in :class:`PeerRecipients`. Older nodes do not know it.
+    names each box. The other fields are as in :class:`PeerRecipients`.
     """
 
     hub: str
@@ -156,4 +156,4 @@ class PeerAllRecipients(Request[results.Recipients], op="all_recipients", for_ag
 
 
 class PeerSpokes(Request[results.Spokes], op="spokes", for_agents=False):
-    """A spoke's request that its hub name the user's other spokes. Older nodes do not know it."""
+    """A spoke's request that its hub name the user's other spokes."""

@@ -10,6 +10,11 @@ OLDEST_LINKED = "0.6"
 _NUMBERS = re.compile(r"\d{1,9}(?:\.\d{1,9})*", re.ASCII)
 
 
+def can_link(version: str) -> bool:
+    """Check whether a node links with a peer of this version."""
+    return not is_older(version, OLDEST_LINKED)
+
+
 def is_older(version: str, other: str) -> bool:
     """Check whether a version precedes another. One that does not begin with a number precedes all that do."""
     return _numbers(version) < _numbers(other)

@@ -66,10 +66,8 @@ class Hello(Result):
     ``role`` is the role that the responding node has configured for the caller, and ``allow`` lists what the caller may
     do there. ``node`` is the responding node's name, and ``caller`` is the name by which it knows the caller.
 
-    ``allow`` is missing if the link cannot be used for mail to addresses. A node of release 0.1.0 returns only
-    ``role``. ``time`` is the Unix time on the responding node's clock; older nodes omit it.
-
-    ``all_boxes`` says whether the responding node has linked all boxes with the caller. Releases before 0.5.0 omit it.
+    ``allow`` is missing if the link cannot be used for mail to addresses. ``time`` is the Unix time on the
+    responding node's clock. ``all_boxes`` says whether the responding node has linked all boxes with the caller.
     """
 
     role: str = ""
@@ -92,7 +90,7 @@ class PeerStatus(Result):
     ``clock_ahead_s`` is how far the peer's clock is ahead of this node's, negative if it is behind, or None if unknown.
 
     ``all_boxes`` says whether this node has linked all boxes with the peer. ``all_boxes_granted`` says whether the peer
-    has done so with this node; it is None if the peer is down or too old.
+    has done so with this node; it is None if the peer is down, or its entry for this node has no ``allow``.
     """
 
     node: str
@@ -142,6 +140,9 @@ UNRESOLVED, UNREACHABLE, REFUSED = "unresolved", "unreachable", "refused"
 KEY_REFUSED, WRONG_KEY = "key-refused", "wrong-key"
 """The causes of a failed handshake: the peer does not trust this node's key, or has another than the trusted one."""
 
+OUTDATED = "outdated"
+"""The cause of a link that is connected but not used, because one of its boxes must be upgraded."""
+
 
 class LinkStatus(Result):
     """The state of a link to another node.
@@ -152,7 +153,7 @@ class LinkStatus(Result):
     the name that the other node gives itself, if that is not ``node``.
 
     ``hint`` says what the user must do, if the link will not return by itself. ``cause`` is ``why`` for programs, such
-    as ``REFUSED``, if the transport names it. ``advice`` is what may help against that cause, even if waiting may do.
+    as ``REFUSED``, if it is known. ``advice`` is what may help against that cause, even if waiting may do.
     """
 
     node: str
@@ -486,7 +487,7 @@ class Recipients(Result):
     """One page of a list of recipients. If there are linked nodes, ``nodes`` says which of them answered.
 
     ``omitted`` is the number of recipients that were left out because they do not have the requested status.
-    ``topic`` repeats a peer's filter, which shows that no node on the way was too old for it.
+    ``topic`` repeats a peer's filter, so that the peer can check that it was applied.
     """
 
     recipients: list[Listed]
@@ -844,7 +845,7 @@ class Need(Result):
     cluster. The node that shows it adds ``node``, ``box``, and the remedy: a shell ``command``, ``advice``, or both.
 
     ``dismiss`` is a command that only removes the entry, which that node builds from the names or job numbers in
-    ``dismiss_by``. An older node gives neither.
+    ``dismiss_by``.
     """
 
     kind: str
@@ -858,7 +859,7 @@ class Need(Result):
     advice: str = ""
     command: str = ""
     dismiss: str = ""
-    dismiss_by: list[str] | None = None
+    dismiss_by: list[str] = []
 
 
 class Overview(Result):

@@ -6,6 +6,9 @@ EXPIRED = "expired"
 STOPPING = "stopping"
 """The node is stopping. Nothing was done."""
 
+OUTDATED = "outdated"
+"""The requesting node must be upgraded before this one links with it. Nothing was done."""
+
 INBOX_AWAY = "inbox_away"
 """The hub that was asked works, but cannot reach the spoke that has the person's inbox."""
 

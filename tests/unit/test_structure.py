@@ -107,7 +107,7 @@ def searches_of_errors(source):
 
 def test_only_sot_comms_errors_are_told_apart_by_their_words():
     assert searches_of_errors("str(error).startswith('x'), 'x' in str(refusal), str(error) == STOPPING") != []
-    own = {module: path for module, path in SOURCES.items() if package_of(module) and path.name != "legacy.py"}
+    own = {module: path for module, path in SOURCES.items() if package_of(module)}
     assert {(module, use) for module, path in own.items() for use in searches_of_errors(path.read_text())} == set()
 
 

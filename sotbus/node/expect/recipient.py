@@ -44,8 +44,8 @@ if TYPE_CHECKING:
 ASK_S = 1.0
 """Seconds for which the wakers may be asked whether they reach a recipient."""
 
-NEVER_ANSWERS = (UnknownNode.code, "unknown_op", "op_denied")
-"""The error codes for a host that is not linked, runs an older release, or does not grant the right."""
+NEVER_ANSWERS = (UnknownNode.code, "op_denied")
+"""The error codes for a host that is not linked or does not grant the right."""
 
 THREADS = 4
 

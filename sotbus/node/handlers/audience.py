@@ -34,18 +34,12 @@ NO_ADDRESSES = "its link carries only mail for handles; run 'sotbus link' to ena
 
 SOT_COMM = "it runs sot-comm, which cannot list its sessions"
 
-NO_STATES = "its sotbus is too old to tell agents from other sessions; upgrade it"
-
-UNKNOWN_HOME = "?"
-"""The home of a session that may run on any box. It is left to that box until all have answered."""
-
 
 class Addressee(NamedTuple):
     """A session or a service that gets a copy.
 
     :param address: where the copy goes: its handle or else its ID, and the node that has listed it.
-    :param identity: the same address, whichever node has listed it. Nodes of 0.5.0 in a shared home do not say enough
-        for that, so a retry may send a second copy if the session's own node has missed an attempt.
+    :param identity: the same address, whichever node has listed it.
     :param session: its session ID, or ``""``.
     :param owner: tells the sessions of different users apart; ``""`` for this user.
     :param home: the node on which it runs, if another node has listed it.
@@ -145,8 +139,6 @@ class Audience:
 
     def _take(self, listings: list[Listing]) -> None:
         """Choose the recipients in listings that have just arrived, and those that were waiting for them."""
-        if self._only_agents:
-            listings = list(map(_require_states, listings))
         for listing in listings:
             self._spokes.mark(listing)
             earlier = self._answers.get(listing.answer.node)  # a colleague may be listed directly and by their hub
@@ -168,19 +160,13 @@ class Audience:
         node = listing.answer.node
         owner = node.partition(".")[0] if listing.answer.colleague else ""
         rows = [row for row in listing.rows if row.harness or not self._only_agents]
-        running = {row.address.partition("@")[0] for row in rows if row.kind == INSTANCE}
         for row in rows:
             if row.kind != HANDLE:
                 continue
-            is_unplaced = self._only_agents and row.instance not in running  # a node of 0.5.0 gives no host
-            if not (row.host or is_unplaced):
+            if not row.host:
                 yield Addressee(row.address, row.address, row.instance, owner)
-            elif self._request.node:
-                continue
-            elif row.host:
+            elif not self._request.node:
                 yield self._read_foreign_handle(row, owner)
-            else:
-                yield Addressee(row.address, row.address, row.instance, owner, home=UNKNOWN_HOME)
         for row in rows:
             if row.kind == INSTANCE:
                 address = f"{row.handle}@{node}" if row.handle else row.address
@@ -226,11 +212,3 @@ class Audience:
 
 def _unasked(node: str, why: str) -> Listing:
     return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=why), [])
-
-
-def _require_states(listing: Listing) -> Listing:
-    """Treat a box as unasked if it does not say which of its sessions are agents."""
-    sessions = [row for row in listing.rows if row.kind == INSTANCE]
-    if sessions and not any(row.state for row in sessions):
-        return _unasked(listing.answer.node, NO_STATES)._replace(colleague=listing.colleague)
-    return listing

@@ -33,7 +33,6 @@ from sotbus.wire.boxes import (
     ANSWERED,
     DOWN,
     ROWS,
-    TOO_OLD,
     WITHHELD,
     BoxContact,
     BoxContacts,
@@ -163,7 +162,7 @@ class BoxService:
                     await self._fetch_report(peer, contact, work)
             if limit.cancelled_caught:
                 contact["detail"] = f"no answer within {seconds(wait_s)}"
-            if work and contact.outcome == DOWN and not self._links.up.get(peer.name):
+            if work and contact.outcome == DOWN and not self._links.is_up(peer.name):
                 detail = why_down(self._links, peer.name) or contact.detail
                 contact.update(detail=detail, hint=link_remedy(self._links, peer.name))
             if contact.outcome == DOWN and not work:
@@ -189,7 +188,7 @@ class BoxService:
         contact.update(version=status.version, allow=status.allow, granted=status.granted)
         if status.round_trip_s is None:
             contact.update(detail=status.detail, hint=status.hint)
-            if peer.name in self._links.names.problems:  # it is not switched off
+            if peer.name in self._links.greetings.problems:  # it is not switched off
                 contact["may_be_absent"] = False
             return False
         contact["clash"] = self._links.clash(peer.name)
@@ -199,9 +198,7 @@ class BoxService:
         """Add a peer's report to ``contact``, or the reason why there is none."""
         try:
             response = await self._links.ask(peer.name, PeerBox(work))
-            if response.code == "unknown_op":
-                contact["outcome"] = TOO_OLD
-            elif response.code == "op_denied" or (work and not response.ok):
+            if response.code == "op_denied" or (work and not response.ok):
                 contact.update(outcome=WITHHELD, detail=str(response.error))
             else:
                 response.check()

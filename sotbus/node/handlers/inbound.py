@@ -11,15 +11,15 @@ import trio
 
 from sotbus.comm.settings import PEER
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
-from sotbus.node.peers.names import REMEDY
 from sotbus.node.peers.status import why_down
 from sotbus.node.send.admission import PeerCharge, RateLimited
 from sotbus.node.standstill import Standstill
 from sotbus.node.values import FILE_S, LINK_S, Caller
 from sotbus.text import bounded
-from sotbus.wire import link_frames
+from sotbus.wire import link_frames, subcodes
 from sotbus.wire.operations import HelloRequest
 from sotbus.wire.peer_operations import PeerSend
+from sotbus.wire.releases import can_link
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from sotbus.node.handlers.table import NodeService
     from sotbus.node.send.admission import Rates
+    from sotbus.wire.link_frames import LinkRequest
 
 T = TypeVar("T")
 
@@ -110,7 +111,7 @@ class NodeInbound:
             self.counts["busy"] += 1
             raise Busy(f"too many requests from {peer} are in progress ({others}); nothing was done")
         try:
-            op, payload, left_s = link_frames.decode_request(request)
+            decoded = link_frames.decode_request(request)
         except BadRequest as error:
             self.counts["malformed"] += 1
             self._log("malformed request", peer=peer, error=str(error))
@@ -120,26 +121,23 @@ class NodeInbound:
             self.counts["refused"] += 1
             raise Refused(f"{peer} is not a peer of this node", "peer_rejected")
         self._links.taken[peer].note()
-        caller = self._caller(peer, role, left_s)
+        caller = self._caller(peer, role, decoded.left_s)
         if role != PEER or self._rates is None:
-            return await self._perform(op, payload, caller, age_s)
+            return await self._perform(decoded, caller, age_s)
         caller.peer_charge = charge = PeerCharge(self._rates, peer)
-        if not _is_reply(op, payload):  # the pipeline decides whether a reply is free
+        if not _is_reply(decoded.op, decoded.payload):  # the pipeline decides whether a reply is free
             charge.pay()
         try:
-            return await self._perform(op, payload, caller, age_s)
+            return await self._perform(decoded, caller, age_s)
         finally:
             with suppress(RateLimited):  # still due for a repeat or a refused reply, which is no new mail
                 charge.pay()
 
-    async def _perform(self, op: str, payload: dict[str, Any], caller: Caller, age_s: float) -> dict[str, Any]:
-        peer = caller.name
-        if op != HelloRequest.op and peer in self._links.names.problems:  # older releases send without this check
-            with suppress(SotbusError):
-                await self._links.greet(peer, RETURN_S)  # it may have corrected its peers file
-            if peer in self._links.names.problems:
-                self.counts["refused"] += 1
-                raise Refused(f"the two nodes disagree on their names; {REMEDY}", "peer_rejected")
+    async def _perform(self, request: LinkRequest, caller: Caller, age_s: float) -> dict[str, Any]:
+        began = trio.current_time()
+        await self._require_release(request, caller)
+        age_s += trio.current_time() - began
+        peer, op, payload = caller.name, request.op, request.payload
         # Replies and lists have no "to". Those that wait for a silent node must leave room for the others.
         mailbox = (peer, str(payload.get("to") or payload.get("asker") or op))
         waiting = self._filing[mailbox]
@@ -156,6 +154,36 @@ class NodeInbound:
         self.counts["refused"] += caller.kind == PEER and response.get("code") == "op_denied"
         return response
 
+    async def _require_release(self, request: LinkRequest, caller: Caller) -> None:
+        """Check that a peer runs a release that this node links with. Greet it if its request does not show that.
+
+        *Errors*: Busy, after which the peer holds its mail. It would return that mail after ``peer_rejected``.
+        """
+        peer = caller.name
+        was_too_old = self._links.greetings.is_too_old(peer)
+        if not can_link(request.release) and self._links.can_greet(peer):
+            await self._ask_release(request, caller)
+        if was_too_old:
+            self.greet(peer)  # it was upgraded, and the transport has not noticed its restart
+
+    async def _ask_release(self, request: LinkRequest, caller: Caller) -> None:
+        """Judge a peer by its response to ``hello``. *Errors*: Busy."""
+        peer, greetings = caller.name, self._links.greetings
+        is_hello = request.op == HelloRequest.op  # the first request of a node that has restarted
+        if is_hello or greetings.is_due(peer):
+            with suppress(SotbusError):
+                await self._links.greet(peer, caller.bound_s / 2)
+        if greetings.is_too_old(peer):
+            self.counts["busy"] += 1
+            error = Busy(greetings.problems[peer].why, hint=f"upgrade sotbus on {peer}, and run 'sotbus setup' there")
+            error.subcode = subcodes.OUTDATED
+            raise error
+        if greetings.is_due(peer) and peer not in greetings.problems:
+            self.greet(peer)  # a transport that handles one request at a time cannot take the response before
+            if not is_hello:
+                self.counts["busy"] += 1
+                raise Busy(f"{peer} has not answered the greeting of {self._service.name} yet; nothing was done")
+
     def _caller(self, peer: str, role: str, left_s: float | None) -> Caller:
         """Build the Caller for a peer's request. ``left_s`` is how long the peer will wait, or None if unknown."""
         if left_s is None:
@@ -170,7 +198,7 @@ class NodeInbound:
 
     def down(self, peer: str, why: str = "") -> None:
         """Record and log that the link to a peer went down."""
-        self._links.names.forget(peer)
+        self._links.greetings.forget(peer)
         up = self._links.up.pop(peer, {})
         since = up.pop(self._plugin, None)
         if up:

@@ -1,6 +1,6 @@
 """The responses to a peer that has written to the person at this hub, while the inbox is on a spoke.
 
-The sender's nodes, of any release, take this hub for the message's destination. The responses must fit that view.
+The sender's nodes take this hub for the message's destination. The responses must fit that view.
 """
 
 from __future__ import annotations

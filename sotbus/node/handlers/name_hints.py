@@ -121,7 +121,7 @@ class NameHints:
 
         async with trio.open_nursery() as nursery:
             for node, peer in links.federated.items():
-                if node in nodes and peer.same_user and node in links.up:
+                if node in nodes and peer.same_user and links.is_up(node):
                     nursery.start_soon(ask, node)
         return hints
 

@@ -16,14 +16,12 @@ from sotbus.node.peers.status import diagnose
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.wire.boxes import (
-    ANSWERED,
     DOWN,
     JOB,
     MAIL,
     NEEDS,
     ROWS,
     STALL,
-    TOO_OLD,
     UNCHECKED,
     WITHHELD,
     BoxContact,
@@ -138,10 +136,8 @@ class NeedsService:
 
     def _unchecked(self, contact: BoxContact) -> Need:
         box = self.box_name(contact.node)
-        cause, why, advice, command = WITHHELD, contact.detail, "", command_on(box, "top --once")
-        if contact.outcome in (TOO_OLD, ANSWERED):
-            cause, why, advice, command = TOO_OLD, "its sotbus is too old", "upgrade sotbus there", ""
-        elif contact.outcome == DOWN:
+        cause, why, advice, command = WITHHELD, contact.detail or "it sent no report", "", command_on(box, "top --once")
+        if contact.outcome == DOWN:
             cause, why = DOWN, f"unreachable: {why}" if why and "unreachable" not in why else why or "unreachable"
             advice, command = self._remedy_for_down(contact, box)
         text = _line(f"not checked: {why}")

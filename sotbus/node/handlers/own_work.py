@@ -168,5 +168,5 @@ def _limited(needs: Sequence[Need], most: int, noun: str) -> list[Need]:
         return list(needs)
     count = len(needs) - most
     rest = Need(kind=needs[0].kind, text=counted(count, noun), age_s=needs[-1].age_s, count=count)
-    rest["dismiss_by"] = [word for need in needs[most:] for word in need.dismiss_by or ()][:MAX_DISMISSED]
+    rest["dismiss_by"] = [word for need in needs[most:] for word in need.dismiss_by][:MAX_DISMISSED]
     return [*needs[:most], rest]

@@ -48,7 +48,7 @@ LOOK_S = 0.5
 UNNAMED = "the recipient"
 
 MOVED = "on another host now, to which its mail is passed on"
-"""The state of a conversation that has moved. The sender's node, of any release, shows it after the name and "is"."""
+"""The state of a conversation that has moved. The sender's node shows it after the name and "is"."""
 
 
 class _Recipient(NamedTuple):
@@ -198,9 +198,7 @@ def _from_peer(found: RecipientNote) -> _Recipient:
     status = read_status(state, found.status)
     status.pause = pause
     status.unwakeable = unwakeable
-    # Its node has judged this very message. An older node may promise a colleague a wake despite a pause.
-    is_withheld = bool(pause) and found.status is None
-    if found.wakes and not is_withheld:
+    if found.wakes:  # its node has judged this very message
         status.mail_wakes = True
         status.person_wakes = True
     return _Recipient(name, status, found.awaits)

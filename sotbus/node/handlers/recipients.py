@@ -205,7 +205,7 @@ def _without_handles(rows: list[Listed]) -> list[Listed]:
 
 
 def confirm_topic(page: Recipients, wanted: Filter) -> Recipients:
-    """Repeat a peer's topic in the response, since an older node would ignore it."""
+    """Repeat a peer's topic in the response. The peer may check that the list was filtered by it."""
     if wanted.topic:
         page["topic"] = wanted.topic
     return page

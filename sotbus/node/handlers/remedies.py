@@ -50,9 +50,7 @@ def dismissal(need: Need, box: str) -> str:
     """Return the command that only removes a need of this box (``""`` for the local one), or ``""`` if none does."""
     if need.cause == UNJOINED and is_plain_word(need.target):
         return command_on(box, f"despawn {need.target}")
-    words = (need.dismiss_by or [])[:MAX_DISMISSED]
-    if need.dismiss_by is None and need.cause in (JOB_FAILED, JOB_UNTOLD):  # from an older node
-        words = [need.target]
+    words = need.dismiss_by[:MAX_DISMISSED]
     if words and need.kind == JOB and all(re.fullmatch("[0-9]{1,15}", word) for word in words):
         return command_on(box, f"jobs forget {' '.join(words)}")
     if words and need.kind == STALL and all(map(is_plain_word, words)):

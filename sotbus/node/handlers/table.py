@@ -52,7 +52,6 @@ from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire.boxes import BoxesRequest, Needs, NeedsRequest, PeerBox, PeerSpokeBoxes
 from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
 from sotbus.wire.fields import Request
-from sotbus.wire.legacy import EXPIRED_WORDS, STOPPING_WORDS
 from sotbus.wire.message import OTHER_USER
 from sotbus.wire.response import refusal_payload
 
@@ -457,7 +456,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
 
 def _stopping() -> Busy:
     """Build the refusal of a node that is stopping."""
-    error = Busy(STOPPING_WORDS)
+    error = Busy("the node is stopping; nothing was done")
     error.subcode = subcodes.STOPPING
     return error
 
@@ -465,7 +464,7 @@ def _stopping() -> Busy:
 def _expired(request: object, age_s: float, waits_s: float) -> SotbusError:
     """Build the refusal of a request whose caller may have given up on it."""
     text = (
-        f"{EXPIRED_WORDS}: it may be {age_s:.0f}s old and the sender's timeout is {seconds(waits_s)} "
+        f"request expired: it may be {age_s:.0f}s old and the sender's timeout is {seconds(waits_s)} "
         "(the node was suspended or overloaded)"
     )
     error: SotbusError

@@ -186,7 +186,7 @@ class Courier:
         """Send a queue's messages in order. *Errors*: SotbusError if the rest of the queue must wait."""
         after, progress.skipped = 0, set()
         if queue.addresses:
-            await self._links.check_names(queue.peer, FEDERATED_S)  # unlike a message, a hello may get lost harmlessly
+            await self._links.check_greeting(queue.peer, FEDERATED_S)  # unlike mail, a hello may get lost harmlessly
         while queue.addresses.keys() - progress.skipped and len(progress.skipped) < MAX_BLOCKED:
             returns = queue.returns
             find = partial(self._table.next_for, queue.peer, queue.node, after, progress.skipped, PAGE)
@@ -235,7 +235,7 @@ class Courier:
         """Return a message that was refused, or leave it in its queue. *Errors*: ``error``, if the queue must wait."""
         record = letter.record
         if isinstance(error, NotSentError) and error.code == NotSentError.code:
-            await self._links.check_names(queue.peer, FEDERATED_S)  # raises unless the link works
+            await self._links.check_greeting(queue.peer, FEDERATED_S)  # raises unless the link works
             number, count = progress.declined
             progress.declined = record.number, count + 1 if number == record.number else 1
             if progress.declined[1] < MAX_NOT_SENT:

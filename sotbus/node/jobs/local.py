@@ -72,10 +72,10 @@ RESULT_TYPES: Mapping[str, type | tuple[type, ...]] = {
     "cancelled": bool,
     "output": str,
 }
-"""The keys that the supervisors of all releases write when their command has ended."""
+"""The keys that every status file has once its command has ended."""
 
 SNAPSHOT_S = 3.0
-"""Seconds to wait for a supervisor to pass on its command's output. An older one never does."""
+"""Seconds to wait for a supervisor to pass on its command's output."""
 
 SNAPSHOT_LOOK_S = 0.05
 """Seconds between two reads of the status file during that wait."""

@@ -45,7 +45,7 @@ class SubmittedJobs:
     def plan(self, job: TrackedJob, written: Mapping[str, Any], output: str) -> Search:
         """Decide which schedulers to ask about an ended command, and for what. This may block.
 
-        :param written: its status file. An older supervisor gives no session, no times and only the end of the output.
+        :param written: its status file. A stored one may lack the session and the times, and most of the output.
         """
         lines = output.rstrip().splitlines()
         kept_lines = [*written.get("submitted", ()), *lines]

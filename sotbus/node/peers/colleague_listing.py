@@ -13,10 +13,8 @@ import trio
 from sotbus.config.all_boxes import is_named_for
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.peers import rights
-from sotbus.node.peers.colleagues import too_old
-from sotbus.node.peers.links import LIST_S, read_result
+from sotbus.node.peers.links import LIST_S
 from sotbus.node.peers.listing import (
-    HUB_TOO_OLD_FOR_TOPICS,
     MAX_DETAIL,
     MAX_ROWS,
     OK,
@@ -72,10 +70,7 @@ def _find_hubs(hubs: Sequence[str], node: str) -> list[str]:
 
 async def fetch_page(links: Links, hub: Peer, request: PeerAllRecipients, bound_s: float) -> Recipients:
     """Ask a colleague's hub for one page, and keep only the nodes for which it speaks. *Errors*: SotbusError."""
-    response = await links.ask(hub.name, request, bound_s)
-    if response.code == "unknown_op":
-        raise too_old(hub.name)
-    page = read_result(hub.name, request, response)
+    page = await links.call(hub.name, request, bound_s)
     page["nodes"] = [answer for answer in page.nodes if links.speaks_for(hub, answer.node)]
     return page
 
@@ -89,20 +84,12 @@ async def _fetch_pages(links: Links, request: PeerAllRecipients, deadline: float
             page = await fetch_page(links, hub, request, bound_s)
         else:
             page = await links.call(links.hub or "", request, bound_s)
-        if page.topic != request.topic:
-            return _without_answers(page, HUB_TOO_OLD_FOR_TOPICS)
         pages.append(page)
         request = request.replace(skip=request.skip + len(page.recipients))
         if request.skip > MAX_ROWS or (page.more and not page.recipients):
             raise Refused(f"it lists more than {MAX_ROWS} recipients", "too_large")
         if not page.more:
             return Recipients.joined(pages)
-
-
-def _without_answers(page: Recipients, why: str) -> Recipients:
-    """Return a list that names each node of a page as missing, for the reason ``why``."""
-    nodes = [NodeAnswer(node=answer.node, status=UNREACHABLE, detail=why, roams=answer.roams) for answer in page.nodes]
-    return Recipients(recipients=[], nodes=nodes)
 
 
 def _split_by_node(whole: Recipients) -> list[Listing]:

@@ -28,12 +28,6 @@ def missing_grant(hub: str, other: str) -> Refused:
     return Refused(f"{hub} has not linked all boxes with {other}", "op_denied", hint=hint)
 
 
-def too_old(hub: str) -> Refused:
-    """Build the refusal that names a hub of a release without the grant."""
-    hint = f"upgrade sotbus on {hub}, and link again there with --all-boxes"
-    return Refused(f"the sotbus on {hub} is too old to link all boxes", "op_denied", hint=hint)
-
-
 def admit(links: Links, peer: Peer, origin: str, request: PeerSend) -> bool:
     """Check that a peer may bring a new message from the node ``origin``. Return whether the grant covers it.
 
@@ -60,7 +54,7 @@ def _check_grant(links: Links, peer: Peer, origin: str, request: PeerSend) -> Re
     if not peer.all_boxes:
         return missing_grant(links.here, peer.name)
     if not request.all_boxes:
-        return too_old(peer.name) if is_too_old(links, peer.name) else missing_grant(peer.name, links.here)
+        return missing_grant(peer.name, links.here)
     if origin == peer.name:
         return None
     if not links.speaks_for(peer, origin):
@@ -75,12 +69,6 @@ def not_own_box(hub: str, node: str) -> Refused:
     """Build the refusal for a node that wants to use the links of a hub that is not marked as its user's."""
     hint = f"if both boxes are yours, run 'sotbus keys trust {node} --same-user' on {hub}"
     return Refused(f"{hub} does not count {node} as a box of its user", "op_denied", hint=hint)
-
-
-def is_too_old(links: Links, hub: str) -> bool:
-    """Check whether a hub's last greeting was from a release without the grant."""
-    hello = links.hellos.get(hub, {})
-    return "allow" in hello and "all_boxes" not in hello
 
 
 def covered_spokes(links: Links, user: str) -> list[Peer]:

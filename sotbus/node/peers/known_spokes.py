@@ -16,7 +16,7 @@ from sotbus.runtime.threads import run_in_thread
 from sotbus.wire.fields import Result
 
 FILE = "spokes.json"
-"""The file in the node's state folder. A table would change the store's version, which older programs check."""
+"""The file in the node's state folder."""
 
 
 class _Record(Result):

@@ -12,10 +12,9 @@ from sotbus.comm.settings import HUB, LINKED, Settings
 from sotbus.config.peers import RELAYED, clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.log import Rate
-from sotbus.node.peers import legacy
 from sotbus.node.peers.daemons import Daemons, LinkedDaemon
+from sotbus.node.peers.greetings import Greetings
 from sotbus.node.peers.known_spokes import KnownSpokes
-from sotbus.node.peers.names import NameCheck
 from sotbus.node.process import drop_tracebacks
 from sotbus.node.values import FILE_S
 from sotbus.plugin.faults import PluginFaults
@@ -90,7 +89,7 @@ class Links:
     - ``asked``: the rate of requests sent to each peer.
     - ``taken``: the rate of requests received from each peer.
     - ``called``: the role that each peer has configured for this node.
-    - ``names``: whether each peer and this node, named ``here``, agree on their names.
+    - ``greetings``: whether each peer and this node, named ``here``, can link: their releases and names must fit.
     - ``offer_s``: the seconds that a linked box has to answer when it is asked to file mail for a handle.
     - ``federated``: the peers that can be reached by ``NAME@NODE`` addresses.
     - ``in_view``: the peers on which names without ``@node`` are looked up.
@@ -110,7 +109,7 @@ class Links:
         self.deliveries = deliveries
         self._faults = faults or PluginFaults()
         self.here = here
-        self.names = NameCheck(here)
+        self.greetings = Greetings(here)
         self.offer_s = Settings().inbox_lock_wait_s + OFFER_MORE_S
         self.daemons = Daemons()
         self.peers: dict[str, Peer] = {}
@@ -129,7 +128,7 @@ class Links:
         before, self.peers = self.peers, {peer.name: peer for peer in peers}
         for name in before:
             if before[name] != self.peers.get(name):
-                self.names.forget(name)
+                self.greetings.forget(name)
         self.hub = next((name for name, peer in self.peers.items() if peer.role == HUB), None)
         self.federated = {name: peer for name, peer in self.peers.items() if peer.is_federated}
         self.in_view = {name: peer for name, peer in self.peers.items() if peer.in_view}
@@ -144,6 +143,10 @@ class Links:
         """Return a peer's configured role, or ``""`` for an unknown node."""
         peer = self.peers.get(node)
         return peer.role if peer is not None else ""
+
+    def is_up(self, node: str) -> bool:
+        """Return whether a peer is connected, and nothing is known to keep its link from being used."""
+        return bool(self.up.get(node)) and node not in self.greetings.problems
 
     def may(self, node: str, right: str) -> bool:
         """Return whether this node grants a right to a peer."""
@@ -202,26 +205,25 @@ class Links:
     async def greet(self, node: str, bound_s: float = math.inf) -> Response:
         """Send a peer a hello request, in which each end states the role that it has configured for the other.
 
-        A peer that runs another release may refuse.
-
         *Errors*: see :meth:`ask`.
         """
         response = await self.ask(node, HelloRequest(self.role(node)), bound_s)
         if response.ok and isinstance(role := response.payload.get("role"), str):
             self.called[node] = role
-        if node in self.peers and (response.ok or response.code == "unknown_op"):
-            self.hellos[node] = response.payload
-            self.names.note(self.peers[node], response.payload)
+        if node in self.peers:
+            self.greetings.note(self.peers[node], response)
+            if response.ok:
+                self.hellos[node] = response.payload
         return response
 
-    async def check_names(self, node: str, bound_s: float) -> None:
-        """Greet a peer, and check that both nodes know each other by their current names. *Errors*: NotSentError."""
+    async def check_greeting(self, node: str, bound_s: float) -> None:
+        """Greet a peer, and check that the link can be used. *Errors*: NotSentError."""
         try:
             await self.greet(node, bound_s)
         except OutcomeUnknownError:
             raise NotSentError(f"{node} did not answer; nothing was sent") from None
-        if problem := self.names.problems.get(node):
-            raise NotSentError(f"the link to {node} is not used: {problem}; nothing was sent")
+        if problem := self.greetings.problems.get(node):
+            raise NotSentError(f"the link to {node} is not used: {problem.why}; nothing was sent", hint=problem.hint)
 
     def linked(self, without: str = "") -> list[str]:
         """Return the names of the boxes to ask when mail is for an unknown handle, except the name ``without``.
@@ -259,7 +261,7 @@ class Links:
 
         Several delivery plugins may each have a link to the peer. Those that report their link as up are tried first.
         The others are tried too, because a plugin need not report its state. The next plugin is tried only if the
-        request was certainly not sent. Nothing but ``hello`` is sent while the two nodes disagree on their names.
+        request was certainly not sent. Nothing but ``hello`` is sent while the link fails :meth:`check_greeting`.
 
         *Errors*: SotbusError: nothing was sent, unless the error's ``outcome_unknown`` is true.
         *Cancellation*: the peer may still carry out the operation.
@@ -274,8 +276,8 @@ class Links:
         if node in self.daemons.known and node not in self.peers:
             raise NotSentError(f"{node} is not a sotbus node, and reports nothing about the mail that it has filed")
         destination = Destination(node, mail.to if mail is not None else "")
-        if operation.op != HelloRequest.op and self._needs_greeting(destination):
-            await self.check_names(node, bound_s)
+        if operation.op != HelloRequest.op and self.greetings.is_due(node) and self.can_greet(node):
+            await self.check_greeting(node, bound_s)
             bound_s = max(0.0, deadline - trio.current_time())
         up = self.up.get(node, ())
         failures: list[NotSentError] = []
@@ -299,12 +301,11 @@ class Links:
         why = "".join(f": {fault.text}" for fault in self._faults.current(subject=node) if "reaches" in fault.method)
         raise NotSentError(f"no link to {node}{why}; nothing was sent")
 
-    def _needs_greeting(self, destination: Destination) -> bool:
-        """Return whether a request must wait for a ``hello``, as on a connection that is new or not made yet."""
-        peer = self.peers.get(destination.node)
-        if peer is None or not self.names.is_due(peer):
+    def can_greet(self, node: str) -> bool:
+        """Return whether a node is a peer whose link carries a ``hello``. Some plugins carry only mail for handles."""
+        if node not in self.peers:
             return False
-        reaching = [delivery for delivery in self.deliveries.values() if delivery.reaches(destination)]
+        reaching = [delivery for delivery in self.deliveries.values() if delivery.reaches(Destination(node, ""))]
         return bool(reaching) and all(hasattr(delivery, "ask") for delivery in reaching)
 
 
@@ -321,9 +322,7 @@ def read_result(node: str, operation: Request[R], response: Response) -> R:
 async def _ask(delivery: Any, node: str, operation: Request[Any], bound_s: float) -> Response:
     """Send a request through a plugin that has ``ask``. A refusal in the response names the node that raised it."""
     payload = await delivery.ask(node, operation.op, _payload(operation), bound_s)
-    response = read_response(payload, node)
-    legacy.add_fields(response, node)
-    return response
+    return read_response(payload, node)
 
 
 def _payload(operation: Request[Any]) -> dict[str, Any]:
@@ -335,11 +334,6 @@ def _payload(operation: Request[Any]) -> dict[str, Any]:
 
 
 def _refusal(node: str, response: Response) -> Refused:
-    if response.code == "unknown_op":
-        hint = f"upgrade sotbus on {node}, or use 'sotbus send @HANDLE TEXT'"
-        error = Refused(f"{node}: its sotbus is too old for addresses over links", NotSentError.code, hint=hint)
-        error.raised_by = node
-        return error
     error = response.as_error(f"{node}: {response.error}", response.code or SotbusError.code)
     candidates, retry_after_s = response.payload.get("candidates"), response.payload.get("retry_after_s")
     error.candidates = tuple(filter(_is_address, candidates[:MAX_CANDIDATES])) if isinstance(candidates, list) else ()

@@ -19,7 +19,6 @@ from sotbus.node.peers.links import LIST_S
 from sotbus.node.sessions.shortest import by_label, is_typable
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.directory import Claim
-from sotbus.resolve.errors import Unavailable
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import seconds
 from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter, project_name
@@ -43,10 +42,6 @@ MAX_ROWS = 10_000
 
 MAX_MATCHES = 100
 """Maximum number of recipients accepted from one node when looking up a single name."""
-
-TOO_OLD_FOR_TOPICS = "its sotbus is too old for topics; upgrade it"
-
-HUB_TOO_OLD_FOR_TOPICS = "the sotbus of a hub on the way is too old for topics; upgrade it"
 
 MAX_DETAIL = 200
 """Maximum length of a node's failure text, in characters. It is short because one error may quote many nodes."""
@@ -140,15 +135,12 @@ async def list_node(
                 taken, to, wanted.status, wanted.name, states, node if via else "", named, wanted.down, wanted.topic
             )
             page = await links.call(via or node, request, deadline - trio.current_time())
-            if page.topic != wanted.topic:
-                raise Unavailable(HUB_TOO_OLD_FOR_TOPICS if via else TOO_OLD_FOR_TOPICS)
             taken += len(page.recipients)
             if taken > most or (page.more and (to or not page.recipients)):
                 raise Refused(f"it lists more than {most} recipients", "too_large")
             rows += filter(None, (checked_row(listed, node, states) for listed in page.recipients))
             if not page.more:
-                rows, omitted = wanted.apply(rows)  # older nodes ignore the filter
-                return Listing(NodeAnswer(node=node, status=OK), rows, omitted + max(0, page.omitted))
+                return Listing(NodeAnswer(node=node, status=OK), rows, max(0, page.omitted))
     except SotbusError as error:
         if trio.current_time() >= deadline:
             return timed_out(node)

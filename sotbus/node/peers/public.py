@@ -13,7 +13,6 @@ from sotbus.comm.session.status import CLEARED, ENDED, PAUSED, SUSPENDED, Status
 from sotbus.errors import Refused
 from sotbus.resolve.local import LIST_HINT
 from sotbus.wire import subcodes
-from sotbus.wire.legacy import EXPIRED_WORDS
 from sotbus.wire.listing import Filter
 from sotbus.wire.results import Listed, RecipientState
 
@@ -90,7 +89,7 @@ def redact_error(error: SotbusError, spoke: str) -> None:
     if isinstance(error, Refused) and error.code in VERDICTS:
         return
     if error.subcode == subcodes.EXPIRED:
-        text = f"{spoke}: {EXPIRED_WORDS}: the node was suspended or overloaded"
+        text = f"{spoke}: request expired: the node was suspended or overloaded"
     elif isinstance(error, Refused):
         text = f"{spoke}: the request failed, and {WITHHELD}"
     elif error.outcome_unknown:

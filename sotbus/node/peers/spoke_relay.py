@@ -84,7 +84,7 @@ async def list_spoke(links: Links, spoke: Peer, deadline: float, wanted: Filter,
 
 
 async def _check_takes_mail(links: Links, spoke: Peer, deadline: float) -> None:
-    """Check that a spoke is up and accepts forwarded mail. Its hello says so in every release with addresses."""
+    """Check that a spoke is up and accepts forwarded mail. Its hello says so."""
     bound_s = max(0.0, min(deadline - trio.current_time(), LIST_S if spoke.in_view else ROAMING_S))
     try:
         with trio.fail_after(bound_s):

@@ -258,8 +258,6 @@ class OtherSpokes:
         """Return the hub's list, or None without an answer; and why any spokes are missing, or ``""``."""
         try:
             response = await self._links.ask(hub, PeerSpokes(), deadline - trio.current_time())
-            if response.code == "unknown_op":
-                return None, "its sotbus is too old; upgrade it"
             self._is_denied = response.code == "op_denied"
             response.check()
             listed = Spokes.read(response.payload)

@@ -49,9 +49,9 @@ def link_statuses(links: Links) -> list[LinkStatus]:
     def row(name: str, role: str, way: str, address: str | None, since: float | None) -> LinkStatus:
         reported = reports.get(name, {}) if role != LINK else {}
         trip_s = reported.get("round_trip_s")
-        misnamed = links.names.problems.get(name, "") if role != LINK else ""
-        since = None if misnamed else since
-        why = misnamed or str(reported.get("why", ""))
+        problem = links.greetings.problems.get(name) if role != LINK else None
+        since = None if problem else since
+        why = problem.why if problem else str(reported.get("why", ""))
         if not why and role != LINK:
             why = transport_fault(links, name)
         diagnosis = _diagnose(links, name, reported)
@@ -71,8 +71,8 @@ def link_statuses(links: Links) -> list[LinkStatus]:
             round_trip_s=round(trip_s, 6) if isinstance(trip_s, float) else None,
             asked_per_s=_per_s(links.asked, name),
             taken_per_s=_per_s(links.taken, name),
-            misnamed=bool(misnamed),
-            answers_as=links.names.new_names.get(name, "") if misnamed else "",
+            misnamed=problem is not None and problem.misnamed,
+            answers_as=problem.answers_as if problem else "",
         )
 
     def daemon_row(name: str, daemon: LinkedDaemon) -> LinkStatus:
@@ -117,9 +117,9 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
         trip_s = round(trio.current_time() - begun, 6)
         hello = Hello.read(response.payload) if response.ok else hello
         detail = links.clash(peer.name) or _mismatch(peer, hello)
-        detail = detail if response.ok or response.code == "unknown_op" else str(response.error)
-        if misnamed := links.names.problems.get(peer.name):
-            detail, trip_s, hello = misnamed, None, Hello(version=hello.version)
+        detail = detail if response.ok else str(response.error)
+        if problem := links.greetings.problems.get(peer.name):
+            detail, trip_s, hello = problem.why, None, Hello(version=hello.version)
     except SotbusError as error:
         detail = why_down(links, peer.name) or str(error)
     except ValueError as error:
@@ -171,15 +171,15 @@ def _mismatch(peer: Peer, hello: Hello) -> str:
     """
     if not peer.is_federated:
         return ""
-    if not hello.version:
-        return "its sotbus is too old for addresses over links; upgrade it"
     if hello.allow is None:
         return "addresses are disabled: its entry for this node has no 'allow'; run 'sotbus link'"
     return ""
 
 
 def why_down(links: Links, peer: str) -> str:
-    """Return the transport's reason why a peer's link is down, or ``""`` if it gives none."""
+    """Return why a peer's link is down, or ``""`` if neither its greeting nor its transport gives a reason."""
+    if problem := links.greetings.problems.get(peer):
+        return problem.why
     return str(_reports(links).get(peer, {}).get("why", "")) or transport_fault(links, peer)
 
 
@@ -206,6 +206,8 @@ def diagnose(links: Links, peer: str) -> Diagnosis:
 
 def _diagnose(links: Links, name: str, reported: Mapping[str, Any]) -> Diagnosis:
     peer = links.peers.get(name)
+    if problem := links.greetings.problems.get(name):
+        return Diagnosis(problem.cause, problem.hint, problem.hint)
     if peer is None or links.up.get(name):  # a dial may fail while the peer's own connection works
         return Diagnosis()
     cause = str(reported.get("cause", ""))

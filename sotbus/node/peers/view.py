@@ -189,7 +189,7 @@ class View:
         steps = [_step(node, listing.claims(), listing.answer.detail)]
         if listing.answer.status != OK:
             down = Unavailable(f"cannot query {node} ({listing.answer.detail})")
-            return ResolveResult(to if node in self._links.up else down, steps)
+            return ResolveResult(to if self._links.is_up(node) else down, steps)
         rule, best = rank(looked_up(wanted), listing.claims())
         if not best:
             return ResolveResult(NotFound(f"{node} has no recipient {bounded(str(wanted))}", hint=LIST_HINT), steps)

@@ -191,7 +191,7 @@ def choose_quota(router: Router, new: Outgoing, sent: Dispatch) -> Quota:
 
 
 def _is_from_other_user(router: Router, new: Outgoing) -> bool:
-    """Check whether a message is another user's. Links of early releases lack ``same_user``, so names count too."""
+    """Check whether a message is another user's. An entry may lack ``same_user``, so names count too."""
     if not new.hop.peer:
         return False
     origin = new.fields.get("origin")

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 async def file_by_hub(links: Links, new: Outgoing, sent: Dispatch) -> bool:
     """Have the hub append a message to a handle's inbox. Return False if the caller must try ``comm.file`` instead.
 
-    That is so for a hub of an earlier release, and for a link plugin that carries only mail for handles. Such a hub
-    drops the origin of other nodes' mail, so only the mail that those releases delivered is left to it.
+    That is so for a hub that does not give this box the role ``guest``, and for a link plugin that carries only mail
+    for handles. ``comm.file`` drops the origin of forwarded mail, so that fails instead.
 
     *Errors*: the hub's; FilingFailed; Busy if the hub is unreachable, so that the sender's node holds the message.
     """
@@ -44,6 +44,6 @@ async def file_by_hub(links: Links, new: Outgoing, sent: Dispatch) -> bool:
     if new.hop.forwarded:
         raise FilingFailed(
             f"this box cannot append to its comm folder, and its hub {hub} does not do that for it; nothing was filed",
-            hint=f"upgrade sotbus on {hub}, and check with 'sotbus peers' there that this box has the role guest",
+            hint=f"check with 'sotbus peers' on {hub} that this box has the role guest",
         )
     return False

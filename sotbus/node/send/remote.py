@@ -17,14 +17,13 @@ from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.held_table import HeldRecord, ReturnRecord
 from sotbus.node.messages.lines import id_on_links
 from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, message_state
-from sotbus.node.peers import colleagues, public
+from sotbus.node.peers import public
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.peers.listing import is_kind
-from sotbus.node.send import legacy
 from sotbus.node.send.outages import is_unanswered
 from sotbus.node.values import ANONYMOUS
-from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
-from sotbus.resolve.errors import Unavailable, UnknownNode
+from sotbus.plugin.protocols import OutcomeUnknownError
+from sotbus.resolve.errors import Unavailable
 from sotbus.resolve.local import ANY_BOX, HANDLE, INSTANCE
 from sotbus.resolve.nodes import may_select
 from sotbus.runtime.threads import run_in_thread
@@ -134,7 +133,7 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
     daemons = {box: daemon for box, daemon in links.linked_daemons().items() if box in boxes}
     write_s = WRITE_WAIT_S if any(daemon.link for daemon in daemons.values()) else 0.0
     results: dict[str, Offered] = {}
-    hosts = {box: links.peers[box].host for box in boxes if box in links.up and box in links.peers}
+    hosts = {box: links.peers[box].host for box in boxes if links.is_up(box) and box in links.peers}
     hosts |= {box: daemon.host for box, daemon in daemons.items() if daemon.link}
     nodes = {links.peers[box].host.lower(): box for box in boxes if box in links.peers and box not in daemons}
     after = {box: node for box, daemon in daemons.items() if (node := nodes.get(daemon.host.lower()))}
@@ -264,11 +263,11 @@ class Remote:
         async def ask(crossing: Crossing) -> Crossing:
             nonlocal reported
             try:
-                result = await legacy.send_to_peer(self._links, sent.node, request, new.deadline)
+                result = await self._links.call(sent.node, request, new.deadline - trio.current_time())
             except SotbusError as error:
                 if error.code == NOT_LIVE and not live_only:
                     error.code = Unavailable.code
-                self._reword(error, via=new.hop.peer, peer=sent.node, node=node)
+                self._redact(error, via=new.hop.peer, peer=sent.node)
                 raise
             kind, address = result.to.kind, _address_on(node, result.to.address)
             if address and self._links.colleague_for(node) and address.node.lower() != node.lower():
@@ -292,18 +291,12 @@ class Remote:
             self._crossings.confirm(done := await ask(recorded))
         return reported._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
 
-    def _reword(self, error: SotbusError, *, via: str, peer: str, node: str) -> None:
-        """Prepare the error of a request for its way back.
+    def _redact(self, error: SotbusError, *, via: str, peer: str) -> None:
+        """Remove private words from the error of a colleague's request that went to one of this user's boxes.
 
         :param via: the peer that the request came from, or ``""``.
-        :param peer: the peer that it went to, on its way to ``node``.
+        :param peer: the peer that it went to.
         """
-        if via and isinstance(error, NotSentError):
-            legacy.reword_outage(error)
-        if self._links.has_all_boxes(peer):
-            legacy.reword_refusal(self._links, peer, node, error)
-        elif error.code == UnknownNode.code and "." in node and colleagues.is_too_old(self._links, peer):
-            error.hint += f"; to reach a colleague's spoke, {colleagues.too_old(peer).hint}"
         asker = self._links.peers.get(via)
         if asker is not None and asker.is_colleague and self._is_own(peer):
             public.redact_error(error, peer)
@@ -383,7 +376,7 @@ class Remote:
         try:
             await self._links.call(peer, request, deadline - trio.current_time())
         except SotbusError as error:
-            self._reword(error, via=via, peer=peer, node=entry.node)
+            self._redact(error, via=via, peer=peer)
             raise
 
     async def ask_receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
@@ -398,12 +391,12 @@ class Remote:
         try:
             receipt = await self._links.call(peer, request, deadline - trio.current_time())
         except SotbusError as error:
-            self._reword(error, via=crossing.via, peer=peer, node=crossing.node)
+            self._redact(error, via=crossing.via, peer=peer)
             raise
         is_filed = any(fact.state == FILED for fact in receipt.facts)
         for fact in receipt.facts:
             if fact.state == UNKNOWN and not (fact.reason or is_filed):
-                fact["reason"] = NO_ANSWER if legacy.is_unanswered(fact.by, peer, crossing.node) else REFUSED
+                fact["reason"] = REFUSED  # a hub that got no answer has said so
         return receipt
 
     async def receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:

@@ -195,7 +195,7 @@ class Endings:
                 if run.how not in ("", CLOSED) and (record.closed or (record.ended and run.how != ENDED)):
                     yield record.instance, run, record
             elif (run is None or run.at < record.since) and record.folder and self._instances.with_id(record.instance):
-                yield record.instance, Run(record.process), record  # an older release's hooks write no folder
+                yield record.instance, Run(record.process), record  # a stored record may have no folder
         recent = self._clock() - RECENT_S
         for session in self._instances:  # another session's start may have removed the record before it was read
             if session.harness and session.seen > recent and (name := str(session.instance)) not in runs:

@@ -20,6 +20,7 @@ from sotbus.node.peers.status import link_statuses
 from sotbus.node.stalls.stall import DOWN_S, LOGIN_S, Stall
 from sotbus.node.stalls.wording import REPLY, list_counts
 from sotbus.runtime.threads import run_in_thread
+from sotbus.wire.results import OUTDATED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -104,7 +105,7 @@ class LinkStalls:
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
         """Return a stall for each link that is down. It can be reported only if work waits on that link."""
         links = self._router.links
-        down = [name for name in links.peers if not links.up.get(name) or name in links.names.problems]
+        down = [name for name in links.peers if not links.is_up(name)]
         self._down_since = {name: self._down_since.get(name) or self._clock() for name in down}
         if not down:
             return []
@@ -134,6 +135,8 @@ class LinkStalls:
             why = "stays down until you log in or act"
             if needs_person(peer, link.cause):
                 why = "stays down, because a key is refused"
+            elif link.cause == OUTDATED:
+                why = "stays down until sotbus is upgraded"
             remedy = link.hint
             patience_s = LOGIN_S
         elif is_online and _should_stay_up(peer, pool):

@@ -18,6 +18,7 @@ from sotbus.config.peers import Peer
 from sotbus.node.messages.lines import new_ulid
 from sotbus.testing import FakeInbound
 from sotbus.wire import link_frames
+from sotbus.wire.releases import OLDEST_LINKED
 
 EVE = "eve.far"
 
@@ -37,7 +38,7 @@ class Scene:
         self.ann.until_links("bob.beta", up=True)
         self.transport = eve.to(Peer("ann", "alpha", self.ann.key.public, address=self.ann.address))
         self.reader = self.ann.agent("reader")
-        self.responses = {}
+        self.responses = {"hello": {"ok": True, "version": OLDEST_LINKED}}
 
     def run(self, work):
         async def answer(_peer, request):

@@ -11,7 +11,6 @@ from sotbus.comm.session.record import Record
 from sotbus.comm.session.status import FAILURES, Facts, Failure, judge
 from sotbus.node.handlers.recipient_note import _build_note, _from_peer, _Recipient
 from sotbus.node.peers.public import filter_status
-from sotbus.wire.results import RecipientNote
 
 NOW = 1e9
 
@@ -113,11 +112,6 @@ def test_a_colleague_is_promised_only_what_ordinary_mail_does():
         assert note.wakes is bool(status.mail_wakes), conditions
         assert note.wakes or not promises(note.note), conditions
         assert not any(word in str(sent) for word in ("limit", "menu", "wake.hook")), conditions
-
-
-def test_an_older_node_cannot_promise_a_colleague_a_wake_through_a_pause():
-    sent = RecipientNote(name="api", state="paused", paused="manual", wakes=True)
-    assert not _build_note(_from_peer(sent), "api", by_person=True).wakes
 
 
 def test_formatting_changes_neither_the_facts_nor_the_status():

@@ -47,7 +47,7 @@ class Laptop:
     async def request(self, node, request, deadline_s):
         if not self.is_up:
             raise NotSentError("down")
-        op, payload, _ = link_frames.decode_request(request)
+        op, payload, *_ = link_frames.decode_request(request)
         if op == "send":
             return link_frames.encode_response(await self._file(payload))
         if op == "message":

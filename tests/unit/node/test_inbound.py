@@ -341,7 +341,7 @@ def of_links(world: World, clock: Callable[[], float]) -> tuple[Near, list[float
     return near, bounds
 
 
-@pytest.mark.parametrize("left_s", [7.0, None], ids=["the sender says how long it waits", "an older release"])
+@pytest.mark.parametrize("left_s", [7.0, None], ids=["the sender says how long it waits", "it does not"])
 async def test_a_link_refuses_requests_sent_while_the_node_was_suspended(world: World, left_s: float | None) -> None:
     now = 1000.0
     near, _ = of_links(world, lambda: now)
@@ -360,7 +360,7 @@ async def test_a_link_answers_before_its_sender_gives_up(world: World, mock_cloc
     near, bounds = of_links(world, lambda: 1000.0)
     for left_s in (3.0, 0.1, 60.0, None):
         assert await near.ask("u.box", encode_request("comm.file", MESSAGE, left_s)) == {"ok": True}
-    assert bounds == [2.75, 0.05, 10.0, 4.0], "the client of an older release's node waits 5 s in all"
+    assert bounds == [2.75, 0.05, 10.0, 4.0], "without left_s, the client is taken to wait 5 s in all"
     for wrong in (b"true", b'"3"', b"[]"):
         data = encode_request("comm.file", MESSAGE, 3).replace(b'"left_s":3', b'"left_s":' + wrong)
         assert (await near.ask("u.box", data))["code"] == "bad_request"

@@ -1,16 +1,13 @@
-"""Telling an outage from a node's own answer, after an error has crossed hubs of this and of older releases."""
+"""Telling an outage from a node's own answer, after an error has crossed hubs."""
 
 import random
 
 import pytest
 from support.babel_plugin import word_error
 
-from sotbus.config.peers import Peer
 from sotbus.errors import Busy, FilingFailed, Refused
 from sotbus.node.peers import public
-from sotbus.node.peers.legacy import add_fields
-from sotbus.node.peers.links import Links, read_result
-from sotbus.node.send import legacy
+from sotbus.node.peers.links import read_result
 from sotbus.node.send.outages import is_unreachable
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.resolve.errors import NotFound, ServiceDown
@@ -19,13 +16,9 @@ from sotbus.wire.operations import HelloRequest
 from sotbus.wire.response import read_response, refusal_payload
 
 
-def passed_on(error, by, *, has_fields=True):
-    """Return the error as the node that asked ``by`` sees it. An older release sends only the words."""
-    payload = {"raised_by": by} | refusal_payload(error)
-    if not has_fields:
-        payload = {name: value for name, value in payload.items() if name not in ("raised_by", "subcode")}
-    response = read_response(payload, by)
-    add_fields(response, by)
+def passed_on(error, by):
+    """Return the error as the node that asked ``by`` sees it."""
+    response = read_response({"raised_by": by} | refusal_payload(error), by)
     with pytest.raises(Refused) as caught:
         read_result(by, HelloRequest(""), response)
     return caught.value
@@ -53,19 +46,6 @@ def test_the_words_of_an_error_decide_nothing():
         assert not is_outage(passed_on(FilingFailed(words), "ann.laptop")), words
 
 
-def test_an_older_sender_reads_an_outage_whatever_the_transports_words():
-    for words in random_words():
-        error = NotSentError(words)
-        legacy.reword_outage(error)
-        assert is_unreachable(passed_on(error, "ann.hub", has_fields=False), "ann.hub", "laptop"), words
-
-
-def test_the_outage_of_an_older_hub_on_nats_is_no_refusal():
-    error = passed_on(NotSentError("ann.laptop: it is not connected; nothing was sent"), "ann.hub", has_fields=False)
-    assert is_unreachable(error, "ann.hub", "laptop")
-
-
-@pytest.mark.parametrize("old", [None, "bob.gpu", "bob.fs", "ann.fs"])
 @pytest.mark.parametrize(
     ("make_error", "is_from_spoke", "is_outage"),
     [
@@ -79,14 +59,13 @@ def test_the_outage_of_an_older_hub_on_nats_is_no_refusal():
         (lambda: NotFound("unknown recipient x", hint="secret is open in that project"), True, False),
     ],
 )
-def test_a_colleagues_error_loses_its_private_words_and_keeps_its_meaning(make_error, is_from_spoke, is_outage, old):
+def test_a_colleagues_error_loses_its_private_words_and_keeps_its_meaning(make_error, is_from_spoke, is_outage):
     error = make_error()
     if is_from_spoke:
-        error = passed_on(error, "bob.gpu", has_fields=old != "bob.gpu")
+        error = passed_on(error, "bob.gpu")
     public.redact_error(error, "bob.gpu")
-    at_hub = passed_on(error, "bob.fs", has_fields=old != "bob.fs")
-    legacy.reword_refusal(Links({}, [Peer("bob", "fs", "key")]), "bob.fs", "bob.gpu", at_hub)
-    at_spoke = passed_on(at_hub, "ann.fs", has_fields=old != "ann.fs")
+    at_hub = passed_on(error, "bob.fs")
+    at_spoke = passed_on(at_hub, "ann.fs")
     assert "secret" not in f"{at_hub} {at_hub.hint}"
     assert is_unreachable(at_hub, "bob.fs", "bob.gpu") == is_outage
     assert is_unreachable(at_spoke, "ann.fs", "bob.gpu") == is_outage

@@ -46,7 +46,7 @@ class Boxes(FakeTransport):
         return node in self.answers
 
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
-        op, payload, _ = decode_request(request)
+        op, payload, *_ = decode_request(request)
         self.asked.append((node, op, payload, deadline_s))
         answer = self.answers[node]
         if answer is None:

@@ -35,7 +35,7 @@ class Peers:
         return True
 
     async def request(self, node, request, deadline_s):
-        op, payload, _ = link_frames.decode_request(request)
+        op, payload, *_ = link_frames.decode_request(request)
         self.asked.append((op, node) if op != "send" else ("live_only" if payload.get("live_only") else op, node))
         fault = self.faults.get((op, node))
         if fault == "silent":

@@ -11,6 +11,7 @@ import trio
 import trio.testing
 
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
+from sotbus.package import __version__
 from sotbus.plugin.guards import GuardedTransport
 from sotbus.plugin.link_delivery import LinkDelivery, file_request
 from sotbus.plugin.protocols import Filing, NotSentError, OutcomeUnknownError
@@ -62,7 +63,8 @@ async def test_a_request_is_sent_in_an_envelope_with_version_and_op(
         assert (receipt.outcome, receipt.where) == ("delivered", "far")
         (peer, request), *more = made.far.requests
         assert (peer, more) == ("near", [])
-        assert request.startswith(b'{"v":1,"op":"comm.file","payload":{"from":"a","to":"b","text":"text \xc3\xa9"')
+        assert request.startswith(b'{"v":1,"release":"%s","op":"comm.file","payload":{' % __version__.encode())
+        assert b'"text":"text \xc3\xa9"' in request
         assert decode_request(request)[1] == file_request(FILING).payload()
         assert made.count("asked") == made.count("answered") == 1
         assert made.count("in_flight") == {}
