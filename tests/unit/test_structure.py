@@ -175,3 +175,15 @@ def test_only_its_builder_changes_an_outgoing_message():
             if names:
                 changes |= {(module, name) for name in changed_attributes(node, names)}
     assert changes == {("sotbus.node.send.pipeline", "deadline")}  # after a suspend; results belong in Dispatch
+
+
+RELEASES = re.findall(r"^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+RELEASE_NUMBER = re.compile(rf"(?<![\d.])(?:{'|'.join(map(re.escape, RELEASES))})(?!\.?\d)")
+
+
+def test_only_migrations_name_a_release():
+    """Other code describes the data, not the release that wrote it. The package states its own version."""
+    assert RELEASE_NUMBER.findall("since 0.1.0. Not 10.1.0, 0.1.0.1 or sot-comm 0.6.6") == ["0.1.0"]
+    others = {module: path for module, path in SOURCES.items() if not module.endswith("migrations")}
+    del others["sotbus.package"]
+    assert {module for module, path in others.items() if RELEASE_NUMBER.search(path.read_text())} == set()
