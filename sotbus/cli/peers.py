@@ -38,7 +38,9 @@ def run_peers(given: Namespace) -> int:
 def _lines(peer: PeerStatus) -> Iterator[str]:
     state = [peer.state]
     if peer.round_trip_s is not None:
-        state += [f"sotbus {peer.version}", f"{peer.round_trip_s * 1000:.1f} ms"]
+        if peer.version:  # a peer that refuses the greeting states none
+            state.append(f"sotbus {peer.version}")
+        state.append(f"{peer.round_trip_s * 1000:.1f} ms")
     yield f"{peer.node}{f' ({peer.nickname})' if peer.nickname else ''}: {', '.join(state)}"
     marks = {"same user": peer.same_user, "default route": peer.default_route}
     rows = {"role": ", ".join([peer.role, *filter(marks.get, marks)])}
