@@ -14,7 +14,7 @@ import sotbus.client.waiting
 from sotbus.client.node import NodeClient
 from sotbus.machine import runtime_folder
 runtime_folder.RUN_USER = runtime_folder.TMP = os.environ["TEST_TMP"]
-assert NodeClient(os.environ, "vm", comm_home=os.environ["SOT_COMM_HOME"]).recipients() == []
+[inbox] = NodeClient(os.environ, "vm", comm_home=os.environ["SOT_COMM_HOME"]).recipients()
 print(*sys.modules)
 """
 

@@ -145,6 +145,7 @@ def test_a_healthy_folder_passes_every_check_in_order(seeded: World) -> None:
         "targets",
         "held-mail",
         "hooks",
+        "human-inbox",
         "run-rules",
         "identity",
         "link-clocks",

@@ -139,8 +139,9 @@ def test_a_host_with_two_users_is_ambiguous_and_lists_both(federation):
     assert sender.send("guard@bob.lab")["outcome"] == "delivered"
     assert sender.send("guard@elsewhere")["error"] == "unknown_node"
     rows = map(json.loads, sender.ok("recipients", "--node", "lab", "--json").splitlines())
-    assert [row["address"] for row in rows if row["kind"] != "handle"] == [sender.address, "guard@bob.lab"]
-    typed = sender.ok("recipients", "--node", "lab").splitlines()[1].split()[0]
+    listed = {row["address"] for row in rows if row["kind"] != "handle"}
+    assert listed == {sender.address, "human@ann.lab", "guard@bob.lab", "human@bob.lab"}
+    typed = sender.ok("recipients", "--node", "lab", "--name", "guard").split()[0]
     assert sender.send(typed)["to"]["address"] == "guard@bob.lab"
     assert sender.run("recipients", "--node", "lab")[2] == "ann.lab: ok\nbob.lab: ok\n"
 

@@ -42,10 +42,11 @@ def add_spoke(federation, hub, name):
 
 
 def listing(member, *options):
-    """The listed rows, and the notes on standard error."""
+    """The listed rows other than the inboxes, and the notes on standard error."""
     status, out, errors = member.run("recipients", "--json", *options)
     assert status == 0, errors
-    return [json.loads(line) for line in out.splitlines()], errors
+    rows = map(json.loads, out.splitlines())
+    return [row for row in rows if not row["address"].startswith("human@")], errors
 
 
 def addresses(member, *options):

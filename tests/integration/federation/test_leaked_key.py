@@ -52,10 +52,10 @@ def test_a_spokes_old_key_is_cut_and_refused(federation):
     holder.ok("send", "worker@hub", "before")
 
     apply(command, hub)
-    assert holder.run("send", "worker@hub", "after")[0] == 1
+    assert holder.run("send", "--no-hold", "worker@hub", "after")[0] == 1
     refused = fingerprint(desk.key.public)
     until(lambda: refused in hub.state()["deliveries"]["zmq"]["transport"]["refused_keys"])
-    assert holder.run("send", "worker@hub", "after reconnecting")[0] == 1
+    assert holder.run("send", "--no-hold", "worker@hub", "after reconnecting")[0] == 1
     desk.until_links(up=True)
     desk.agent("me").ok("send", "worker@hub", "with the new key")
     assert [line["msg"] for line in worker.mail()] == ["before", "with the new key"]

@@ -16,10 +16,11 @@ def star(federation):
 
 
 def listing(member, *options):
-    """The listed rows by the address to type, and the notes on standard error."""
+    """The listed rows, other than the inboxes, by the address to type, and the notes on standard error."""
     status, out, errors = member.run("recipients", "--json", *options)
     assert status == 0, errors
-    return {row["to"]: row for row in map(json.loads, out.splitlines())}, errors
+    rows = map(json.loads, out.splitlines())
+    return {row["to"]: row for row in rows if not row["address"].startswith("human@")}, errors
 
 
 @pytest.mark.quick

@@ -22,7 +22,10 @@ from sotbus.node.wake.wakers import CommandWaker
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.sync import open_bus
 
-LINE = "[sot-comm] you have mail: run sotbus poll (in a sandbox or without a shell, use the sotbus tool 'inbox')\n"
+LINE = (
+    "[sot-comm] you have mail: it is from {}; run sotbus poll "
+    "(in a sandbox or without a shell, use the sotbus tool 'inbox')\n"
+)
 
 
 class Watcher:
@@ -54,7 +57,7 @@ def full_pass(one: Parent, two: Parent, folder: Path) -> None:
     for _ in range(2):
         watcher = Watcher(one, folder)
         send(two, U)
-        assert watcher.end() == (2, LINE)
+        assert watcher.end() == (2, LINE.format("two"))
 
 
 def wakes_of_two(bench: Bench) -> int:
@@ -69,13 +72,13 @@ def test_a_session_is_woken_by_its_watcher_once_for_a_batch(
     watcher = Watcher(two, tmp_path)
     waits(bench)
     send(one, V, "first")
-    assert watcher.end() == (2, LINE)
+    assert watcher.end() == (2, LINE.format("one"))
     again = Watcher(two, tmp_path)
     waits(bench)
     full_pass(one, two, tmp_path)
     assert not again.has_ended
     send(one, V, "second")
-    assert again.end() == (2, LINE)
+    assert again.end() == (2, LINE.format("one"))
     assert "second" in poll(two)
     until(lambda: wakes_of_two(bench) == 2)
     assert "\nwoken     4 hook\n" in bench.nodes.command("node").stdout
@@ -97,7 +100,7 @@ def test_broadcast_quiet_and_read_mail_wake_nobody(bench: Bench, one: Parent, tw
     full_pass(one, two, tmp_path)
     assert not watcher.has_ended
     assert one.run("send", "@two", "now")[0] == 0
-    assert watcher.end() == (2, LINE)
+    assert watcher.end() == (2, LINE.format("one"))
 
 
 @pytest.mark.promise("wakes")
@@ -110,7 +113,7 @@ def test_a_busy_session_is_woken_once_it_is_idle(bench: Bench, one: Parent, two:
     until(lambda: V in bench.nodes.state()["not_woken"])
     assert not watcher.has_ended
     assert two.run("status", "idle", CLAUDE_CODE_SESSION_ID=V)[0] == 0
-    assert watcher.end() == (2, LINE)
+    assert watcher.end() == (2, LINE.format("one"))
 
 
 @pytest.mark.slow
@@ -127,7 +130,7 @@ def test_each_session_has_one_watcher_that_outlives_the_node_but_not_the_session
     waits(bench)
     assert not left.has_ended
     send(one, V)
-    assert left.end() == (2, LINE)
+    assert left.end() == (2, LINE.format("one"))
     Watcher(two, tmp_path)
     waits(bench)
     two.end()

@@ -97,7 +97,7 @@ def test_show_names_the_options_for_a_box_of_ones_own(folder: Path, capsys: Out)
     ).groups()
     assert run(*shlex.split(f"{line} {options}"), host="other") == 0
     [entry] = peers.read(str(folder / "other.peers.toml"))
-    assert (entry.same_user, entry.hold) == (True, "7d")
+    assert (entry.same_user, entry.hold_s) == (True, 7 * 86_400)
 
 
 def test_replace_keeps_the_old_key_aside_and_says_where(folder: Path, capsys: Out) -> None:

@@ -74,7 +74,7 @@ def test_the_commands_of_the_example_config_work(folder):
     for host, line in zip(("login1", "laptop"), lines, strict=True):
         assert run(*shlex.split(re.sub("<|>", "", line).replace("user.", "ann.")), host=host) == 0
         [peer] = peers.read(peers.peers_file(str(folder), host))
-        assert (peer.via, peer.hold, peer.view) == ("ssh", "7d", False)
+        assert (peer.via, peer.hold_time, peer.view) == ("ssh", "7d", False)
 
 
 def test_invalid_results_of_the_hooks_are_reported():
