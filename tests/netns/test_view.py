@@ -83,7 +83,7 @@ class View:
     def refused(self, to, code):
         """The error of a send that must certainly fail with this code, and file nothing."""
         text = uuid.uuid4().hex
-        error = self.sender.send(to, text)
+        error = self.sender.send(to, text, "--no-hold")
         assert (error.get("error"), error.get("outcome_unknown"), self.filed(text)) == (code, None, []), error
         return error
 

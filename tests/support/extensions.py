@@ -137,3 +137,8 @@ cat wait; rm wait; echo '[sot-comm] you have mail' >&2; exit 2
 
     def expect(self, event, count=1):
         until(lambda: (self.folder / "inputs").read_text().count(f'["{event}",') >= count)
+
+
+def too_long_for_a_wake(text):
+    """Pad a text so that it does not come with the wake, and the agent must poll."""
+    return text.ljust(3000, ".")

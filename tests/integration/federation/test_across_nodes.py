@@ -285,7 +285,7 @@ def test_a_node_that_is_down_is_a_certain_failure_and_is_named(pair):
     sent = sender.send("worker@beta", "first", "--key", "k")
     b.process.end()
     a.until_links(up=False)
-    refused = sender.send(worker.address, "second")
+    refused = sender.send(worker.address, "second", "--no-hold")
     assert (refused["error"], refused.get("outcome_unknown")) == ("unavailable", None)
     assert sender.send("worker@beta", "first", "--key", "k") == sent
     receipt = sender.json("message", sent["id"])

@@ -124,10 +124,8 @@ def test_doctor_warns_of_mail_that_has_waited_for_a_day(federation):
     assert ("the oldest written 1d ago" in check()["text"], "sotbus held" in check()["remedy"]) == (True, True)
 
 
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("hold", [None, "off"])
-def test_an_entry_without_hold_fails_at_once(federation, hold):
-    desk, laptop = linked(federation, hold=hold)
+def test_an_entry_with_hold_off_fails_at_once(federation):
+    desk, laptop = linked(federation, hold="off")
     stop(laptop, desk)
     assert desk.agent("writer").send("reader@laptop")["error"] == "unavailable"
 

@@ -33,8 +33,9 @@ U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
 
 HOLD = (
-    '{"decision":"block","reason":"New sot-comm mail for @%s — run sotbus poll (in a sandbox or without a shell, '
-    "use the sotbus tool 'inbox'), act on it, then end the turn.\"}\n"
+    '{"decision":"block","reason":"New sot-comm mail for @%s from b-vm — run sotbus poll (in a sandbox or without a '
+    "shell, use the sotbus tool 'inbox'), act on it, then end the turn."
+    '","systemMessage":"Mail from b-vm"}\n'
 )
 
 
@@ -250,7 +251,7 @@ def test_a_shorter_last_event_replaces_a_longer_one(session: Session) -> None:
 def test_a_long_backlog_holds_a_turn_once_for_each_batch(session: Session, meanwhile: str) -> None:
     inbox = session.world.inbox("a-vm")
     inbox.write_bytes(message.encode("b-vm", "a-vm", "b", "x" * 1000, message.stamp()) * 300)
-    assert session.hook("turn-end") == HOLD % "a-vm"
+    assert "New sot-comm mail" in session.hook("turn-end")
     (ends,) = (session.world.home / "state").glob("*.ends.tick")
     assert session.hook("turn-end") == ""
     if meanwhile == "poll":
@@ -261,7 +262,7 @@ def test_a_long_backlog_holds_a_turn_once_for_each_batch(session: Session, meanw
         ends.write_text("1 300 x")
     for _ in range(2):
         session.world.sotbus("b", "send", "@a-vm", "one more")
-        assert session.hook("turn-end") == HOLD % "a-vm"
+        assert "New sot-comm mail" in session.hook("turn-end")
         assert session.hook("turn-end") == ""
     session.hook("end", reason="prompt_input_exit")
     assert not ends.exists()

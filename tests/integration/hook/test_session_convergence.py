@@ -159,7 +159,7 @@ def test_a_working_agent_is_told_of_mail_once_per_batch(desk, harness):
         until(lambda: gate.stat().st_mtime < time.time())
         assert session.hook("tool", agent_id="a1") == ""
         told = json.loads(until(lambda: session.hook("tool")))["hookSpecificOutput"]
-        assert (told["hookEventName"], "Mail is waiting" in told["additionalContext"]) == ("PostToolUse", True)
+        assert (told["hookEventName"], "is waiting for @" in told["additionalContext"]) == ("PostToolUse", True)
     gate.unlink()
     assert session.hook("tool") == ""
 

@@ -333,7 +333,8 @@ def test_a_loopback_listener_accepts_only_this_user(nodes: NodeWorld) -> None:
     port = free_port()
     place = Place(nodes, f'listen = "127.0.0.1:{port}"\n')
     client = HttpClient(port)
-    assert client.get("/v1/recipients", host=f"127.0.0.1:{port}").body == {"recipients": []}
+    [inbox] = client.get("/v1/recipients", host=f"127.0.0.1:{port}").body["recipients"]
+    assert inbox["address"] == f"human@{NODE}"
     assert client.get("/v1/recipients", host=f"rebound.example:{port}").error == (403, "op_denied")
     assert client.get("/v1/recipients", host=f"localhost:{port}", origin=f"http://localhost:{port}").status == 200
     if os.geteuid() != 0:

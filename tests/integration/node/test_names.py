@@ -25,9 +25,11 @@ def test_every_listed_address_resolves_and_senders_learn_the_state(federation: F
     twin.ok("status", "blocked", "may I deploy?")
 
     assert [" ".join(line.split()) for line in api.ok("recipients").splitlines()] == [
+        "human - inbox (a person)",
         "api project0 idle",
         "web@vm project1 working fixing the login",
         f"{shadowed.id} project2 idle (api)",
+        "human@gpu - inbox (a person)",
         "web@gpu project0 blocked may I deploy?",
         "'design doc@gpu' project1 idle",
     ]

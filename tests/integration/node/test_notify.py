@@ -116,12 +116,12 @@ def test_a_pause_is_pushed_without_an_inbox(nodes, claude):
     assert call.startswith("paused||")
 
 
-def test_the_wake_command_of_an_older_config_gets_no_notifications(nodes):
-    calls = with_command(nodes)
+def test_the_wake_command_gets_notifications_without_a_budget_or_an_inbox(nodes):
+    calls = with_command(nodes, 'budget = 0\n[human]\ninbox = "anon"\n')  # a reserved name
     nodes.serve()
-    done = nodes.command("notify")
-    assert (done.returncode, calls()) == (1, [])
-    assert "notify --add" in done.stderr
+    assert nodes.command("notify").returncode == 0
+    [call] = calls()
+    assert call.startswith("test||")
 
 
 def test_urls_in_the_config_are_refused_and_not_shown(nodes):

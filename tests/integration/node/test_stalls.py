@@ -364,7 +364,7 @@ async def test_without_an_inbox_every_stall_notifies_and_is_listed(unstarted, mo
     await night.start()
     night.agent("api").hook(BLOCKED)
     night.agent("web").mail()
-    assert await night.wait(15 * MINUTE) == [("api", "blocked"), ("web", "unread")]
+    assert await night.wait(15 * MINUTE) == [("api", "blocked"), ("web", "unwakeable")]
     assert (night.store.read("SELECT 1 FROM notices"), len(night.stalls.open_stalls())) == ([], 2)
 
 

@@ -100,7 +100,8 @@ def test_broadcast_quiet_and_read_mail_wake_nobody(bench: Bench, one: Parent, tw
     full_pass(one, two, tmp_path)
     assert not watcher.has_ended
     assert one.run("send", "@two", "now")[0] == 0
-    assert watcher.end() == (2, LINE.format("one"))
+    status, line = watcher.end()
+    assert (status, line.startswith("[sot-comm] you have mail")) == (2, True)
 
 
 @pytest.mark.promise("wakes")

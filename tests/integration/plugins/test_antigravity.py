@@ -154,7 +154,7 @@ def test_a_conversation_joins_is_told_of_mail_is_held_and_parks(nodes, start_agy
     assert agy.invoke(U, 1) == {}
     assert send(U, "first") == "delivered"
     (notice,) = until(lambda: agy.invoke(U, 2))["injectSteps"]
-    assert "Mail is waiting" in notice["ephemeralMessage"]
+    assert "is waiting for @" in notice["ephemeralMessage"]
     assert agy.stop(U, "USER_CANCELED") == {}
     held = agy.stop(U)
     assert held["decision"] == "continue"
@@ -341,10 +341,12 @@ def test_an_sdk_session_joins_is_woken_is_held_and_parks(nodes, send, monkeypatc
     async def run():
         async with sdk_session(nodes) as session, asyncio.timeout(WAIT_S):
             assert await asyncio.to_thread(send, U) == "delivered"
-            wake, greeting = (await session.next_wake()).splitlines()
+            wake, *shown, greeting = (await session.next_wake()).splitlines()
             assert wake.startswith("[sot-comm] you have mail")
             assert "Your address is project-vm@" in greeting
-            assert "New sot-comm mail" in await session.end_turn(aborted=False)
+            assert "hello" in "".join(shown)
+            assert await asyncio.to_thread(send, U, "second") == "delivered"
+            assert "second" in await session.end_turn(aborted=False)
             assert not await session.end_turn(aborted=False)
 
     asyncio.run(run())

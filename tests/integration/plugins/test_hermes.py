@@ -160,7 +160,7 @@ def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     hermes.replay("start", "prompt")
     expect(nodes, state="working")
     send(person, ID)
-    until(lambda: "Mail is waiting" in hermes.replay("tool result"))
+    until(lambda: "is waiting for @" in hermes.replay("tool result"))
     assert hermes.call("queued") == []
     hermes.replay("delegation and turn end")
     (prompt,) = hermes.expect_prompt()

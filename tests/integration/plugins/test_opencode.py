@@ -157,8 +157,8 @@ def test_a_shown_conversation_is_held_woken_and_ended(agent):
     agent.begin()
     assert agent.live() == {agent.id}
     until(lambda: "Your address is" in agent.replay("shell"))
-    agent.send(agent.id, "during the turn")
-    until(lambda: "Mail is waiting" in agent.replay("shell"))
+    agent.send(agent.id, extensions.too_long_for_a_wake("during the turn"))
+    until(lambda: "is waiting for @" in agent.replay("shell"))
     assert not agent.host.call("prompts")
     agent.replay("end")
     assert "New sot-comm mail" in agent.next_prompt()["text"]

@@ -128,7 +128,7 @@ def test_mail_during_a_turn_gives_a_notice_and_then_another_turn(launch):
 
     def is_told():
         pi.host.call("emit", pi.recording["close dialog"][-1])
-        return "Mail is waiting" in pi.texts(wakes=False)[-1][1]
+        return "is waiting for @" in pi.texts(wakes=False)[-1][1]
 
     until(is_told)
     assert not pi.texts(wakes=True)

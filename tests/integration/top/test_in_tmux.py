@@ -26,8 +26,8 @@ class Terminal:
         ).stdout
 
     def start(self, first="true"):
-        """Run top in a new session. :param first: a shell command to run before it."""
-        top = shlex.join([sys.executable, str(ENTRY), "top"])
+        """Run top under a handle, in a new session. :param first: a shell command to run before it."""
+        top = shlex.join([sys.executable, str(ENTRY), "top", "--name", "top-vm"])
         script = f"{first}; echo before; {top}; echo exit status $?; read line"
         self.tmux("new-session", "-d", "-x", "80", "-y", "24", "sh", "-c", script, ";", "set", "exit-empty", "off")
         self.shows("Traffic")

@@ -174,7 +174,7 @@ def test_sessions_that_do_not_fit_one_response_come_in_pages(nodes):
     entry = {key: nodes.registry()["agents"]["first"][key] for key in ("host", "last_seen")} | {"summary": "é" * 5000}
     agents = {f"other{number}": entry for number in range(800)}
     nodes.client("first").registry.update(lambda document: document["agents"].update(agents) or True, 10)
-    assert {one["handle"] for one in overview(nodes)["sessions"]} == {"first", *agents}
+    assert {one["handle"] for one in overview(nodes)["sessions"] if one["kind"] != "service"} == {"first", *agents}
 
 
 @pytest.mark.never_rerun

@@ -143,7 +143,7 @@ def test_a_node_with_an_expired_certificate_serves_its_own_box_and_says_why_it_h
     asker, other = desk.agent("asker"), desk.agent("other")
     converse(asker, other.address, other)
     until(lambda: "expired on" in asker.ok("peers"))
-    error = asker.send("anybody@lab")
+    error = asker.send("anybody@lab", "text", "--no-hold")
     assert (error["error"], error.get("outcome_unknown")) == ("unavailable", None)
     assert "expired on" in error["detail"]
 
