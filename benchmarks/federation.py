@@ -16,6 +16,7 @@ from benchmarks.recipient import recipient
 from sotbus.client.connection import encode
 from sotbus.config.key_file import KeyPair
 from sotbus.config.peers import Peer
+from sotbus.package import __version__
 from sotbus.wire import link_frames
 
 TEXT = "x" * 200
@@ -63,7 +64,8 @@ class SlowPeer:
     def __init__(self, number: int) -> None:
         self.host, self.key = f"peer{number}", KeyPair.new()
         row = {"kind": "service", "address": f"guard@{USER}.{self.host}", "label": "", "live": True, "parked": False}
-        self._response = link_frames.encode_response({"ok": True, "recipients": [row] if number == 0 else []})
+        rows = [row] if number == 0 else []
+        self._response = link_frames.encode_response({"ok": True, "version": __version__, "recipients": rows})
 
     async def answer(self, _peer: str, _request: bytes) -> bytes:
         await trio.sleep(DELAY_S)
