@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import time
-from contextlib import suppress
 
 from sotbus.text import quoted
 
@@ -186,9 +185,12 @@ def _day(text: str, today: date) -> date:
         if text in (f"{day:%a}".lower(), f"{day:%A}".lower()):
             return day
     for year in (today.year, today.year - 1):
-        with suppress(ValueError):
-            if (day := _parse(f"{text} {year}", _DATE_FORMATS).date()) <= today:
-                return day
+        try:
+            day = _parse(f"{text} {year}", _DATE_FORMATS).date()
+        except ValueError:
+            continue
+        if day <= today:
+            return day
     return _parse(text, _DATE_FORMATS).date()
 
 
@@ -197,8 +199,10 @@ def _parse(text: str, formats: Iterable[str]) -> datetime:
     from datetime import datetime
 
     for form in formats:
-        with suppress(ValueError):
+        try:
             return datetime.strptime(text, form)
+        except ValueError:
+            continue
     raise ValueError(text)
 
 

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Sequence
 
+    from sotbus.comm.registry.entry import Entry
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.outbox import Outbox
     from sotbus.wire.operations import SendRequest
@@ -151,10 +152,20 @@ def _handle_notes(outbox: Outbox, handles: list[str], *, only_unwakeable: bool) 
         if entry is None or handle == outbox.sender.handle:
             continue
         if entry.harness or entry.is_service or not only_unwakeable:
-            from sotbus.comm.session.recipient_note import handle_note
-
-            notes.append(handle_note(outbox.client, handle, entry, only_unwakeable=only_unwakeable))
+            notes.append(_handle_note(outbox.client, handle, entry, only_unwakeable=only_unwakeable))
     return list(filter(None, notes))
+
+
+def _handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: bool) -> str:
+    """Describe the holder of a handle: in the node's words if it is an agent, and otherwise by the comm folder."""
+    if entry.harness and not only_unwakeable:
+        from sotbus.comm.session.node_note import ask_node
+
+        if found := ask_node(client, entry.host, entry.instance, f"@{handle}"):
+            return found.note
+    from sotbus.comm.session.recipient_note import handle_note
+
+    return handle_note(client, handle, entry, only_unwakeable=only_unwakeable)
 
 
 def _is_for_handle(given: Namespace, to: str) -> bool:

@@ -1,7 +1,6 @@
 """The blocking client of a node: it finds the node's socket, and makes one connection for each request.
 
-Request classes are imported inside the methods that use them. That keeps agents' hooks fast, since a hook only checks
-that the node accepts a connection.
+Request classes are imported inside the methods that use them, so that a send loads only its own.
 """
 
 from __future__ import annotations

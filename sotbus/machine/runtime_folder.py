@@ -6,11 +6,13 @@ command without a session has no ``XDG_RUNTIME_DIR``, and logging out removes a 
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import stat
 
 from sotbus.errors import FolderError
+from sotbus.files import open_regular
 from sotbus.machine import system
 
 TYPE_CHECKING = False
@@ -191,6 +193,21 @@ def check_private_folder(path: str) -> None:
         raise FolderError(
             f"the socket folder {path} is accessible to other users (mode {mode:04o})", hint=f"chmod 700 {path}"
         )
+
+
+def is_locked(path: str) -> bool:
+    """Return whether another process holds a lock file, without creating it. *Errors*: OSError."""
+    try:
+        fd = open_regular(path, os.O_RDWR)
+    except FileNotFoundError:
+        return False
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(fd)
+    return False
 
 
 def lock_path(socket: str) -> str:

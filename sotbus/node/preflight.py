@@ -24,11 +24,17 @@ from sotbus.config.loader import config_folder
 from sotbus.config.peers import BOTH_LINKED
 from sotbus.errors import FolderError, RegistryUnreadable, SotbusError
 from sotbus.files import is_there, open_regular
-from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, find_node_sockets, lock_path
+from sotbus.machine.runtime_folder import (
+    check_private_folder,
+    check_socket_path,
+    find_node_sockets,
+    is_locked,
+    lock_path,
+)
 from sotbus.node.config import NEEDED_HOOKS, own_lock, read
 from sotbus.node.http.settings import check_http
 from sotbus.node.sockets.listener import LOOK_S, check_listener, is_left_over, is_listening
-from sotbus.node.sockets.node_lock import NodeRunsError, check_unlocked, folder_lock_paths, is_locked, read_running
+from sotbus.node.sockets.node_lock import NodeRunsError, check_unlocked, folder_lock_paths, read_running
 from sotbus.node.store import database
 from sotbus.node.store.database import StoreError, check_folder, check_unheld
 from sotbus.node.store.migrations import MIGRATIONS

@@ -20,9 +20,9 @@ from sotbus.errors import SotbusError
 from sotbus.machine import system, user_manager
 from sotbus.machine.box import Box
 from sotbus.machine.processes import environ_at_start, is_alive, start_ticks
-from sotbus.machine.runtime_folder import lock_path, peer_credentials
+from sotbus.machine.runtime_folder import is_locked, lock_path, peer_credentials
 from sotbus.machine.terminals import wait_until
-from sotbus.node.sockets.node_lock import is_locked, read_running
+from sotbus.node.sockets.node_lock import read_running
 from sotbus.plugin.assembly import assemble
 from sotbus.setup import config_migrations, systemd
 from sotbus.setup.record import SetupRecord

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from sotbus.comm.folder import make_folders, remove_quietly
 from sotbus.comm.session import autostart
 from sotbus.machine import installation
-from sotbus.node.sockets.node_lock import is_locked
+from sotbus.machine.runtime_folder import is_locked
 
 if TYPE_CHECKING:
     from sotbus.comm.session.client import Client

@@ -24,7 +24,7 @@ TIMEOUTS = {
     "sotbus.client.kept": ["CONNECT_S"],
     "sotbus.comm.session.autostart": ["START_S"],
     "sotbus.comm.session.elsewhere": ["WAIT_S"],
-    "sotbus.comm.session.recipient_note": ["ASK_S"],
+    "sotbus.comm.session.node_note": ["ASK_S"],
     "sotbus.comm.session.register": ["WAIT_S", "NODE_WAIT_S"],
     "sotbus.comm.session.relay": ["STATUS_S"],
     "sotbus.doctor.checks.node_view": ["ASK_S"],

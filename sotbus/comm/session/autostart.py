@@ -18,7 +18,14 @@ from sotbus.comm.settings import config_pair
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
 from sotbus.machine import NO_NODE, harnesses, system
-from sotbus.machine.runtime_folder import find_node_sockets, find_own_lock_sockets, make_private_folder, runtime_folder
+from sotbus.machine.runtime_folder import (
+    find_node_sockets,
+    find_own_lock_sockets,
+    is_locked,
+    make_private_folder,
+    runtime_folder,
+)
+from sotbus.machine.runtime_folder import lock_path as socket_lock_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -149,8 +156,8 @@ def ensure_node(client: Client, wait_s: float) -> bool:
 
     A host of a login pool is enrolled first, which also starts its node. Nothing starts there from inside a batch job.
 
-    :param wait_s: how long to wait for a starting node, in seconds. 0 starts it without waiting; for a unit, the result
-        may then be False although the node runs.
+    :param wait_s: how long to wait for a starting node, in seconds. 0 starts it without waiting; the result may
+        then be True for a node that is still starting, and for a unit False although the node runs.
     """
     path, deadline = client.settings.setup_record, time.monotonic() + wait_s
     if path is None or not system.may_run_node():
@@ -171,7 +178,7 @@ def ensure_node(client: Client, wait_s: float) -> bool:
     try:
         if not (wait_s or client.settings.autostart_config) and _has_lock_file(client):
             return False  # a hook need not load the client: systemd restarts a node that was killed and left that file
-        if is_up(client):
+        if (not wait_s and _holds_its_lock(client)) or is_up(client):
             return True
         launch = (record := read_record(path))["node"]
         if is_stopped(path) or not serves(launch, client, config):
@@ -198,6 +205,12 @@ def _enrol_if_due(pool: LoginPool, record_path: str, client: Client, wait_s: flo
 
 def _has_lock_file(client: Client) -> bool:
     return any(find_node_sockets(client.environ, client.folder.root))
+
+
+def _holds_its_lock(client: Client) -> bool:
+    """Check whether a node of the comm folder runs or is starting. Unlike :func:`is_up`, this loads no client."""
+    sockets = find_node_sockets(client.environ, client.folder.root)
+    return any(is_locked(socket_lock_path(path)) for path in sockets)
 
 
 def _start_unit(unit: str, launch: Mapping[str, Any], client: Client, wait_s: float) -> bool:

@@ -15,7 +15,6 @@ from sotbus.errors import (
     SotbusError,
 )
 from sotbus.machine import NO_NODE, system
-from sotbus.times import local_stamp
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -130,6 +129,8 @@ class Outbox:
             return lambda: self._not_listed(to)
         clock_s = client.clock()
         if not entry.is_live(clock_s):
+            from sotbus.times import local_stamp
+
             seen = message.shown(local_stamp(entry.last_seen) or "an unknown time")
             now = local_stamp(message.stamp(clock_s))
             raise NoLiveSession(

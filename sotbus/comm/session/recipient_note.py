@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from sotbus.comm.session import record as records
 from sotbus.comm.session.budget import PAUSE_REASONS
+from sotbus.comm.session.node_note import ask_node
 from sotbus.comm.session.node_presence import NodePresence, is_contained
 from sotbus.comm.session.session import agent_key, namespace_mark
 from sotbus.comm.session.status import (
@@ -24,7 +25,6 @@ from sotbus.comm.session.status import (
     describe_state,
     judge,
 )
-from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import is_stopped
 from sotbus.wire.listing import DOWN
@@ -34,15 +34,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.registry.entry import Entry
     from sotbus.comm.session.client import Client
-    from sotbus.wire.results import RecipientNote
 
 ONCE = "do not send it again"
 
 NOT_RUNNING = "not running"
 """The state of a terminal or a script that has exited. Its mail waits for the next run."""
-
-ASK_S = 1.0
-"""Seconds for which a command waits for the node's word on a session."""
 
 
 def describe(name: str, status: Status, *, by_person: bool = False, is_quiet: bool = False) -> str:
@@ -106,12 +102,10 @@ def _outlook(status: Status, *, by_person: bool, wakes: bool) -> str:
 
 
 def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: bool = False) -> str:
-    """Describe the holder of a handle to a command that has appended to its inbox.
+    """Describe the holder of a handle to a command that has appended to its inbox, without asking the node.
 
-    :param only_unwakeable: return ``""`` unless nothing can wake it or it is down, and never ask the node.
+    :param only_unwakeable: return ``""`` unless nothing can wake it or it is down.
     """
-    if not only_unwakeable and entry.harness and (found := ask_node(client, entry.host, entry.instance, f"@{handle}")):
-        return found.note
     status = judge_holder(client, handle, entry)
     if only_unwakeable and not (status.unwakeable or status.obstacle in (*ENDINGS, DOWN)):
         return ""
@@ -122,19 +116,6 @@ def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: b
     ):
         return f"@{handle} was {describe_state(status.doing)} when it last reported"
     return describe(f"@{handle}", status)
-
-
-def ask_node(client: Client, host: str, instance: str, name: str = "") -> RecipientNote | None:
-    """Ask this box's node about a session of ``host``. Return None if it cannot tell at once. This starts no node."""
-    if not instance or host.lower() != client.box.declared_host.lower() or not NodePresence(client, host).runs:
-        return None
-    from sotbus.comm.session.autostart import make_node_client
-    from sotbus.wire.operations import DescribeRequest
-
-    try:
-        return make_node_client(client, starts=False).call(DescribeRequest(instance, name), ASK_S)
-    except SotbusError:
-        return None
 
 
 def judge_holder(client: Client, handle: str, entry: Entry) -> Status:

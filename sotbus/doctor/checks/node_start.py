@@ -105,7 +105,7 @@ def _last_failure(place: Place, record: SetupRecord) -> Check | None:
         if result in ("", "success"):
             return None
         return fault(f"{unit} has failed ({result})", f"see 'journalctl --user -u {unit}', {RESTART}")
-    from sotbus.node.sockets.node_lock import is_locked
+    from sotbus.machine.runtime_folder import is_locked
 
     lock, log = autostart.lock_path(record.node), autostart.log_path(record.node)
     if os.path.exists(keeper.given_up_marker(record.node["state"])):

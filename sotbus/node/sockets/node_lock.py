@@ -20,8 +20,7 @@ from sotbus.comm.folder import close_quietly, make_folder, remove_quietly
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError, open_folder
 from sotbus.comm.lock.managers import acquire
 from sotbus.errors import FolderError, SotbusError
-from sotbus.files import open_regular
-from sotbus.machine.runtime_folder import check_socket_path, lock_path, make_private_folder
+from sotbus.machine.runtime_folder import check_socket_path, is_locked, lock_path, make_private_folder
 from sotbus.times import local_stamp
 from sotbus.wire import message
 
@@ -182,7 +181,7 @@ class NodeLock:
         if fd is None:
             try:
                 fd = _locked(path)
-                if fd is None:  # ``serve --check`` may be holding it briefly
+                if fd is None:  # a hook or ``serve --check`` may be holding it briefly
                     time.sleep(NAMED_PAUSE_S)
                     fd = _locked(path)
             except OSError as error:
@@ -247,21 +246,6 @@ def _locked(path: str) -> int | None:
             raise
         os.close(fd)
     raise OSError(errno.EAGAIN, "the file keeps being removed")
-
-
-def is_locked(path: str) -> bool:
-    """Return whether another process holds a lock file, without creating it. *Errors*: OSError."""
-    try:
-        fd = open_regular(path, os.O_RDWR)
-    except FileNotFoundError:
-        return False
-    try:
-        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    finally:
-        os.close(fd)
-    return False
 
 
 def check_unlocked(path: str, what: str, comm_home: str) -> None:
