@@ -27,8 +27,7 @@ if TYPE_CHECKING:
     from sotbus.comm.registry.entry import Entry
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.outbox import Outbox
-    from sotbus.wire.operations import SendRequest
-    from sotbus.wire.results import RecipientNote, SendResult
+    from sotbus.wire.sending import RecipientNote, SendRequest, SendResult
 
 UNKNOWN = "the outcome is unknown"
 """The phrase that an error uses if a message was submitted, but no result came back."""
@@ -297,7 +296,7 @@ def _hint_without_node(client: Client, given: Namespace, to: str, start_hint: st
 
 def build_request(given: Namespace, to: str, text: str, sender: str | None = None, *, wait_s: float = 0) -> SendRequest:
     """Build the request for a message with the command's options. See :func:`send_request` for the parameters."""
-    from sotbus.wire.operations import SendRequest
+    from sotbus.wire.sending import SendRequest
 
     return SendRequest(
         to,

@@ -8,6 +8,8 @@ from sotbus.text import quoted
 from sotbus.wire import results
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.message import NO_FIELDS, check_fields, check_sender
+from sotbus.wire.sending import DescribeRequest as DescribeRequest
+from sotbus.wire.sending import SendRequest as SendRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -163,16 +165,6 @@ class WakesRequest(Request[results.Wakes], op="sotbus.wakes", for_agents=False):
     """A request to check whether each live agent could be woken, for ``sotbus doctor``."""
 
 
-class DescribeRequest(Request[results.RecipientNote], op="sotbus.describe"):
-    """A request for the status of the local session with this ID.
-
-    :param name: its name in the result's ``note``; by default its label or handle.
-    """
-
-    id: str
-    name: str = ""
-
-
 class NotifyRequest(Request[results.Notifiers], op="sotbus.notify", for_agents=False):
     """A request for the state of the wakers that notify the person.
 
@@ -306,42 +298,6 @@ class ToolRequest(Request[Result], op="tool"):
     action: str
     id: str
     agent_id: str = ""
-
-
-class SendRequest(Request[results.SendResult], op="send", is_mail=True):
-    """A request to send a message to an address. Retries with the same ``id`` or ``key`` deliver it only once.
-
-    :param child: send as this subagent of the caller's session.
-    :param tool: the ID of an agent's tool call in progress. The message is sent as the subagent that made that call.
-    :param re: reply to the received message with this ID; ``to`` is then empty.
-    :param expires_s: the message expires after this many seconds; 0 for never.
-    :param quiet: do not wake an idle recipient, and do not keep a working one from ending its turn.
-    :param sender: send anonymously under this name, instead of as the caller's session.
-    :param expect_s: send the caller a notice if there is no answer within this many seconds; 0 for never.
-    :param describe: add the recipient's name and state to the result, which takes the node longer.
-    :param hold: let the message wait on this node if its node is unreachable and the peers file allows that.
-    :param error: mark a reply as the report of a failure.
-    :param wait_s: the caller will wait this many seconds for the first reply, which a full mailbox then accepts.
-    """
-
-    to: str
-    text: str
-    id: str | None = None
-    key: str | None = None
-    child: str = ""
-    tool: str = ""
-    re: str = ""
-    expires_s: int = 0
-    quiet: bool = False
-    sender: str | None = None
-    expect_s: int = 0
-    describe: bool = False
-    hold: bool = True
-    error: bool = False
-    wait_s: float = 0
-
-    def may_cross(self) -> bool:
-        return not self.to.startswith("@")
 
 
 class HeldRequest(Request[results.HeldPage], op="held"):

@@ -2,6 +2,10 @@
 
 from sotbus.text import ago, counted
 from sotbus.wire.fields import Result
+from sotbus.wire.sending import Addressed as Addressed
+from sotbus.wire.sending import RecipientNote as RecipientNote
+from sotbus.wire.sending import SendResult as SendResult
+from sotbus.wire.sending import SessionStatus as SessionStatus
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -256,24 +260,6 @@ class Status(Result):
     status: NodeStatus | None = None
 
 
-class SessionStatus(Result):
-    """The obstacle that keeps a session from its mail. Times are in seconds since the epoch, or 0 if there is none.
-
-    ``text`` describes it in words that follow the session's name. ``remedy`` is given only on the session's own box.
-    ``menu``: it waits at a menu about its failed turn. ``needs_terminal``: not even the person's mail wakes it from
-    its pause or failed turn.
-    """
-
-    obstacle: str
-    text: str = ""
-    remedy: str = ""
-    since: float = 0.0
-    resets_at: float = 0.0
-    retry_at: float = 0.0
-    menu: bool = False
-    needs_terminal: bool = False
-
-
 class WakeCheck(Result):
     """The result of checking whether a live agent can be woken.
 
@@ -363,50 +349,10 @@ class Services(Result):
     services: list[Service] = []
 
 
-class Addressed(Result):
-    kind: str
-    address: str
-    live: bool
-
-
-class RecipientNote(Result):
-    """The recipient of a message as it was just after the send. ``name`` is empty if it has only an ID.
-
-    ``paused`` is the reason for its pause, if it is paused: ``budget`` or ``manual``. ``unwakeable`` is the reason
-    why nothing can wake it, if it is an agent and that is so. ``wakes`` is true if the message is known to wake it once
-    it is idle, and ``awaits`` if it was waiting for this reply. ``note`` says it all in words.
-    """
-
-    name: str
-    state: str
-    paused: str = ""
-    unwakeable: str = ""
-    wakes: bool = False
-    awaits: bool = False
-    status: SessionStatus | None = None
-    note: str = ""
-
-
 class Filed(Result):
     """The response to a request to file mail for a handle. ``no_reply`` is as in :class:`SendResult`."""
 
     no_reply: str = ""
-
-
-class SendResult(Result):
-    """The result of a send. ``no_reply`` says why no reply can return, if that is certain.
-
-    ``notified`` tells another node of the same user that the filing node notifies the person.
-    """
-
-    outcome: str
-    id: str
-    to: Addressed
-    waits: str = ""
-    unreachable: list[str] = []
-    recipient: RecipientNote | None = None
-    no_reply: str = ""
-    notified: bool = False
 
 
 class Listed(Addressed):

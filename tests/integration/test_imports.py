@@ -23,9 +23,12 @@ __all__ = ["desk"]
 
 PACKAGE = Path(sotbus.__file__).parent
 IN_TREE = sorted((PACKAGE.parent / "plugins").iterdir())
+PYTHONPATH = os.pathsep.join([str(PACKAGE.parent), *map(str, IN_TREE), *site.getsitepackages()])
+"""For an interpreter that runs no .pth files, which may import anything."""
 
 SLOW = {
-    "asyncio", "dataclasses", "importlib.metadata", "inspect", "logging", "pluggy", "subprocess", "trio", "zmq",
+    "asyncio", "dataclasses", "difflib", "hashlib", "importlib.metadata", "inspect", "locale", "logging", "pathlib",
+    "pluggy", "random", "shutil", "subprocess", "tempfile", "tomlkit", "trio", "typing", "uuid", "zmq",
 }  # fmt: skip
 """Modules that the hot path does not need; see docs/adr/0002-cold-start.md."""
 
@@ -45,7 +48,7 @@ def test_a_cold_send_imports_nothing_that_it_does_not_need(world: World, setting
         subprocess.run,
         [sys.executable, "-S", "-X", "importtime", str(ENTRY), "send", "@b-vm", "x"],
         cwd=world.project("a"),
-        env=env | {"PYTHONPATH": os.pathsep.join(str(PACKAGE.parent / path) for path in (".", *IN_TREE))},
+        env=env | {"PYTHONPATH": PYTHONPATH},
         capture_output=True,
         text=True,
         check=True,
@@ -64,13 +67,12 @@ COMMAND = f"import sotbus.cli.entry; exec(open({str(ENTRY)!r}).read())"
 
 
 class Cold:
-    """Runs a session's commands in a new interpreter, without site-packages and its .pth files."""
+    """Runs a session's commands in a new interpreter, without .pth files."""
 
     def __init__(self, session: Claude) -> None:
         self.session = session
         self.fields = {"session_id": session.conversation}
-        paths = [str(PACKAGE.parent / path) for path in (".", *IN_TREE)]
-        self.environ = session.hook_environ() | {"PYTHONPATH": os.pathsep.join([*paths, *site.getsitepackages()])}
+        self.environ = session.hook_environ() | {"PYTHONPATH": PYTHONPATH}
         self.run("poll")  # fills the caches of this interpreter
 
     def run(self, *words: str, under: tuple[str, ...] = ()) -> tuple[str, set[str]]:
@@ -109,17 +111,20 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
     def run(*words: str, expect: str = "", without: tuple[str, ...] = ()) -> str:
         out, loaded = cold.run(*words)
         assert expect in out
-        allowed = {"zlib"}  # for the checksums of cursors and self files
-        if "sotbus.comm.lock.waiter" in loaded:  # the node held a lock, so the command had to wait anyway
-            allowed |= {"collections", "functools", "threading"}
-        assert loaded & {*SLOW - allowed, *without} == set(), words
+        assert loaded & {*SLOW, *without} == set(), words
         return out
 
-    run("send", "sender", TEXT, expect="delivered", without=("sotbus.comm.registry.registry", "sotbus_nfs"))
+    run(
+        "send",
+        "sender",
+        TEXT,
+        expect="delivered",
+        without=("sotbus.comm.registry.registry", "sotbus_nfs", "sotbus.wire.results"),
+    )
     run("send", "--quiet", "--expires", "2h", "--json", "sender", "-", expect="delivered")
     run("send", "@sender", TEXT, expect="filed")
-    run("send", "--json", "@sender", TEXT, expect="delivered", without=("_socket",))  # only the note asks the node
-    run(*TURN_END, without=("sotbus.wire.operations",))
+    run("send", "--json", "@sender", TEXT, expect="delivered", without=("socket",))  # only the note asks the node
+    run(*TURN_END, without=("socket",))
     for poll in (["poll"], ["comm", "poll"], ["poll", "--json"], ["poll", "--ack"]):
         desk.send(conversation(1), TEXT)
         desk.send("@project-vm", "in a second mailbox")
@@ -132,28 +137,26 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
     run("recipients", expect="sender")
     unlisted = cold.run("send", "@elsewhere", TEXT, under=("sh", "-c", '! "$@"', "sh"))[1]
     assert "sotbus.config.peers" not in unlisted
-    assert cold.run("list")[1] & SLOW <= {"zlib", "datetime"}
+    assert cold.run("list")[1] & SLOW == set()
 
 
 def test_the_hooks_that_show_mail_import_nothing_slow(desk, cold):
     (desk.nodes.config / "sotbus/vm.toml").write_text("[wake]\ntext = true\n")
     transcript = desk.nodes.base / "transcript.jsonl"
     cold.fields["transcript_path"] = str(transcript)
-    cold.run("poll")  # fills the cache of the config
     desk.send(conversation(1), TEXT)
     offer, offering = cold.run(*TURN_END)
     assert "two lines" in offer
     transcript.write_text(offer + json.dumps({"type": "assistant", "message": {"id": "1", "model": "m"}}) + "\n")
     output, settling = cold.run(*TURN_END)
     assert (output, "sotbus_claude.transcript" in settling) == ("", True)
-    if "sotbus.comm.lock.waiter" not in offering | settling:
-        assert (offering | settling) & SLOW <= {"zlib"}
+    assert (offering | settling) & SLOW == set()
 
 
 def test_the_watcher_imports_nothing_slow():
     program = "import sys, sotbus.hook.watcher; print(*sys.modules)"
-    loaded = subprocess.check_output([sys.executable, "-S", "-c", program], cwd=PACKAGE.parent, text=True)
-    assert set(loaded.split()) & SLOW <= {"zlib"}
+    loaded = subprocess.check_output([sys.executable, "-S", "-c", program], env={"PYTHONPATH": PYTHONPATH}, text=True)
+    assert set(loaded.split()) & SLOW == set()
 
 
 def test_what_ask_needs_to_show_a_reply_does_not_import_trio() -> None:

@@ -8,7 +8,7 @@ from sotbus.errors import SotbusError
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
-    from sotbus.wire.results import RecipientNote
+    from sotbus.wire.sending import RecipientNote
 
 ASK_S = 1.0
 """Seconds for which a command waits for the node's word on a session."""
@@ -19,7 +19,7 @@ def ask_node(client: Client, host: str, instance: str, name: str = "") -> Recipi
     if not instance or host.lower() != client.box.declared_host.lower() or not NodePresence(client, host).runs:
         return None
     from sotbus.comm.session.autostart import make_node_client
-    from sotbus.wire.operations import DescribeRequest
+    from sotbus.wire.sending import DescribeRequest
 
     try:
         return make_node_client(client, starts=False).call(DescribeRequest(instance, name), ASK_S)
