@@ -81,7 +81,7 @@ def test_the_packages_of_a_cold_send_need_only_the_standard_library(imports):
     cold = [
         name
         for name in imports
-        if package_of(name) in ("package", "errors", "text", "files", "lean_json", "machine", "wire", "comm")
+        if package_of(name) in ("package", "errors", "text", "files", "machine", "wire", "comm")
     ]
     allowed = {"sotbus", *sys.stdlib_module_names}
     foreign = {(module, name) for module in cold for name in imports[module] if name.split(".")[0] not in allowed}

@@ -38,10 +38,12 @@ if TYPE_CHECKING:
         The session's handle may not be known yet.
         """
 
-        registry: Registry
         project: Project
         bus_name: str
         edited: Record | None
+
+        @property
+        def registry(self) -> Registry: ...
 
         @property
         def session(self) -> Session: ...
