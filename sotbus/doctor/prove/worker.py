@@ -29,7 +29,7 @@ def main(
     mountinfo: str,
     plugins: Sequence[str] | None,
     shared_locks: str | None = None,
-    config: tuple[str | None, str] = (None, None),
+    config: tuple[str | None, str] = (None, ""),
 ) -> None:
     """Run the helper process of a probe.
 
