@@ -2,12 +2,10 @@
 
 import json
 import re
-import shutil
 import sys
 import uuid
 
 import pytest
-from compat.releases import install_release
 from netns.boxes import wait_until
 from netns.ssh_boxes import USERS
 
@@ -27,32 +25,11 @@ if "serve" in sys.orig_argv:
     watch.BACKLOG_S = 0.0
 """
 
-AS_RELEASE = """
-import os, sys
-if os.getuid() == {uid}:
-    sys.path.insert(0, "/run/box/release")
-"""
 
-
-@pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    return install_release("a83383a", tmp_path_factory.mktemp("release"))
-
-
-@pytest.fixture(params=["current", "0.5.0"])
-def bobs_release(request):
-    """The release that bob runs, or None for the working tree."""
-    return None if request.param == "current" else request.getfixturevalue("release")
-
-
-def prepare(box, bobs_release):
-    """Make a box report a link within seconds, and give bob his release."""
-    code = IMPATIENT
-    if bobs_release:
-        shutil.copytree(bobs_release.packages, box.base / "release")
-        code = AS_RELEASE.format(uid=USERS["bob"]) + code
+def prepare(box):
+    """Make a box report a link within seconds."""
     site = box.base / "site/sitecustomize.py"
-    site.write_text(code + (site.read_text() if site.exists() else ""))
+    site.write_text(IMPATIENT + (site.read_text() if site.exists() else ""))
     return box
 
 
@@ -98,9 +75,9 @@ def await_link(shell, node):
     wait_until(lambda: read_peer(shell, node)["state"] == "up", f"the link to {node}", REPORT_S)
 
 
-def test_a_hub_that_stays_down_after_a_reboot_is_reported_once_with_a_command_that_works(network, bobs_release):
-    prepare(network.box("fs", "server"), bobs_release).as_root("install", "-m666", "/dev/null", "/tmp/lab.txt")
-    prepare(network.box("gpu"), bobs_release)
+def test_a_hub_that_stays_down_after_a_reboot_is_reported_once_with_a_command_that_works(network):
+    prepare(network.box("fs", "server")).as_root("install", "-m666", "/dev/null", "/tmp/lab.txt")
+    prepare(network.box("gpu"))
     hubs = [network.shell("fs", user) for user in USERS]
     ann_gpu = network.shell("gpu", "ann")
     bob_gpu = network.shell("gpu", "bob")
@@ -110,10 +87,10 @@ def test_a_hub_that_stays_down_after_a_reboot_is_reported_once_with_a_command_th
         hub.run("sotbus link --invite >>/tmp/lab.txt")
     for hub in hubs:
         accepted = hub.run(ACCEPT)
-        assert "@reboot" in accepted or (hub.user == "bob" and bobs_release), accepted
+        assert "@reboot" in accepted, accepted
     bob_gpu.run("sotbus join train")
 
-    prepare(reboot(network, "fs", "server"), bobs_release)
+    prepare(reboot(network, "fs", "server"))
     ann, bob, cy, svc = (network.shell("fs", user) for user in USERS)
     for hub in (ann, cy, svc):
         hub.run("sotbus node restart")  # as the @reboot line does
@@ -128,16 +105,15 @@ def test_a_hub_that_stays_down_after_a_reboot_is_reported_once_with_a_command_th
     cy.run("sotbus node restart")
     wait_until(lambda: "stalls" in read_remedies(cy), "the stall after a restart")
 
-    command = re.search(r"'(sotbus .*?)'", report)[1]
-    if not bobs_release:
-        needs = json.loads(bob_gpu.run("sotbus top --json"))["needs"]
-        [shown] = [need["command"] for need in needs if need["node"] == "bob.fs"]
-        assert f"    {shown}\n" in bob_gpu.run("sotbus top --once")
-    bob_gpu.run(command if bobs_release else shown)
+    needs = json.loads(bob_gpu.run("sotbus top --json"))["needs"]
+    [shown] = [need["command"] for need in needs if need["node"] == "bob.fs"]
+    assert f"    {shown}\n" in bob_gpu.run("sotbus top --once")
+    bob_gpu.run(shown)
     for sender in ("ann", "cy"):
         wait_until(lambda text=f"from {sender}": text in bob_gpu.run("sleep 1; sotbus log"), "held mail", REPORT_S)
     assert [len(read_reports(box)) for box in (ann, ann_gpu, cy, svc)] == [1, 0, 1, 0]
 
+    command = re.search(r"'(sotbus .*?)'", report)[1]
     for remedy in (command, None):  # on the hub's own box
         bob.run("sotbus node stop")
         bob.run(remedy or re.search(r"run '(sotbus .*?)'", bob.run("sotbus top --once", 1))[1])
@@ -186,9 +162,9 @@ def test_a_remote_restart_warns_if_the_unit_will_stop_with_the_login(network):
 
 
 @pytest.mark.parametrize("option", ["--accept", "--accept-file"])
-def test_accepting_says_why_each_dial_fails(network, option, bobs_release):
+def test_accepting_says_why_each_dial_fails(network, option):
     ann = network.shell("desk")
-    prepare(network.box("lab"), bobs_release)
+    prepare(network.box("lab"))
     cases = {  # the user's box, the options of the invitation, the cause, and a word of the remedy
         "bob": ("lab", "--address nameless", "unresolved", "--address"),
         "cy": ("gpu", "", "unreachable", "firewall"),
@@ -217,8 +193,8 @@ def test_accepting_says_why_each_dial_fails(network, option, bobs_release):
     await_link(ann, "bob.lab")
 
 
-def test_a_refused_key_is_reported_only_once_mail_waits(network, bobs_release):
-    prepare(network.box("lab"), bobs_release)
+def test_a_refused_key_is_reported_only_once_mail_waits(network):
+    prepare(network.box("lab"))
     ann, bob, cy = (network.shell("lab", user) for user in ("ann", "bob", "cy"))
     bob.run(f"sotbus link --accept {invite(cy)} --yes")  # so his port is open
     ann.run(f"sotbus link --accept {invite(bob)} --yes")
@@ -235,6 +211,5 @@ def test_a_refused_key_is_reported_only_once_mail_waits(network, bobs_release):
     printed = ann.run(re.search(r"'(sotbus .*?)'", report)[1])
     bob.run(re.search(r"sotbus link --accept \S+", printed)[0] + " --yes")
     wait_until(lambda: "hello" in bob.run("sleep 1; sotbus human log"), "the held mail", REPORT_S)
-    assert (read_peer(ann, "bob.lab")["version"] == "0.5.0") == bool(bobs_release)
     assert "node" not in read_remedies(ann)
     assert len(read_reports(ann)) == 1

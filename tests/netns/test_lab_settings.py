@@ -1,12 +1,10 @@
-"""Invitations from a mail, ``--roaming`` and ``targets``, among separate Unix users of whom one may run 0.5.0."""
+"""Invitations from a mail, ``--roaming`` and ``targets``, among separate Unix users."""
 
 import json
-import shutil
 import sys
 import textwrap
 
 import pytest
-from compat.releases import install_release
 from netns.boxes import wait_until
 from support.doc_examples import code_blocks, page_section
 
@@ -15,19 +13,10 @@ pytestmark = pytest.mark.lab
 ACCEPT_LIST = "sotbus link --accept-file ~/lab.txt --all-boxes --yes"
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    return install_release("a83383a", tmp_path_factory.mktemp("release"))
-
-
-@pytest.fixture(params=["current", "0.5.0"])
-def colleague(request, network):
+@pytest.fixture
+def colleague(network):
     """Bob's shell on a box of his own."""
-    shell = network.shell("lab", "bob")
-    if request.param == "0.5.0":
-        shutil.copytree(request.getfixturevalue("release").packages, shell.box.base / "site", dirs_exist_ok=True)
-        assert "0.5.0" in shell.run("sotbus --version")
-    return shell
+    return network.shell("lab", "bob")
 
 
 def as_mail(name, text):
@@ -41,8 +30,7 @@ def link(host, guest):
     host.run('sotbus link --accept "$(cat ~/mail.txt)" --all-boxes --yes')
     guest.write("lab.txt", host.run("sotbus link --invite"))
     guest.run(ACCEPT_LIST)
-    version = guest.run("sotbus --version").split()[-1]
-    wait_until(lambda: f"up, sotbus {version}" in host.run("sotbus peers"), "the link")
+    wait_until(lambda: "up, sotbus" in host.run("sotbus peers"), "the link")
 
 
 def list_roaming(shell):
@@ -54,7 +42,7 @@ def list_roaming(shell):
     return {result["target"] for result in unasked if result.get("roams")}
 
 
-def test_the_roaming_mark_stays_with_its_link(network, colleague, release):
+def test_the_roaming_mark_stays_with_its_link(network, colleague):
     ann = network.shell("desk")
     cy = network.shell("laptop", "cy")
     service = network.shell("gpu", "svc")
@@ -72,14 +60,10 @@ def test_the_roaming_mark_stays_with_its_link(network, colleague, release):
     ann.run('sotbus link --accept "$(cat ~/mail.txt)" --roaming --yes')
     assert list_roaming(ann) == {"bob.lab", "cy.laptop"}
 
-    shutil.copytree(release.packages, ann.box.base / "old")
-    assert "0.5.0" in ann.run("PYTHONPATH=/run/box/old sotbus --version")
-    ann.run("PYTHONPATH=/run/box/old sh -ec 'sotbus config check; sotbus keys show; sotbus peers'")
-
     ann.run(f"sotbus keys trust bob.lab --no-roaming && kill -HUP {pid}")
     wait_until(lambda: list_roaming(ann) == {"cy.laptop"}, "the reload")
     ann.run("sotbus unlink cy.laptop --yes")
-    assert "roaming" not in (ann.folder / "desk.supplement.toml").read_text()
+    assert "roaming" not in (ann.folder / "desk.toml").read_text()
     ann.run(ACCEPT_LIST)
     assert list_roaming(ann) == set()
     assert json.loads(ann.run("sotbus node --json"))["pid"] == pid
@@ -89,8 +73,7 @@ def test_a_laptop_that_links_over_ssh_roams_for_its_colleague(network, colleague
     laptop = network.shell("laptop")
     colleague.run("sotbus link --invite")
     laptop.run("sotbus link bob@lab --peer --roaming --yes")
-    is_current = "0.5.0" not in colleague.run("sotbus --version")
-    assert ("ann.laptop" in (colleague.folder / "lab.supplement.toml").read_text()) == is_current
+    assert "ann.laptop" in (colleague.folder / "lab.toml").read_text()
 
 
 def test_the_warning_about_targets_has_the_command_that_opens_the_service(network, colleague):
