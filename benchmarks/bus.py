@@ -20,10 +20,8 @@ from benchmarks.harness import RegressionLimit, at_least, at_most, ms, ratio, si
 from benchmarks.node_place import NodePlace
 from benchmarks.place import client
 from benchmarks.recipient import recipient
-from sotbus.bus.bus import (
-    HandleSender,  # the last release defines it in another module
-    open_bus_over,
-)
+from sotbus.bus.blocking import HandleSender
+from sotbus.bus.bus import open_bus_over
 from sotbus.bus.mail import follow
 from sotbus.comm.session import join
 from sotbus.comm.session.client import Client
