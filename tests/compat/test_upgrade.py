@@ -141,13 +141,13 @@ def upgraded(versions, tmp_path_factory):
         install_program(base / "agents", "claude")
         up.admin.env["PATH"] = f"{base / 'agents'}:{machine.environ['PATH']}"
         (base / ".claude").mkdir()
+        machine.add_program("squeue", "#!/bin/sh\n")  # so that setup stores a plugin with a table
         up.admin("setup", "--yes", "--no-systemd")
         start_everything(up)
 
         machine.installation.replace(new, plugin)
         if old is WORKING_TREE:
             next_release.add_setting(machine.config.with_name("vm.toml"))
-        machine.add_program("squeue", "#!/bin/sh\n")  # so that setup enables one more plugin
         up.shown = up.admin("setup", "--yes", "--no-systemd")
         assert "restarted" in up.shown
         yield up
@@ -191,7 +191,7 @@ def test_a_running_service_answers(upgraded):
     assert upgraded.sender("ask", "--body", "shouter", "after") == "AFTER\n"
 
 
-def test_the_node_has_the_third_party_plugin_and_the_new_defaults(upgraded):
+def test_the_node_has_its_plugins_and_the_inbox(upgraded):
     [plugins] = upgraded.admin.json("plugins")
     assert {"stranger", "slurm"} <= {plugin["name"] for plugin in plugins if plugin["loaded"]}
     assert "human@" in upgraded.admin("human")
