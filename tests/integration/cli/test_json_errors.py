@@ -51,7 +51,7 @@ def test_error_codes(world, line, status, code):
 
 
 def test_json_in_a_text_is_not_the_option(world):
-    assert world.sotbus("a", "reply", "ID", "try", "--json").stdout.startswith("FAILED -> ID")
+    assert world.sotbus("a", "reply", "ID", "--", "try", "--json").stdout.startswith("FAILED -> ID")
 
 
 @pytest.mark.never_rerun

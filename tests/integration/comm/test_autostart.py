@@ -14,6 +14,7 @@ from support.world import until
 from sotbus.comm.session import autostart
 from sotbus.comm.session.autostart import ensure_node
 from sotbus.config import variables
+from sotbus.config.loader import load
 from sotbus.machine.processes import environ_at_start
 from sotbus.setup import launch
 from sotbus.setup.record import SetupRecord
@@ -30,7 +31,7 @@ def home(tmp_path, monkeypatch):
 
 
 def record(home, **changes):
-    node = launch.describe(home.environ, str(home.config), home.environ["SOT_COMM_HOME"], str(home.state))
+    node = launch.describe(home.environ, load(str(home.config)), home.environ["SOT_COMM_HOME"], str(home.state))
     SetupRecord(str(home.record), node | changes).save()
 
 
@@ -69,6 +70,14 @@ def test_a_crashed_node_is_started_again_and_a_stopped_one_is_not(home):
     assert not home.nodes()
     assert "Started" in home.run("node", "restart")
     assert not autostart.is_stopped(str(home.record))
+
+
+def test_a_caller_that_does_not_wait_is_not_misled_by_the_lock_file_of_a_killed_node(home):
+    home.run("join")
+    assert ensure_node(home.client(), 0)
+    home.kill(*home.nodes())
+    assert not ensure_node(home.client(), 0)
+    until(lambda: autostart.is_up(home.client()))
 
 
 def test_stop_also_stops_a_node_that_is_still_starting(home):
@@ -165,7 +174,7 @@ def test_a_restart_with_an_invalid_peers_file_leaves_the_node_running(home):
 
 def test_the_variables_of_plugins_come_from_the_starter_or_else_from_setup(home):
     saved = {**home.environ, "AGENT": "old", "TICKET": "saved", "OTHER": "saved"}
-    node = launch.describe(saved, str(home.config), saved["SOT_COMM_HOME"], str(home.state), ["AGENT", "TICKET"])
+    node = launch.describe(saved, load(str(home.config)), saved["SOT_COMM_HOME"], str(home.state), ["AGENT", "TICKET"])
     variables.write(str(home.record), variables.updated({}, saved, node["renewed"]))
     start = (
         "import os, sys; from sotbus.node.environment import load_saved; load_saved(sys.argv[1]);"

@@ -10,6 +10,7 @@ from support.setup_home import setup_home
 from support.world import until
 
 from sotbus.comm.session import autostart
+from sotbus.config.loader import load
 from sotbus.setup import launch
 from sotbus.setup.record import SetupRecord
 
@@ -25,7 +26,7 @@ def home(tmp_path):
         home.write("bin/sleep", SLEEP).chmod(0o755)
         home.write("bin/phone", '#!/bin/sh\ncat >>"$HOME/phone"\n').chmod(0o755)
         home.write(home.config, f'{CONFIG}[wake]\ncommand = "{home.bin}/phone"\n')
-        node = launch.describe(home.environ, str(home.config), home.environ["SOT_COMM_HOME"], str(home.state))
+        node = launch.describe(home.environ, load(str(home.config)), home.environ["SOT_COMM_HOME"], str(home.state))
         SetupRecord(str(home.record), node).save()
         home.run("node", "restart")
         yield home
