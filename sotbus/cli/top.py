@@ -47,11 +47,10 @@ def _has_inbox(client: Client) -> bool:
     """Return whether the person's inbox is on this box's node. While the node does not answer, the config decides."""
     from sotbus.client.inbox import InboxClient
 
-    configured = client.settings.human_inbox or ""
     try:
-        return bool(configured) and InboxClient(make_node_client(client)).status().is_here
+        return InboxClient(make_node_client(client)).status().is_here
     except SotbusError:
-        return "@" not in configured
+        return "@" not in client.settings.human_inbox
 
 
 def _print_unread(message: Message) -> None:

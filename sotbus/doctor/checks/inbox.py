@@ -18,8 +18,7 @@ if TYPE_CHECKING:
 
 def person_inbox(place: Place) -> Check:
     """Check that mail can reach the inbox that the config names, and count its unread messages."""
-    if not (configured := place.config.human_inbox):
-        return ok(f"you have no inbox on {place.box.declared_host}; 'sotbus setup' creates one")
+    configured = place.config.human_inbox
     if place.node.problem or place.node.status is None or not place.node.serves(place.folder.root):
         raise NotChecked(f"no working node serves {configured} (see node)")
     try:

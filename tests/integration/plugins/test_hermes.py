@@ -18,7 +18,7 @@ from sotbus_hermes.extension.hook_runner import PATIENCE_S
 from sotbus_hermes.harness import make
 from support import hermes_host
 from support.agents import OWN
-from support.extensions import ScriptedHooks, set_patience
+from support.extensions import ScriptedHooks, set_patience, too_long_for_a_wake
 from support.tools import require_module
 from support.world import WAIT_S, until
 
@@ -159,7 +159,7 @@ def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     hermes = start()
     hermes.replay("start", "prompt")
     expect(nodes, state="working")
-    send(person, ID)
+    send(person, ID, too_long_for_a_wake("hello"))
     until(lambda: "is waiting for @" in hermes.replay("tool result"))
     assert hermes.call("queued") == []
     hermes.replay("delegation and turn end")

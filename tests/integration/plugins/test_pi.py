@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 from sotbus_pi.harness import TASK, Pi
-from support.extensions import ScriptedHooks, host, install, recordings
+from support.extensions import ScriptedHooks, host, install, recordings, too_long_for_a_wake
 from support.node_world import nodes
 from support.setup_home import setup_home
 from support.world import until
@@ -122,7 +122,7 @@ def test_mail_during_a_turn_gives_a_notice_and_then_another_turn(launch):
     pi.start()
     pi.play("prompt", "open dialog")
     pi.expect_state("blocked")
-    pi.person("send", FIRST, "hello")
+    pi.person("send", FIRST, too_long_for_a_wake("hello"))
     pi.play("close dialog")
     pi.expect_state("working")
 
