@@ -41,6 +41,9 @@ _KINDS = (
 
 FIRST_LINE_BYTES = 8192
 
+KEPT_FOLDER = stat.S_ISVTX | 0o700
+"""The mode of a folder whose new files get the sticky bit, for which ``systemd-tmpfiles`` spares them."""
+
 
 def is_there(path: str) -> bool:
     """Return whether a path exists. A dangling symbolic link counts.
@@ -76,8 +79,8 @@ def open_regular(
 ) -> int:
     """Open a regular file and return its descriptor.
 
-    A file that root creates is given to the folder's owner (:func:`give_away`). If another process holds a lease on the
-    file, the call waits up to ``LEASE_S``.
+    A file that root creates is given to the folder's owner (:func:`give_away`). A new file may get the sticky bit
+    (:func:`inherit_sticky`). If another process holds a lease on the file, the call waits up to ``LEASE_S``.
 
     :param flags: the flags for open(2); those that prevent blocking are added.
     :param mode: the permissions of a newly created file.
@@ -109,7 +112,10 @@ def open_with_status(
         found = os.fstat(fd)
         if not stat.S_ISREG(found.st_mode):
             _check_regular(found.st_mode)
-        if flags & os.O_CREAT and found.st_uid == 0 and found.st_size == 0 and give_away(fd, path, found):
+        may_be_new = flags & os.O_CREAT and found.st_size == 0
+        if may_be_new and not found.st_mode & stat.S_ISVTX:
+            inherit_sticky(path, fd)
+        if may_be_new and found.st_uid == 0 and give_away(fd, path, found):
             found = os.fstat(fd)
     except BaseException:
         os.close(fd)
@@ -235,6 +241,19 @@ def give_away(fd: int, path: str, made: os.stat_result | None = None) -> bool:
     except OSError:
         return False
     return True
+
+
+def inherit_sticky(path: str, fd: int | None = None) -> None:
+    """Set the sticky bit of a file or folder if the folder above it has the mode ``KEPT_FOLDER``. Ignore errors.
+
+    :param fd: a descriptor of the file, if the caller has one.
+    """
+    target = path if fd is None else fd
+    try:
+        if stat.S_IMODE(os.stat(os.path.dirname(path)).st_mode) == KEPT_FOLDER:
+            os.chmod(target, stat.S_IMODE(os.stat(target).st_mode) | stat.S_ISVTX)
+    except OSError:
+        return
 
 
 def user_name(uid: int) -> str:

@@ -204,6 +204,7 @@ def make_folder(path: str) -> None:
         if not os.path.isdir(path):
             raise
         return
+    files.inherit_sticky(path)
     if os.geteuid() == 0:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:

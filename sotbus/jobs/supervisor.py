@@ -44,6 +44,10 @@ CANCEL = signal.SIGUSR1
 SNAPSHOT = signal.SIGURG
 """The signal that asks for the output so far. It equals ``sotbus.jobs.folder.SNAPSHOT``."""
 
+KEPT_FILE = 0o1600
+KEPT_FOLDER = 0o1700
+"""The modes of the files and folders that it creates. ``systemd-tmpfiles`` spares a file with the sticky bit."""
+
 GRACE_S = 10
 """Seconds between the SIGTERM and the SIGKILL that cancel a command."""
 
@@ -101,8 +105,8 @@ class Supervisor:
     def start(self) -> None:
         """Create the log and start the command. *Errors*: OSError; no file is left then."""
         order = self._order
-        os.makedirs(os.path.dirname(order["log"]), 0o700, exist_ok=True)
-        self._log = os.open(order["log"], os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o600)
+        os.makedirs(os.path.dirname(order["log"]), KEPT_FOLDER, exist_ok=True)
+        self._log = os.open(order["log"], os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_EXCL, KEPT_FILE)
         try:
             fcntl.flock(self._log, fcntl.LOCK_SH)
             self._began, self._began_s = time.time(), self._system.elapsed_s()
@@ -270,7 +274,7 @@ class Supervisor:
         path = self._order["status"]
         try:
             with suppress(FileExistsError):
-                os.mkdir(os.path.dirname(path), 0o700)
+                os.mkdir(os.path.dirname(path), KEPT_FOLDER)
             self._write(result)
             self._has_rung |= self._ring()  # before the sync, since a running node stores the result itself
             for synced in (path, os.path.dirname(path)):
@@ -282,7 +286,7 @@ class Supervisor:
     def _write(self, status: dict[str, object]) -> None:
         """Replace the status file atomically. *Errors*: OSError."""
         temporary = self._order["status"] + b".new"
-        with open(temporary, "wb") as file:
+        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, KEPT_FILE), "wb") as file:
             file.write(json.dumps(status).encode())
         os.rename(temporary, self._order["status"])
 

@@ -46,6 +46,7 @@ from sotbus.node.sockets.node_lock import NodeLock
 from sotbus.node.stalls.lost_work import note_loss
 from sotbus.node.standstill import Standstill
 from sotbus.node.state import State, build_sessions, load_state
+from sotbus.node.store.cleaners import mark_state
 from sotbus.node.store.database import make_folder
 from sotbus.node.store.store import Store
 from sotbus.node.tasks import Step
@@ -161,7 +162,7 @@ class Node:
             self.agent_listening = AgentListening(setup, lock, self.log, self.listening)
             state_folder = os.path.dirname(setup.store)
             await steps.run(lambda: make_folder(state_folder))
-            await steps.run(lambda: lock.protect(state_folder))
+            await steps.run(lambda: mark_state(state_folder, root))
             await steps.run(lambda: note_loss(open_work_path(client.folder, host), setup.store))
             self.store = await steps.run(lambda: Store(setup.store))
             try:

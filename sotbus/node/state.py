@@ -46,6 +46,7 @@ from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.stalls.lost_work import LossStalls, OpenWork
 from sotbus.node.stalls.table import StallTable
+from sotbus.node.store.cleaners import keep_folder
 from sotbus.node.store.database import LOST
 from sotbus.node.wake.attempts import Attempts
 from sotbus.node.wake.history import WakeHistory
@@ -265,6 +266,7 @@ def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLi
     for kind in FOLDERS:
         folder = StateMail(state, kind)
         folder.ensure()
+        keep_folder(folder.root)
         folder.manager = Writes(folder.manager)
         manager = partial(getattr, folder, "manager")
         settle_open(store, folder, manager, settings.inbox_lock_wait_s)

@@ -263,8 +263,9 @@ def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], w
         wanted = find_earlier_state(user, host, mounts) or propose_state(user, mounts)
         if os.path.dirname(wanted) == STATE_FALLBACK:
             plan.notes.append(
-                f"Your home is on a network mount, so the node keeps its mail in {wanted}. If this system deletes old "
-                f"files in {STATE_FALLBACK}, choose another folder: sotbus setup --state DIR"
+                f"Your home is on a network mount, so the node keeps its mail in {wanted}. If anything but "
+                f"systemd-tmpfiles deletes old files in {STATE_FALLBACK}, choose another folder: "
+                "sotbus setup --state DIR"
             )
     if wanted and os.path.lexists(wanted):
         check_folder(wanted)

@@ -20,7 +20,7 @@ import trio
 
 from sotbus.comm.folder import PRIVATE_FILE, make_folders, remove_quietly
 from sotbus.errors import BadRequest, FolderError
-from sotbus.files import error_reason, is_there, read_regular
+from sotbus.files import error_reason, inherit_sticky, is_there, read_regular
 from sotbus.jobs.folder import SNAPSHOT
 from sotbus.machine import system
 from sotbus.machine.process_watch import send_signal
@@ -221,6 +221,7 @@ class LocalJobs:
             make_folders(self.folder.root)
             with suppress(FileExistsError):
                 os.mkfifo(self.folder.bell, PRIVATE_FILE)
+            inherit_sticky(self.folder.bell)
             # Also for writing, so that the FIFO does not signal end-of-file after each supervisor (fifo(7)).
             return os.open(self.folder.bell, os.O_RDWR | os.O_NONBLOCK)
         except OSError as error:

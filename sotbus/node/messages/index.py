@@ -22,6 +22,7 @@ from sotbus.comm.mailbox.blocks import end_of_last_line, whole_lines_between
 from sotbus.errors import SotbusError
 from sotbus.node.messages.lines import ID_ENDS_WITH, index_rows
 from sotbus.node.messages.migrations import MIGRATIONS
+from sotbus.node.store.cleaners import mark_database
 from sotbus.node.store.database import StoreError, transaction
 from sotbus.node.tasks import Step
 from sotbus.node.values import Indexed
@@ -482,6 +483,7 @@ class MessageIndex:
         except BaseException:
             database.close()
             raise
+        mark_database(self._path)
         return database
 
     def _remove(self) -> None:

@@ -17,8 +17,6 @@ from dataclasses import asdict, dataclass, replace
 
 from sotbus.client.served_folder import SECOND_NODE, is_same_folder, name_folder_locks
 from sotbus.comm.folder import close_quietly, make_folder, remove_quietly
-from sotbus.comm.lock.flock import FileLock, LockTimeoutError, open_folder
-from sotbus.comm.lock.managers import acquire
 from sotbus.errors import FolderError, SotbusError
 from sotbus.machine.runtime_folder import check_socket_path, is_locked, lock_path, make_private_folder
 from sotbus.times import local_stamp
@@ -39,9 +37,6 @@ LOCK_TRIES = 100
 
 An attempt fails if an exiting node removes the file between the open(2) and the flock(2).
 """
-
-CLEANER_WAIT_S = 2.0
-"""Seconds to wait for the lock of a folder, which ``systemd-tmpfiles`` holds while it cleans that folder."""
 
 
 @dataclass(frozen=True)
@@ -84,14 +79,13 @@ class NodeLock:
     If the comm folder is on a local disk, a fourth lock file is inside it. That one also excludes a node that uses a
     different runtime folder.
 
-    The runtime folder and the socket's folder are also kept from being cleaned; see :meth:`protect`.
+    The first three have the sticky bit, so that ``systemd-tmpfiles`` spares them. It spares a listening socket anyway.
     """
 
     def __init__(self, node: RunningNode, held: dict[str, int], own_lock: str | None = None) -> None:
         self.node = node
         self._held = held
         self._own_lock = own_lock
-        self._folders: dict[str, FileLock] = {}
 
     @classmethod
     def take(
@@ -137,7 +131,6 @@ class NodeLock:
     def _take(self, socket_path: str, comm_home: str, runtime_folder: str) -> None:
         for folder in (os.path.dirname(socket_path), runtime_folder):
             make_private_folder(folder)
-            self.protect(folder)
         self._hold(lock_path(socket_path), f"the socket {socket_path}")
         paths = folder_lock_paths(runtime_folder, comm_home)
         if self._own_lock is not None:
@@ -150,30 +143,13 @@ class NodeLock:
         for path in paths:
             self._hold(path, f"the comm folder {comm_home}")
 
-    def protect(self, folder: str) -> None:
-        """Keep ``systemd-tmpfiles`` from removing old files in and below a folder, until :meth:`release`. Best effort.
-
-        It skips a folder on which someone holds a lock (tmpfiles.d(5)). The comm folder is never locked, because
-        writers of the registry queue for an exclusive lock on it.
-        """
-        if is_same_folder(folder, self.node.comm_home):
-            return
-        with suppress(LockTimeoutError, OSError):
-            lock = acquire(folder, exclusive=False, bound_s=CLEANER_WAIT_S, polling=True, opener=open_folder)
-            if earlier := self._folders.get(folder):  # that folder may have been removed since
-                earlier.release()
-            self._folders[folder] = lock
-
     def release(self) -> None:
-        """Unlock and remove the lock files, and unlock the folders. A second call does nothing."""
+        """Unlock and remove the lock files. A second call does nothing."""
         while self._held:
             path, fd = self._held.popitem()
             if _names(path, fd):
                 remove_quietly(path)  # remove it before unlocking, or it could be the next node's lock file
             close_quietly(fd)
-        while self._folders:
-            _, lock = self._folders.popitem()
-            lock.release()
 
     def _hold(self, path: str, what: str) -> None:
         """Lock a file, unless it is already held, and write this node's details into it."""
@@ -189,6 +165,9 @@ class NodeLock:
             if fd is None:
                 raise _refusal(path, what, self.node.comm_home)
             self._held[path] = fd
+            if path != self._own_lock:  # the sot-comm specification fixes the modes in the comm folder
+                with suppress(OSError):
+                    os.fchmod(fd, stat.S_ISVTX | PRIVATE_FILE)
         data = json.dumps(asdict(self.node)).encode()
         try:
             os.ftruncate(fd, 0)

@@ -21,6 +21,7 @@ from sotbus.files import first_line, open_regular
 from sotbus.machine import mounts
 from sotbus.machine.mounts import find_mount
 from sotbus.machine.processes import start_ticks
+from sotbus.node.store.cleaners import mark_database
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -281,6 +282,7 @@ def open_database(path: str, migrations: Sequence[Sequence[str]]) -> tuple[sqlit
         except BaseException:
             writer.close()
             raise
+    mark_database(path)
     return writer, reader
 
 

@@ -46,7 +46,7 @@ def change_store(desk, sql):
 @pytest.mark.never_rerun
 def test_end_of_job_wakes_its_session_with_one_notice(desk, agent, gated):
     job = gated(agent, "--name", "train")
-    assert (listed(agent)[job.id]["outcome"], stat.S_IMODE(job.log.stat().st_mode)) == ("", 0o600)
+    assert (listed(agent)[job.id]["outcome"], stat.S_IMODE(job.log.stat().st_mode)) == ("", 0o1600)
     job.finish("echo epoch 1; echo loss is nan >&2; exit 3")
     agent.expect_wake()
     (line,) = read_mail(agent)

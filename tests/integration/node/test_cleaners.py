@@ -1,11 +1,18 @@
-"""A running node beside the real ``systemd-tmpfiles --clean``, which gets only the test's own folders."""
+"""A node beside the real ``systemd-tmpfiles --clean``, which gets only the test's own folders."""
 
+import json
+import signal
+import stat
 import subprocess
 
 import pytest
+from support.agents import U
 from support.node_world import nodes
+from support.subagents import Parent
 from support.tools import require_tool
 from support.world import until
+
+from sotbus.node.store.cleaners import mark_state
 
 __all__ = ["nodes"]
 
@@ -26,33 +33,78 @@ def clean(tmp_path):
     return run
 
 
-def test_the_state_folder_is_kept_while_the_node_runs(nodes, clean):
-    state = nodes.base / "state" / "sotbus"
+def files_in(folder):
+    return {path for path in folder.rglob("*") if not path.is_dir()}
+
+
+@pytest.fixture
+def state(nodes):
+    return nodes.base / "state" / "sotbus"
+
+
+@pytest.mark.parametrize("is_stopped", [False, True], ids=["running", "killed"])
+def test_mail_cursors_jobs_and_databases_are_kept(nodes, clean, state, is_stopped):
     node = nodes.serve()
-    old_mail = state / "mail" / "service" / "stage.jsonl"
-    old_mail.parent.mkdir(parents=True, exist_ok=True)
-    old_mail.touch()
+    agent = Parent(nodes, "one", U)
+    try:
+        nodes.command("send", "--from", "cron", "human", "read")
+        assert "read" in nodes.command("human").stdout
+        nodes.command("send", "--from", "cron", "human", "unread")
+        assert agent.run("run", "--", "echo", "the log")[0] == 0
+        until(lambda: "succeeded" in agent.run("log")[1])
+        if is_stopped:
+            node.end(signal.SIGKILL)
+        assert "succeeded" in agent.run("poll")[1]  # the reader writes its cursor by itself
+    finally:
+        agent.end()
+    before = files_in(state)
+    assert {"node.db-wal", "human.cursor", f"{U}.cursor", "1.log"} <= {path.name for path in before}
     clean(state.parent)
-    assert {old_mail, state / "node.db", state / "node.db.lock"} <= set(state.rglob("*"))
+    assert before - files_in(state) == set()
+    assert (state / "mail" / "turn").is_dir(), "a container may have mounted it"
 
-    assert node.end() == 0
+    if is_stopped:
+        nodes.serve()
+    assert [json.loads(line)["text"] for line in nodes.command("human", "--json").stdout.splitlines()] == ["unread"]
+
+
+def test_the_node_marks_existing_files_but_not_what_a_link_leads_to(nodes, clean, state):
+    log, outside = state / "jobs" / "7.log", nodes.base / "outside"
+    state.mkdir(0o700, parents=True)
+    log.parent.mkdir(0o700)
+    for file in (log, outside):
+        file.touch(0o600)
+    (state / "link").symlink_to(outside)
+    assert nodes.serve().end() == 0
     clean(state.parent)
-    assert not old_mail.exists()
+    assert log.exists()
+    assert stat.S_IMODE(outside.stat().st_mode) == 0o600
 
 
-def test_the_runtime_folder_is_kept_even_after_it_was_recreated(nodes, clean):
+def test_a_comm_folder_in_the_state_folder_keeps_its_modes(tmp_path):
+    registry, database = tmp_path / "comm" / "registry.json", tmp_path / "node.db"
+    registry.parent.mkdir(0o700)
+    for file in (registry, database):
+        file.touch(0o600)
+    mark_state(str(tmp_path), str(registry.parent))
+    modes = [stat.S_IMODE(path.stat().st_mode) for path in (registry.parent, registry, database)]
+    assert modes == [0o700, 0o600, 0o1600]
+
+
+def test_the_sockets_and_lock_files_are_kept_even_after_they_were_recreated(nodes, clean):
     parent = nodes.runtime / "run"  # apart from the test's log
     parent.mkdir(0o700)
     runtime = parent / "sotbus"
     node = nodes.serve(env={"XDG_RUNTIME_DIR": str(parent), "TEST_LOOK_S": "0.05"})
 
-    def is_kept():
-        file = runtime / "old"  # the node would recreate its own files
-        file.touch()
+    def assert_kept():
+        recreations = len(node.events("listens again"))
+        before = {path: path.lstat().st_ctime_ns for path in files_in(runtime)}
         clean(parent)
-        return file.exists()
+        assert {path: path.lstat().st_ctime_ns for path in files_in(runtime)} == before
+        assert len(node.events("listens again")) == recreations
 
-    assert is_kept()
+    assert_kept()
     runtime.rename(nodes.runtime / "removed")
-    until(lambda: node.events("listens again") and (runtime / "sotbus.sock").exists())
-    assert is_kept()
+    until(lambda: len(node.events("listens again")) == 2)
+    assert_kept()

@@ -289,7 +289,7 @@ def test_a_release_leaves_nothing_and_can_be_repeated(place: Place) -> None:
         ["sotbus.lock", *(os.path.basename(path) for path in folder_lock_paths(str(place.runtime), str(place.comm)))]
     )
     for each in place.runtime.iterdir():
-        assert stat.S_IMODE(each.stat().st_mode) == 0o600
+        assert stat.S_IMODE(each.stat().st_mode) == 0o1600
     lock.release()
     lock.release()
     assert list(place.runtime.iterdir()) == []
