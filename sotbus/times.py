@@ -85,7 +85,7 @@ def duration_s(text: str, bare_s: int = 1) -> float:
 
 
 def with_plain_units(text: str) -> str:
-    """Rewrite a duration with units in lower case, the form that every release reads. It is not validated.
+    """Rewrite a duration with units in lower case. It is not validated.
 
     *Errors*: ValueError if it is ambiguous.
     """

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-OLDEST_TRIO = (0, 27)
-"""The oldest supported trio, as in pyproject.toml. With 0.25 and 0.26, stopping a node fails with a TypeError."""
+OLDEST_TRIO = (0, 29)
+"""The oldest supported trio, as in pyproject.toml. With an older one, a forked process hangs when it opens a bus."""
 
 THREADS_PER_MOUNT = 16
 """Maximum number of threads that work on one mounted file system at once.

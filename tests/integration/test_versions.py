@@ -73,9 +73,9 @@ def test_every_imported_package_is_declared_with_a_lower_bound():
 def test_an_old_trio_in_the_path_is_named_in_a_sentence(world: World, tmp_path: Path, words: tuple[str, ...]) -> None:
     old = tmp_path / "old" / "trio"
     shutil.copytree(Path(trio.__file__).parent, old, ignore=shutil.ignore_patterns("_tests", "__pycache__"))
-    (old / "_version.py").write_text('__version__ = "0.26.2"\n')
+    (old / "_version.py").write_text('__version__ = "0.28.0"\n')
     world.sotbus("a", "join")
     done = world.run(*words, cwd=world.project("a"), env={"PYTHONPATH": str(old.parent)})
     assert done.returncode == 1
-    assert f"trio 0.26.2 in {old} is too old; sotbus needs 0.27 or newer\nhint: " in done.stderr
+    assert f"trio 0.28.0 in {old} is too old; sotbus needs 0.29 or newer\nhint: " in done.stderr
     assert "Traceback" not in done.stderr
