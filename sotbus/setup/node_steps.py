@@ -295,6 +295,7 @@ def _configure(node: NodeControl, changes: _Changes) -> str:
         # --remove restores only this key of [node]. It keeps node.state, because that folder holds mail.
         if "autostart" in changes.node:
             record.replaced.setdefault("autostart", config.get_own(("node", "autostart")))
+            record.added_table |= config.get_own(("node",)) is None
         record.save()
         for keys, value, _ in changes.settings():
             if value is None:

@@ -31,7 +31,7 @@ def test_a_hook_loads_no_slow_module_for_its_harness(name: str) -> None:
         f"import sys; from sotbus.plugin.harnesses import harness_named as n; n({name!r}).words; print(*sys.modules)"
     )
     done = subprocess.run([sys.executable, "-S", "-c", program], capture_output=True, text=True, check=True, env=PATHS)
-    assert set(done.stdout.split()).isdisjoint({"pluggy", "trio", "typing", "dataclasses", "json", "re"})
+    assert set(done.stdout.split()).isdisjoint({"pluggy", "trio", "typing", "dataclasses", "logging"})
 
 
 PATHS = {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}

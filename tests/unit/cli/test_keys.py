@@ -218,7 +218,7 @@ def test_show_prints_a_working_trust_command(folder: Path, capsys: Out) -> None:
     assert re.search(r"^node +ann\.vm$", said.out, re.MULTILINE)
     assert f"\npublic key  {public}\n" in said.out
     assert f"\nfingerprint {key_file.fingerprint(public)}\n" in said.out
-    assert "links need \"zmq\" in the 'plugins' list" in said.err
+    assert "links need \"zmq\" in 'extra_plugins'" in said.err
     [line] = [line.strip() for line in said.out.splitlines() if line.startswith("  sotbus keys trust")]
     words = shlex.split(line)
     assert words == ["sotbus", "keys", "trust", "ann.vm", public, "--allow", "send,reply,list", "--no-view"]

@@ -77,7 +77,7 @@ def test_no_command_is_built_from_other_words(frame, words):
         ({"kind": "stall", "dismiss_by": ["--json"]}, ""),
         ({"kind": "stall", "cause": "died", "target": "api", "dismiss": "id"}, ""),
         ({"kind": "job", "dismiss_by": ["7; id"]}, ""),
-        ({"kind": "job", "cause": JOB_FAILED, "target": "7"}, "sotbus on gpu jobs forget 7"),
+        ({"kind": "job", "cause": JOB_FAILED, "dismiss_by": ["7"]}, "sotbus on gpu jobs forget 7"),
         ({"kind": "job", "cause": JOB_FAILED, "target": "7", "dismiss_by": []}, ""),
     ],
 )
