@@ -85,7 +85,8 @@ class Star:
             command = "send"
             if to in (U, V):
                 assert self.agents[host].send(to, "fills the cache")["outcome"] == "delivered"
-        self.messages.append(Message(text, host, (command, "--json", *(("--key", text) if keyed else ()), to, text)))
+        options = ("--key", text) if keyed else ()
+        self.messages.append(Message(text, host, (command, "--json", "--no-hold", *options, to, text)))
         return self.messages[-1]
 
     def attempt(self, message, fault=None, at=None):

@@ -23,7 +23,8 @@ def test_refused_mail_does_not_wait_for_the_garbage_collector(federation):
 
     def refuse(to, count):
         for _ in range(count):
-            assert wire.ask("send", {"to": to, "text": TEXT})["code"] in ("not_found", "unavailable", "not_here")
+            response = wire.ask("send", {"to": to, "text": TEXT, "hold": False})
+            assert response["code"] in ("not_found", "unavailable", "not_here")
         return [psutil.Process(site.process.process.pid).memory_info().rss / 2**20 for site in (hub, east)]
 
     def growth(to):

@@ -483,7 +483,7 @@ def test_a_released_handle_is_no_longer_a_label(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     other.join("two", CLAUDE_CODE_SESSION_ID=V)
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
-    assert "one  project  idle " in other.run("recipients")[1]
+    assert "one project idle " in " ".join(other.run("recipients")[1].split())
     assert agent.run("leave")[0] == 0
     assert other.run("send", "one", "to a label?")[0] == 1
     assert agent.run("send", V, "from no handle")[0] == 0

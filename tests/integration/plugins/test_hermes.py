@@ -117,8 +117,8 @@ def expect(nodes, **fields):
     until(lambda: fields.items() <= entry(nodes).items())
 
 
-def send(person, to):
-    return person.run("send", "--json", to, "hello")[1]
+def send(person, to, text="hello"):
+    return person.run("send", "--json", to, text)[1]
 
 
 def test_a_session_joins_shows_its_state_and_leaves(nodes, person, start):
@@ -164,7 +164,7 @@ def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     assert hermes.call("queued") == []
     hermes.replay("delegation and turn end")
     (prompt,) = hermes.expect_prompt()
-    assert prompt.startswith("New sot-comm mail")
+    assert prompt.startswith("[sot-comm] you have mail")
 
 
 @pytest.mark.quick

@@ -130,7 +130,7 @@ def test_other_boxes_show_state_and_harness_but_no_summary_and_a_lost_link_has_a
         "unread": 0, "hint": "sotbus on gpu doctor",
     }  # fmt: skip
     found = overview(here)
-    assert [one["label"] for one in found["sessions"]] == ["builds", "far"]
+    assert [one["label"] for one in found["sessions"]] == ["human", "human", "builds", "far"]
     assert [link["round_trip_s"] > 0 for link in found["links"]] == [True, True]
     assert [(one["subject"], one["detail"][:19]) for one in found["events"]] == [("eve.lab", "sessions not listed")]
     there.process.end()

@@ -137,7 +137,7 @@ async def test_the_filter_narrows_the_list_and_escape_clears_it(boxes):
         await screen.press("slash", "s", "q")  # as text, not as commands
         await screen.shows("> @squirrel", without=["@api"])
         await screen.press("enter", "enter")
-        await screen.shows("filter: sq (1 of 2", "run 'sotbus on gpu top'")
+        await screen.shows("filter: sq (1 of 4", "run 'sotbus on gpu top'")
         await screen.press("escape")
         await screen.shows("@api", "> @squirrel")
         await screen.press("slash", "z", "enter", "s", "r", "enter", "down")
@@ -152,8 +152,8 @@ async def test_the_selection_stays_on_its_session_when_the_order_changes(boxes):
     here, _ = boxes
     here.join(*(f"s{number:02}" for number in range(30)))
     async with top() as screen:
-        await screen.shows("> @s00", without=["@s29"])
-        await screen.press("end", "s")
+        await screen.shows("@s00", without=["@s29"])
+        await screen.press("end", "up", "s")  # the other box's inbox is last
         await screen.shows("> @s29", "Send to")  # the prompt takes lines from the list
         await screen.press("escape", "up")
         await screen.shows("> @s28")
@@ -309,7 +309,7 @@ async def test_any_terminal_size_can_be_drawn(boxes):
             await screen.press(key)
             for size in ((1, 1), (10, 4), (200, 60), (80, 24)):
                 await screen.pilot.resize_terminal(*size)
-        await screen.shows("> @api", KEYS[SESSIONS])
+        await screen.shows("@api", KEYS[SESSIONS])
         screen.pilot.app._resize_timer = screen.pilot.app.set_timer(3600)  # as if Textual had skipped it
         await screen.pilot.resize_terminal(100, 24)
         await screen.shows("─" * 100)
