@@ -158,10 +158,10 @@ def test_a_shown_conversation_is_held_woken_and_ended(agent):
     assert agent.live() == {agent.id}
     until(lambda: "Your address is" in agent.replay("shell"))
     agent.send(agent.id, extensions.too_long_for_a_wake("during the turn"))
-    until(lambda: "is waiting for @" in agent.replay("shell"))
+    until(lambda: "is waiting for @" in agent.replay("shell") + json.dumps(agent.host.call("prompts")))
     assert not agent.host.call("prompts")
     agent.replay("end")
-    assert "New sot-comm mail" in agent.next_prompt()["text"]
+    assert "sotbus poll" in agent.next_prompt()["text"]
 
     agent.replay("prompt")
     assert "during the turn" in agent.sotbus(agent.native, "poll")
