@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
 from typing import Any
@@ -55,17 +55,22 @@ def describe(config: Config) -> list[str]:
     return lines
 
 
-def merge(config: Config) -> list[str]:
+def merge(config: Config, new_plugins: Sequence[str] = ()) -> list[str]:
     """Bring a host's stored files into today's form, and return :func:`describe`'s lines.
 
-    Call this before editing a config, and then read the config again. *Errors*: ConfigError.
+    Call this before editing a config, and then read the config again.
+
+    :param new_plugins: plugins that the edit will enable. They join those of the supplement.
+
+    *Errors*: ConfigError.
     """
     lines = describe(config)
     try:
         if _is_copy(config):
             _thin_copy(config)
         if supplement := _find_supplement(config):
-            documents.edit(_target(config, supplement), partial(add_supplement, config), suffix=".toml")
+            add = partial(add_supplement, config, new_plugins=new_plugins)
+            documents.edit(_target(config, supplement), add, suffix=".toml")
             os.rename(supplement.path, _backup_path(supplement))
             sync_folder(os.path.dirname(os.path.abspath(supplement.path)))
     except OSError as error:
@@ -73,13 +78,13 @@ def merge(config: Config) -> list[str]:
     return lines
 
 
-def add_supplement(config: Config, document: dict[str, Any]) -> None:
+def add_supplement(config: Config, document: dict[str, Any], new_plugins: Sequence[str] = ()) -> None:
     """Add the settings that a config has from its supplement to the content of its host's file."""
     supplement = _find_supplement(config)
     if supplement is None:
         return
     unknown = _unknown_keys(config, supplement)
-    adds_plugins = not set(supplement.names(("extra_plugins",))) <= set(config.listed_plugins)
+    plugins = list(dict.fromkeys((*config.listed_plugins, *supplement.names(("extra_plugins",)), *new_plugins)))
     for keys, value in _settings(supplement.document):
         is_known = not any(keys[: len(other)] == other for other in unknown)
         is_in_effect = config.source(keys) is supplement
@@ -87,8 +92,8 @@ def add_supplement(config: Config, document: dict[str, Any]) -> None:
             continue
         documents.put(document, keys, value)
     has_unlisted_table = not set(document.get(PLUGIN, ())) <= set(document.get("plugins", DEFAULT_PLUGINS))
-    if adds_plugins or has_unlisted_table:
-        document["plugins"] = list(dict.fromkeys((*config.listed_plugins, *supplement.names(("extra_plugins",)))))
+    if plugins != config.listed_plugins or has_unlisted_table:
+        document["plugins"] = plugins
 
 
 def _find_supplement(config: Config) -> ConfigFile | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -58,9 +58,9 @@ class NodeControl:
         self.config = loader.load_own(os.environ, self.box.declared_host, may_be_missing=True)
         self.client = assemble(self.box, os.environ, self.config, lambda _: None, Client)
 
-    def merge_stored_config(self) -> list[str]:
+    def merge_stored_config(self, new_plugins: Sequence[str] = ()) -> list[str]:
         """Prepare the config for an edit (:func:`sotbus.setup.config_migrations.merge`). Return notes for the user."""
-        notes = config_migrations.merge(self.config)
+        notes = config_migrations.merge(self.config, new_plugins)
         if notes:
             self.reload()
         return notes

@@ -92,7 +92,6 @@ def install(
             hint="unset it; to change the node's socket, set node.socket in the config",
         )
     require_installed(node.config.plugins)  # or the running node would be stopped, and none could start
-    _plan_merge(plan, node)
     unit = systemd.unit_path(os.environ) if node.record.systemd else ""
     environ = _node_environ(node)
     keys: dict[str, object] = {}
@@ -110,6 +109,7 @@ def install(
     inbox: str | None = inbox_name.planned(node)
     if inbox == node.config.human_inbox:
         inbox = None
+    _plan_merge(plan, node, plugins)
     if keys or inbox or plugins or any(tables.values()) or clusters is not None:
         _plan_config(plan, node, _Changes(keys, inbox, tables, plugins, clusters))
     _plan_first_key(plan, node)
@@ -272,11 +272,11 @@ def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], w
     return wanted
 
 
-def _plan_merge(plan: SetupPlan, node: NodeControl) -> None:
+def _plan_merge(plan: SetupPlan, node: NodeControl, new_plugins: Sequence[str]) -> None:
     """Add the step that brings stored config files into today's form, if they need it."""
 
     def merge() -> str:
-        node.merge_stored_config()
+        node.merge_stored_config(new_plugins)
         return "merged"
 
     if lines := config_migrations.describe(node.config):
@@ -286,7 +286,7 @@ def _plan_merge(plan: SetupPlan, node: NodeControl) -> None:
 def _plan_config(plan: SetupPlan, node: NodeControl, changes: _Changes) -> None:
     """Add the step that changes this host's config file."""
     lines = [line for _, _, line in changes.settings()]
-    lines += [f'add "{name}" to extra_plugins' for name in changes.plugins]
+    lines += [f'enable the plugin "{name}"' for name in changes.plugins]
     plan.add("config", f"in {node.config.own_path}:", partial(_configure, node, changes), lines)
 
 

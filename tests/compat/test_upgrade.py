@@ -141,13 +141,13 @@ def upgraded(versions, tmp_path_factory):
         install_program(base / "agents", "claude")
         up.admin.env["PATH"] = f"{base / 'agents'}:{machine.environ['PATH']}"
         (base / ".claude").mkdir()
-        machine.add_program("squeue", "#!/bin/sh\n")  # so that setup stores a plugin with a table
         up.admin("setup", "--yes", "--no-systemd")
         start_everything(up)
 
         machine.installation.replace(new, plugin)
         if old is WORKING_TREE:
             next_release.add_setting(machine.config.with_name("vm.toml"))
+        machine.add_program("squeue", "#!/bin/sh\n")  # so that setup enables one more plugin
         up.shown = up.admin("setup", "--yes", "--no-systemd")
         assert "restarted" in up.shown
         yield up

@@ -232,7 +232,7 @@ def refusal(
     if box.machine_id and record.writer == box.machine_id:
         remedy = "restart this daemon to re-record it after the remount"
         if not is_fallback(record.manager) and mounts.of_lock(record.manager) is mounts.UNKNOWN:
-            remedy = "add the plugin of that lock to 'plugins' or, if no box uses it any more, restart this daemon"
+            remedy = "add the plugin of that lock to the config or, if no box uses it any more, restart this daemon"
         return f"this hub's inbox lock is now {own} but its record says {record.manager}: {remedy}"
     return f"{_differs(own, record)}: stop every daemon on this comm folder, delete {path}, then start the hub"
 

@@ -209,7 +209,7 @@ def _check_hub(place: Place) -> Check:
         where = place.config_path or "the config"
         return fault(
             f"running (pid {view.pid}), but no transport plugin is configured, so other boxes cannot reach it",
-            f'add "zmq" to plugins in {where}, then restart the node',
+            f'add "zmq" to extra_plugins in {where}, then restart the node',
         )
     if view.deaf and _listens(place):
         return fault(
@@ -260,7 +260,7 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
         where = place.config_path or "the config"
         return "", fault(
             f"{down}: no transport plugin is configured",
-            f'add "zmq" to plugins in {where}, then restart the node',
+            f'add "zmq" to extra_plugins in {where}, then restart the node',
         )
     if any(peer.name == link.node and peer.via for peer in place.peers):  # the transport has no remedy, and retries
         hint = "the link returns by itself once the two boxes can reach each other; 'sotbus held' lists what waits"

@@ -168,7 +168,7 @@ HALF_UP = told(links=[link("linked"), link("guest", up=False)])
             told(links=[link(up=False)], deliveries={}),
             FAULT,
             "running (pid 77), link to root.hub down: no transport plugin is configured",
-            'add "zmq" to plugins in the config',
+            'add "zmq" to extra_plugins in the config',
         ),
         (
             LINKED,

@@ -34,7 +34,7 @@ def test_setup_adds_slurm_follows_its_changes_and_removes_it(home):
     assert "slurm" not in home.config.read_text()
 
     shown = home.run("setup", "--yes", **install_slurm(home, "old"), SLURM_CONF="/opt/slurm.conf")
-    assert 'add "slurm" to extra_plugins' in shown
+    assert 'enable the plugin "slurm"' in shown
     assert 'plugin.slurm.conf = "/opt/slurm.conf"' in shown
     config = tomli.loads(home.config.read_text())
     assert config["extra_plugins"] == ["slurm"]

@@ -54,7 +54,7 @@ def files(home):
 def test_clusters_are_added_kept_and_removed(home):
     install_program(home.bin, "claude")
     shown = home.run("setup", "--yes", "--cluster", "hpc", SSH_AUTH_SOCK=str(home.path / "agent"), OTHER="1")
-    assert all(text in shown for text in ('clusters = ["hpc"]', 'add "slurm" to extra_plugins', "SSH_AUTH_SOCK"))
+    assert all(text in shown for text in ('clusters = ["hpc"]', 'enable the plugin "slurm"', "SSH_AUTH_SOCK"))
     assert "Warning" not in shown
     assert tomli.loads(home.config.read_text())["plugin"] == {"slurm": {"clusters": ["hpc"]}}
     rules = json.loads((home.path / ".claude/settings.json").read_text())["permissions"]["allow"]
