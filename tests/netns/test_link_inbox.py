@@ -57,7 +57,8 @@ def test_the_inbox_is_on_this_box_until_the_link_is_removed(network):
 @pytest.mark.slow
 def test_the_inbox_changes_sides_and_a_failure_is_undone(network):
     laptop, gpu = network.shell("laptop"), network.shell("gpu")
-    laptop.run("sotbus init && sotbus join --name human && sotbus setup --yes")
+    laptop.run("""sotbus init && echo 'human.inbox = "other"' >~/other.toml""")  # leaves the name free for a session
+    laptop.run("SOTBUS_CONFIG=~/other.toml sotbus join --name human && sotbus setup --yes")
     gpu.run("sotbus link laptop --inbox --yes")
     assert inboxes(laptop, gpu) == ["human@ann.gpu", "human"]
 
