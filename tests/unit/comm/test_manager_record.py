@@ -449,7 +449,7 @@ def test_each_refusal_of_a_filing_has_the_specified_words(folder: Folder) -> Non
         "restart this daemon to re-record it after the remount"
     )
     assert refusal(folder.folder, box, LOCAL, ManagerRecord("redis db:6379", MACHINE)).endswith(
-        ": add the plugin of that lock to 'plugins' or, if no box uses it any more, restart this daemon"
+        ": add the plugin of that lock to the config or, if no box uses it any more, restart this daemon"
     )
     assert refusal(folder.folder, box, "none", None) == (
         f"this hub has no machine id, so it cannot own the inbox lock record at {folder.path}: "
