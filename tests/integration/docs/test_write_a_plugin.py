@@ -80,7 +80,7 @@ def test_the_page_shows_or_links_each_file_of_the_example_package(tmp_path: Path
 
 
 def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, tmp_path: Path) -> None:
-    assert 'plugins = ["flag"]' in PAGE
+    assert '`"flag"` to `extra_plugins`' in PAGE
     done = run(target, "-c", LOADED, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout) == ["plugin 'flag' (sotbus-flag 0.1)", ["sotbus_wake"], ["flag"], 0]
@@ -112,7 +112,6 @@ def test_the_transport_links_the_two_boxes_of_the_tutorial(target: Path, tmp_pat
 
 def test_the_page_names_every_suite_and_fake() -> None:
     assert [name for name in testing.__all__ if name not in re.findall(r"\w+", PAGE)] == [
-        "Hold",
         "PrivateBus",
         "private_bus",
     ]

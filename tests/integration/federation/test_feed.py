@@ -222,10 +222,11 @@ def test_a_word_that_is_not_text_is_refused_or_matches_nothing(site):
         assert ("hello" in out, "Traceback" in errors, "until the node answers" in errors) == (False, False, False)
 
 
-def test_the_feeds_options_stay_text_in_a_message(site):
+def test_the_feeds_options_are_text_in_a_message_only_after_two_dashes(site):
     web = site.agent("web")
     for words in (("try it", "--since", "8h"), ("--all", "of", "it")):
-        assert site.command("human", "send", "web", *words).returncode == 0
+        assert site.command("human", "send", "web", *words).returncode != 0
+        assert site.command("human", "send", "web", "--", *words).returncode == 0
         assert [line["msg"] for line in web.mail()] == [" ".join(words)]
 
 

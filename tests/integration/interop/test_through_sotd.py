@@ -237,7 +237,12 @@ def test_comm_send_takes_its_text_from_a_file(nodes):
         (): "--file takes one path",
     }.items():
         assert why in failure(nodes.sotbus("a", "comm", "send", "@b", "--file", *words))
-    for words in (("comm", "send", "@b"), ("comm", "send", "--broadcast"), ("send", "@b"), ("comm", "send", "@b", "x")):
+    for words in (
+        ("comm", "send", "@b"),
+        ("comm", "send", "--broadcast"),
+        ("send", "@b", "--"),
+        ("comm", "send", "@b", "x"),
+    ):
         assert nodes.sotbus("a", *words, "--file", "body.txt").returncode == 0
     assert nodes.sotbus("a", "comm", "send", "@b", "--file", "-", stdin=b"piped").returncode == 0
     texts = [line["msg"] for line in nodes.lines("b")]

@@ -331,7 +331,7 @@ def test_the_history_is_searched_and_written_to_a_file(one: Parent, two: Parent,
     assert two.run("log", "--from", "two") == (0, "No messages.\n", "")
     for words, why in (
         (("--grep", "("), "not a valid regular expression"),
-        (("--since", "noon"), "is not a valid time"),
+        (("--since", "teatime"), "is not a valid time"),
     ):
         status, _, errors = two.run("log", *words)
         assert (status, why in errors) == (2, True)

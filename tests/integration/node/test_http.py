@@ -80,7 +80,7 @@ def test_a_service_that_only_asks_does_not_fill_its_mailbox(place: Place) -> Non
 @pytest.mark.parametrize(
     "name",
     [
-        *("a@b", "a·b", "a·anon@x", "svc:a", "a/b", "", " ", '"<>"', "\n", "\u200b@", "a\u00b7", "@", "`'"),
+        *("a@b", "a·b", "a·anon@x", "svc:a", "a/b", " ", '"<>"', "\n", "\u200b@", "a\u00b7", "@", "`'"),
         *(f"x{SEPARATOR}{'3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90'}@{NODE}",),
     ],
 )

@@ -33,6 +33,7 @@ from sotbus.node.pruning import pruner
 from sotbus.node.pruning.job_logs import JobLogs
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.store import database
+from sotbus.node.store.cleaners import PLACEHOLDER
 from sotbus.node.store.store import Store
 from sotbus.node.wake.history import Wake, WakeHistory
 from sotbus.resolve.errors import NotFound
@@ -46,6 +47,10 @@ MOMENT = "0.0000001"
 def age(*folders: Path | str) -> None:
     for path in (path for folder in folders for path in Path(folder).rglob("*")):
         os.utime(path, (time.time() - MONTH_S,) * 2)
+
+
+def mail_files(folder):
+    return sorted(set(os.listdir(folder.root)) - {PLACEHOLDER})
 
 
 class Past(AddressNode):
@@ -96,7 +101,7 @@ class Past(AddressNode):
             request = request.replace(after=page.next)
 
     def files(self) -> list[str]:
-        return sorted(os.listdir(self.folder.root))
+        return mail_files(self.folder)
 
 
 @pytest.fixture
@@ -128,7 +133,7 @@ def test_every_row_of_an_ended_session_is_removed(past: Past) -> None:
     assert past.prune() == planned
     assert planned[0]["mailboxes"] == 2
 
-    assert past.files() == os.listdir(past.targets["subagent"].folder.root) == []
+    assert past.files() == mail_files(past.targets["subagent"].folder) == []
     for table in ("acks", "mutes", "wakes", "children"):
         assert past.store.read(f"SELECT * FROM {table}") == []
     assert past.store.read("SELECT uuid FROM instances") == past.store.read("SELECT sender FROM crossings") == [(V,)]

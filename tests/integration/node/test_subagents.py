@@ -291,7 +291,7 @@ def test_an_old_mailbox_of_turns_is_removed_once_all_is_read(mail: AddressNode) 
     mail.hand_over.remove_old(time.time() - 60)
     assert len(list(Path(folder.root).glob("*.jsonl"))) == 2
     mail.hand_over.remove_old(time.time() + 60)
-    assert {path.stem for path in Path(folder.root).iterdir()} == {Path(folder.inbox(f"{U}/a2")).stem}
+    assert {path.stem for path in Path(folder.root).glob("[!.]*")} == {Path(folder.inbox(f"{U}/a2")).stem}
     mail.children.begin(session, "a1")
     mail.send(V, f"{U}/a1", "new")
     assert unread(mail) == ["new"]

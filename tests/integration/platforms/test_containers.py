@@ -288,7 +288,7 @@ def test_the_host_uses_nothing_that_a_container_names(bare):
     asked = json.loads(bare.sotbus("send", "--json", "--from", "cron", U, "q"))["id"]
     for op in ("first_reply", "message"):
         assert worker.ask_node("/run/sotbus/agent.sock", op, id=asked, sender="cron")["code"] == "op_denied"
-    for path in (bare.comm / "bin/comm-join.sh", "/run/sotbus/other.sock", "/etc/sotbus.toml"):
+    for path in (bare.comm / "bin/comm-join.sh", "/run/sotbus/other.sock", "/etc/sotbus/config.toml"):
         assert "Read-only" in worker.command(sys.executable, "-c", f"open({str(path)!r}, 'a')")[2]
 
     forged = record.copy()

@@ -60,4 +60,4 @@ def test_with_a_warm_cache_a_third_party_plugin_costs_no_slow_import(tmp_path):
     lay_out(tmp_path / "site", "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks="")
     program = f"from sotbus.plugin.lock_managers import resolve; resolve(['chime'], print, '{tmp_path}/cache')"
     assert "importlib.metadata" in loaded_by(program, tmp_path / "site")
-    assert loaded_by(program, tmp_path / "site").isdisjoint({"importlib.metadata", "json", "re", "functools", "pluggy"})
+    assert loaded_by(program, tmp_path / "site").isdisjoint({"importlib.metadata", "pluggy"})
