@@ -212,8 +212,9 @@ def test_a_folder_is_listed_by_its_own_name(nodes, desk):
 
 def test_a_second_name_before_the_text_gets_a_note(desk):
     web, api = claude(desk, 1, "web"), claude(desk, 2, "api")
-    api.run("register", "--label", "backend")
-    for words in (("api-vm", "stop", "now"), ("api-vm", "stop"), ("backend", "stop", "now")):
+    status, _, errors = desk.sender.run("send", "web-vm", "api-vm", "stop now")
+    assert (status, "NAME NAME -- " in errors, web.poll()) == (1, True, [])
+    for words in (("api-vm", "stop", "now"), ("api-vm", "stop")):
         status, _, errors = desk.sender.run("send", "web-vm", *words)
         assert (status, f"'sotbus send web-vm {words[0]} -- TEXT'" in errors) == (0, True)
         assert (web.poll(), api.poll()) == ([" ".join(words)], [])
