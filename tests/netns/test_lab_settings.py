@@ -3,6 +3,7 @@
 import json
 import sys
 import textwrap
+import tomllib
 
 import pytest
 from netns.boxes import wait_until
@@ -31,6 +32,10 @@ def link(host, guest):
     guest.write("lab.txt", host.run("sotbus link --invite"))
     guest.run(ACCEPT_LIST)
     wait_until(lambda: "up, sotbus" in host.run("sotbus peers"), "the link")
+
+
+def link_settings(path):
+    return tomllib.loads(path.read_text()).get("link", {})
 
 
 def list_roaming(shell):
@@ -63,7 +68,7 @@ def test_the_roaming_mark_stays_with_its_link(network, colleague):
     ann.run(f"sotbus keys trust bob.lab --no-roaming && kill -HUP {pid}")
     wait_until(lambda: list_roaming(ann) == {"cy.laptop"}, "the reload")
     ann.run("sotbus unlink cy.laptop --yes")
-    assert "roaming" not in (ann.folder / "desk.toml").read_text()
+    assert "roaming" not in link_settings(ann.folder / "desk.toml")
     ann.run(ACCEPT_LIST)
     assert list_roaming(ann) == set()
     assert json.loads(ann.run("sotbus node --json"))["pid"] == pid
@@ -73,7 +78,7 @@ def test_a_laptop_that_links_over_ssh_roams_for_its_colleague(network, colleague
     laptop = network.shell("laptop")
     colleague.run("sotbus link --invite")
     laptop.run("sotbus link bob@lab --peer --roaming --yes")
-    assert "ann.laptop" in (colleague.folder / "lab.toml").read_text()
+    assert link_settings(colleague.folder / "lab.toml")["roaming"] == ["ann.laptop"]
 
 
 def test_the_warning_about_targets_has_the_command_that_opens_the_service(network, colleague):
