@@ -217,7 +217,7 @@ class Cut:
         for case, to in self.inboxes.items():
             who = {"home": self.home, "name": "alice", "places": case.places}
             if case.then == WATCHDOG:
-                words = ["send", f"@{to}", OWN, to]
+                words = ["send", f"@{to}", f"{OWN} {to}"]
                 job = self.a.start(in_box_faults.command_stopping, words=words, waits=COMMAND_WAITS, **who)
             else:
                 job = self.a.start(in_box_faults.send_stopping, to=to, text=OWN, mutant=case.mutant, **who)
