@@ -97,7 +97,7 @@ def test_a_background_command_wakes_its_agent(desk, harness):
             until(lambda: "delivered" in log.read_text())
             assert "--from NAME" in log.read_text()
         else:
-            assert "sotbus poll" in agent.end_turn()  # the turn is prolonged
+            assert '"decision":"block"' in agent.end_turn()  # the turn is prolonged
         sender = f"script · anon@{NODE}" if is_orphan else f"{handle} · {agent.conversation}@{NODE}"
         assert f"[{sender}] done" in agent.run("poll")[1]
 

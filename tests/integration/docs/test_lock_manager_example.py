@@ -51,7 +51,7 @@ def test_it_passes_its_contract_without_skips(target, tmp_path):
 
 def test_a_node_and_commands_file_mail_under_its_lock(target, tmp_path):
     section = page_section("write-a-plugin.md", "A lock manager")
-    settings = "\n".join(re.findall(r"^    (plugin.*)$", section, re.MULTILINE))
+    settings = "\n".join(re.findall(r"^    ((?:extra_)?plugin.*)$", section, re.MULTILINE))
     done = run(target, "-c", EXCHANGE, settings, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert re.search(r"directly.*through the node.*^fcntl tmpfs ", done.stdout, re.MULTILINE | re.DOTALL), done.stdout

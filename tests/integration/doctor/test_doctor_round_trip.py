@@ -58,7 +58,8 @@ def traces(nodes):
             tables = [name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")]
             for table in sorted(set(tables) - {"scanned", "stalls"}):
                 rows += [(table, row[0]) for row in database.execute(f"SELECT * FROM {table}")]
-    listed = nodes.command("recipients", "--status", "all", "--json").stdout
+    lines = nodes.command("recipients", "--status", "all", "--json").stdout.splitlines()
+    listed = [line for line in lines if '"human@' not in line]  # its time is that of the node's start
     with nodes.wire() as wire:
         events = wire.greet().ask("sotbus.overview", {})["events"]
     names = [str(path) for path in nodes.home.rglob("*") if "open-work" not in path.name]

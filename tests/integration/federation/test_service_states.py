@@ -116,7 +116,7 @@ def test_a_service_that_is_down_is_listed_among_many_closed_conversations_and_wh
         rig.agent(conversation=f"3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a{number:02}").end()
     assert rig.command("service", "run", "stage", "--", "true").returncode == 0
     for site in (desk, rig):
-        lines = site.command("recipients").stdout.splitlines()
+        lines = [line for line in site.command("recipients").stdout.splitlines() if "(a person)" not in line]
         assert (lines[0].split()[2:], len(lines)) == (["down", "(service)"], 2)
         assert in_top(site) == ["down"]
 

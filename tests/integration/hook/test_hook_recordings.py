@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from support.agents import Agent, Bench
+from support.extensions import too_long_for_a_wake
 from support.paths import VECTORS
 
 from sotbus.plugin.harnesses import harness_named
@@ -64,7 +65,7 @@ def test_a_recorded_harness_session_replays_correctly(bench: Bench, replay: Repl
     for call in replay.calls:
         event, session = replay.events[call["event"]], call["input"]["session_id"]
         if event == "turn-end" and not call["input"]["stop_hook_active"]:
-            assert other.run("send", session, "news")[0] == 0
+            assert other.run("send", session, too_long_for_a_wake("news"))[0] == 0
         printed = replay.play(call)
         if event == "turn-end":
             is_news = not call["input"]["stop_hook_active"]

@@ -7,6 +7,7 @@ import time
 import pytest
 from support.agent_world import Claude, children, conversation, desk, kill, kill_watchers
 from support.agents import NODE
+from support.extensions import too_long_for_a_wake
 from support.world import until
 
 __all__ = ["desk"]
@@ -155,7 +156,7 @@ def test_a_working_agent_is_told_of_mail_once_per_batch(desk, harness):
     session.begin_turn()
     for text in ("first", "second"):
         assert session.hook("tool") == ""
-        desk.send(U, text)
+        desk.send(U, too_long_for_a_wake(text))
         until(lambda: gate.stat().st_mtime < time.time())
         assert session.hook("tool", agent_id="a1") == ""
         told = json.loads(until(lambda: session.hook("tool")))["hookSpecificOutput"]

@@ -89,7 +89,7 @@ def test_text_is_short_and_json_is_whole(bench: Bench) -> None:
     def lines(*words: str) -> list[str]:
         status, out, errors = agent.run("recipients", *words)
         assert status == 0, errors
-        return out.splitlines()
+        return [line for line in out.splitlines() if "human" not in line]
 
     for number in range(12):  # each conversation parks the one before
         assert agent.run("register", "--conversation", str(UUID(int=number)), "--label", f"task-{number}")[0] == 0
@@ -119,7 +119,7 @@ def test_filters_cross_links_and_do_not_count_hidden_recipients(federation: Fede
 
     def listed(query: str) -> tuple[list[str], int]:
         body = http.get(f"/v1/recipients?{query}").body
-        return [one["label"] for one in body["recipients"]], body.get("omitted", 0)
+        return [one["label"] for one in body["recipients"] if one["label"]], body.get("omitted", 0)
 
     assert listed("") == (["worker", "before", "review"], 0)
     assert listed("status=live") == (["worker"], 2)

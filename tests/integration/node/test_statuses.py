@@ -133,7 +133,7 @@ class Lab(Desk):
         return session
 
     def rows(self):
-        return json.loads(self.nodes.command("top", "--json").stdout)["sessions"]
+        return [row for row in json.loads(self.nodes.command("top", "--json").stdout)["sessions"] if "id" in row]
 
     def obstacles(self):
         rows = self.rows()

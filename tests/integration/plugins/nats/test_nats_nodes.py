@@ -181,7 +181,7 @@ def test_each_accepted_message_is_filed_once_while_servers_fail(federation, site
             wire.greet()
             while not done.is_set():
                 text = f"{sender} {uuid.uuid4()}"
-                result = wire.ask("send", {"to": to, "text": text})
+                result = wire.ask("send", {"to": to, "text": text, "hold": False})
                 outcomes[text] = (
                     "filed" if result.get("ok") else "unknown" if result.get("outcome_unknown") else "failed"
                 )
