@@ -306,7 +306,7 @@ def _add_filters(parser: Parser, scope: str = "") -> None:
     parser.add("--grep", about, type=_pattern, metavar="PATTERN")
     about = f"{scope}show only messages from this sender, in any form that sotbus prints"
     parser.add("--from", about, "handle", dest="sender", metavar="NAME")
-    about = f"{scope}show only messages since TIME: 2h, 2027-01-05 (local time) or 2027-01-05T17:00:00Z"
+    about = f"{scope}show only messages since TIME: 2h, 09:32 or 2027-01-05 in local time, or 2027-01-05T17:00:00Z"
     parser.add("--since", about, type=point_in_time, metavar="TIME")
 
 

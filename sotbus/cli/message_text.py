@@ -55,6 +55,7 @@ def split_text(parser: Parser, command: str, words: list[str]) -> tuple[list[str
         raise _refusal(parser, command, f"the option {name} stands where the text begins", name)
     options, rest = parser.split_options(words[1:])
     if rest:
+        _check_misspelt(parser, command, words[0], rest[0])
         _check_several(parser, command, words)
         return words, []
     for name in map(parser.option, options):
@@ -68,6 +69,16 @@ def looks_like_option(word: str) -> bool:
     name = word.partition("=")[0]
     is_short = len(name) == 2 and name[0] == "-" and name[1].isalpha()
     return is_short or (name.startswith("--") and name[2:3].isalpha() and " " not in name)
+
+
+def _check_misspelt(parser: Parser, command: str, text: str, word: str) -> None:
+    """Refuse an unknown option after a quoted text as such, since quoting cannot be the remedy."""
+    if " " in text and looks_like_option(word) and not parser.option(word):
+        from sotbus.cli import hints
+
+        name = word.partition("=")[0]
+        hint = hints.for_option(command.split()[0], name) or f"'{parser.prog} --help' lists the options"
+        raise AmbiguousText(f"{parser.prog}: unknown option {name}", parser.usage_status, hint)
 
 
 def _check_several(parser: Parser, command: str, text: list[str]) -> None:

@@ -159,6 +159,11 @@ def test_options_may_stand_between_positional_arguments(line, usual):
     assert parsed(line) == parsed(usual)
 
 
+def test_a_misspelt_option_after_a_quoted_text_is_called_unknown():
+    with pytest.raises(UsageError, match="unknown option --jsno"):
+        parsed("send bob 'hi there' --jsno")
+
+
 def test_an_option_is_not_taken_out_of_a_programs_arguments():
     with pytest.raises(UsageError):
         parsed("service run guard prog --token abc")
