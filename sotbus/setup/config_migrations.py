@@ -19,17 +19,28 @@ from sotbus.config import documents, migrations
 from sotbus.config.config_file import ConfigFile, value_at
 from sotbus.config.editing import Keys
 from sotbus.config.loader import DEFAULT_PLUGINS, KEYS, Config
-from sotbus.config.schema import PLUGIN
+from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.errors import ConfigError
 from sotbus.plugin.manager import Plugins
+from sotbus.plugin.own_node import WITHOUT_IDENTITY
 
 MERGED_ENDING = ".merged"
 
 SETUP_DEFAULTS = {("wake", "text"), ("wake", "budget"), ("wake", "retry"), ("human", "inbox")}
 """The keys that setup gave their present default values. In a host's file they would hide an edit of the common one."""
 
-PLACES = ("box", "comm", "node", "topology", "plugins", PLUGIN)
+PLACES = ("box", "comm", "node", "topology", "plugins")
 """The tables and keys by which a process finds and files mail. Those programs read only the host's file."""
+
+OUTDATED_COMMENTS = {
+    r'# "sotbus setup" and "sotbus link" put most settings into .*\n# If a script has an older .*': (
+        "# <host>.toml is read over config.toml, key by key."
+    ),
+    r' "sotbus setup" writes true\.\n# (text|retry) = false': r"\n# \1 = true",
+    r' "sotbus setup" writes 30\.\n# budget = 0': r"\n# budget = 30",
+    r" to the supplement\.$": ".",
+}
+"""The patterns of the comments from ``sotbus init`` that are no longer true, and their replacements."""
 
 _COPY_MARK = re.compile(rf"^# Copied from {re.escape(COMMON_LEAF)}, which this host no longer reads.*\n", re.MULTILINE)
 
@@ -44,13 +55,15 @@ def describe(config: Config) -> list[str]:
         lines += [f"leave out the unknown key {'.'.join(keys)}" for keys in _unknown_keys(config, supplement)]
     if _is_copy(config):
         lines.append(f"let {config.own_path} follow {COMMON_LEAF}, from which it was copied")
+        if kept := [".".join(keys) for keys in _copied_keys(config) if _is_place(keys)]:
+            lines.append(f"running programs need its copy of {', '.join(kept)}; after their restart, delete it there")
     if not lines or os.path.basename(config.common_path) != COMMON_LEAF:
         return lines
     common = _document(config, config.common_path)
     if config.own_path in config.paths:
         if inherited := list(_newly_inherited(config, common)):
             lines.append(f"this host now also gets from {config.common_path}: {', '.join(inherited)}")
-    elif _creates_own_file(config) and any(keys[0] in PLACES for keys, _ in _settings(common)):
+    elif _creates_own_file(config) and any(_is_place(keys) for keys, _ in _settings(common)):
         lines.append(f"restart agents and programs from before the upgrade, which would miss {config.common_path}")
     return lines
 
@@ -71,6 +84,7 @@ def merge(config: Config, new_plugins: Sequence[str] = ()) -> list[str]:
         if supplement := _find_supplement(config):
             add = partial(add_supplement, config, new_plugins=new_plugins)
             documents.edit(_target(config, supplement), add, suffix=".toml")
+            _correct_comments(config.own_path)
             os.rename(supplement.path, _backup_path(supplement))
             sync_folder(os.path.dirname(os.path.abspath(supplement.path)))
     except OSError as error:
@@ -146,19 +160,38 @@ def _is_copy(config: Config) -> bool:
     return any(file.path == config.own_path and _COPY_MARK.search(file.text) for file in config.files)
 
 
-def _thin_copy(config: Config) -> None:
-    """Delete the settings that a host's file has in common with the file that it was copied from."""
+def _is_place(keys: Keys) -> bool:
+    """Return whether a process needs a setting to find and file mail. A plugin may lock inboxes, or name the node."""
+    if keys[0] == PLUGIN:
+        return keys[1] not in WITHOUT_IDENTITY or keys in FORMER_NAMES.values()
+    return keys[0] in PLACES
+
+
+def _copied_keys(config: Config) -> list[Keys]:
+    """Return the settings that a host's file has in common with the file that it was copied from."""
     common = _document(config, config.common_path)
     supplement = _find_supplement(config)
     hidden = supplement.document if supplement else {}
+    own = _settings(_document(config, config.own_path))
+    return [keys for keys, value in own if value == value_at(common, keys) and value_at(hidden, keys) in (None, value)]
 
+
+def _thin_copy(config: Config) -> None:
     def drop_copies(document: dict[str, Any]) -> None:
-        for keys, value in list(_settings(document)):
-            if keys[0] not in PLACES and value == value_at(common, keys) and value_at(hidden, keys) in (None, value):
+        for keys in _copied_keys(config):
+            if not _is_place(keys):
                 documents.discard(document, keys)
 
     text, _ = documents.edit_toml(documents.read(config.own_path), drop_copies)
     documents.write(config.own_path, _COPY_MARK.sub("", text))
+
+
+def _correct_comments(path: str) -> None:
+    text = corrected = documents.read(path)
+    for pattern, replacement in OUTDATED_COMMENTS.items():
+        corrected = re.sub(pattern, replacement, corrected, flags=re.MULTILINE)
+    if corrected != text and os.access(path, os.W_OK):
+        documents.write(path, corrected)
 
 
 def _document(config: Config, path: str) -> dict[str, Any]:

@@ -105,6 +105,19 @@ def test_running_programs_are_named_only_if_a_new_file_hides_their_paths(home, s
     assert (home.config.exists(), "restart agents" in notes[-1]) == (has_own, has_own)
 
 
+def test_a_copy_keeps_and_names_only_what_running_programs_need(home):
+    common = 'plugins = ["filesystem", "zmq"]\n[topology]\nhub = "vm"\n[plugin.zmq]\nlisten = "tcp://*:7782"\n'
+    notes = config_migrations.merge(store(home, SETUP_WROTE, COPY_MARK + common, common))
+    assert set(tomli.loads(home.config.read_text())) == {"plugins", "topology", "node"}
+    assert any("its copy of plugins, topology.hub;" in note for note in notes)
+
+
+def test_the_generated_comments_show_todays_defaults_after_the_merge(home):
+    comments = '[wake]\n# Retry. "sotbus setup" writes true.\n# retry = false\n# mine: retry = false\n'
+    config_migrations.merge(store(home, "wake.retry = true", comments))
+    assert home.config.read_text() == "[wake]\n# Retry.\n# retry = true\n# mine: retry = false\n"
+
+
 def test_an_empty_supplement_stays_for_the_container_that_mounts_it(home):
     assert config_migrations.merge(store(home, "", MACHINE)) == []
     assert home.supplement.exists()
