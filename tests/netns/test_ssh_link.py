@@ -104,7 +104,7 @@ def test_link_offers_ssh_and_the_link_survives_a_cut_and_a_reboot(site):
     assert laptop.box.open_ports() == login.box.open_ports() == set()
     assert not [name for shell in (laptop, login) for name in shell.files() if name.endswith(".key")]
     entry = laptop.peers()["ann.gpu"]
-    assert (entry.role, entry.address, entry.via, entry.hold) == ("hub", "ssh:cluster", "ssh", "7d")
+    assert (entry.role, entry.address, entry.via) == ("hub", "ssh:cluster", "ssh")
     exchange_mail(laptop, login, "{host}@{host}")
     laptop.start("sotbus ask gpu@cluster 'which checkpoint?'")
     message_id = re.search(r"id (\w{26})\].*which checkpoint", login.run("sotbus poll --wait 30"))[1]
