@@ -13,7 +13,7 @@ from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.errors import FolderError, NotHere
 from sotbus.machine.processes import ancestry
-from sotbus.text import ago, decode_text
+from sotbus.text import ago
 from sotbus.times import local_stamp
 from sotbus.wire import message
 
@@ -75,7 +75,7 @@ def as_json(line: bytes) -> str:
 
     NUL bytes are removed. Control, bidi and invisible characters become JSON escapes.
     """
-    text = decode_text(line.replace(b"\0", b"")).strip(" \t\r")
+    text = message.line_text(line.replace(b"\0", b"")).strip(" \t\r")
     if text.isascii() and text.isprintable():
         return text
     return "".join(max(c, " ") if c < " " or message.shown(c) == c else json.dumps(c)[1:-1] for c in text)

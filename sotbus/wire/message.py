@@ -11,7 +11,7 @@ import time
 from functools import lru_cache
 
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
-from sotbus.text import decode_text, quoted
+from sotbus.text import quoted
 from sotbus.wire.compact_json import encode_json
 
 TYPE_CHECKING = False
@@ -388,6 +388,11 @@ def _integer(text: str) -> int | float:
 _decoder = json.JSONDecoder(parse_constant=_refuse_constant, parse_int=_integer)
 
 
+def line_text(line: bytes) -> str:
+    """Decode a stored line. The format fixes UTF-8, and allows an editor's byte order mark. *Errors*: ValueError."""
+    return line.decode("utf-8").removeprefix("\ufeff")
+
+
 def parse(line: bytes) -> dict[str, Any] | None:
     """Parse a stored line, given without its newline. Return None unless it is a strict JSON object.
 
@@ -397,7 +402,7 @@ def parse(line: bytes) -> dict[str, Any] | None:
     if b"\0" in line:
         line = line.replace(b"\0", b"")
     try:
-        value = _decoder.decode(decode_text(line))
+        value = _decoder.decode(line_text(line))
         if not isinstance(value, dict):
             return None
         if line.count(b"{") + line.count(b"[") > MAX_DEPTH and is_deeper(value, MAX_DEPTH):
