@@ -102,7 +102,7 @@ def _watch(places: list[NodePlace]) -> None:
     os.close(screen)
     os.close(terminal)
     assert all("unread" in row or row["local"] for row in rows)
-    assert next(row["unread"] for row in rows if row["id"] == sessions[0][0]) == len(range(0, sent, len(sessions)))
+    assert next(row["unread"] for row in rows if row.get("id") == sessions[0][0]) == len(range(0, sent, len(sessions)))
     refreshes = drawn.count(b"Traffic")  # that line changes with each one
     share = 100 * each_s * refreshes / MEASURED_S
     print(
