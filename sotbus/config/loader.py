@@ -186,7 +186,9 @@ class Config:
     def __init__(self, selected: str = "", host: str = "", *, lenient: bool = False) -> None:
         self.host = host
         self.is_lenient = lenient
-        self.own_path, self.common_path = config_pair(selected, host) if selected and host else (selected, selected)
+        self.own_path = self.common_path = selected
+        if selected and host:
+            self.own_path, self.common_path = config_pair(selected, host)
         self.path: str | None = None
         self.paths: list[str] = []
         self.files: list[ConfigFile] = []

@@ -19,7 +19,7 @@ MAX_TOPICS = 100
 """Maximum number of a session's topics. A list of recipients omits further ones."""
 
 SEPARATORS = r"[,;\n\u037e\u3001\uff0c\uff1b]|\s/\s"
-"""What separates topics: commas and semicolons of any width, line breaks, and the slash that ``recipients`` prints."""
+"""The separators of topics: commas and semicolons of any width, line breaks, and the slash of ``recipients``."""
 
 BRACKETED = r"\[([^\[\]]*)\]"
 
