@@ -19,7 +19,7 @@ from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT, for_p
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
 from sotbus.times import MAX_WHOLE_S
-from sotbus.wire.message import TO_NAME, stamp
+from sotbus.wire.message import ASK, TO_NAME, stamp
 from sotbus.wire.results import HELD, Addressed, RecipientNote, SendResult
 
 if TYPE_CHECKING:
@@ -415,6 +415,8 @@ class Outgoing:
             fields["quiet"] = True
         if request.error:
             fields["error"] = True
+        if request.wait_s or request.expect_s:
+            fields[ASK] = True
         to = f"re:{request.re}" if request.re else request.to
         new = cls(sender, to, request.text, fields, deadline, request.id, request.key, replied_to)
         new.may_hold = request.hold

@@ -263,6 +263,16 @@ def audience(value: Mapping[str, Any]) -> str:
     return f"topic {topic}" if is_token(topic) else "a topic"
 
 
+ASK = "ask"
+"""The field of a question: a message whose sender waits for a reply, or expects one."""
+
+
+def is_question(value: Mapping[str, Any]) -> bool:
+    """Check whether the sender of a stored message has asked for a reply."""
+    more = value.get("sotbus")
+    return isinstance(more, dict) and more.get(ASK) is True
+
+
 OTHER_USER = "other_user"
 """The field of plain mail, which has no origin, that names the node of another user from which it came."""
 
@@ -293,6 +303,7 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "exp": _expiry,
     "quiet": _quiet,
     "error": _is_true,
+    ASK: _is_true,
     "notice": _notice,
     "same_user": _is_true,
     NOTIFIED: _is_true,
