@@ -25,7 +25,7 @@ import trio
 from sotbus.bus.asks import Ask, Asks
 from sotbus.bus.blocking import HandleSender, MailboxReader, Presence, mark_shown, warn_if_outranked
 from sotbus.bus.mail import Mail
-from sotbus.bus.program import client_maker
+from sotbus.bus.program import client_maker, not_joined
 from sotbus.bus.service import Service, check_arguments
 from sotbus.bus.service_reader import ServiceReader
 from sotbus.bus.values import (
@@ -46,11 +46,13 @@ from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.client.waiting import no_reply_note
 from sotbus.comm.session import join as membership
 from sotbus.comm.session import register, service_mark
+from sotbus.comm.session.anonymous import default_name
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.client import NO_HANDLE
 from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
 from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.selection import select
-from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
+from sotbus.errors import BadRequest, FolderError, MountHung, NotJoined, SotbusError
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
@@ -65,7 +67,6 @@ if TYPE_CHECKING:
 
     from sotbus.client.fan_out import Response
     from sotbus.comm.session.client import Client
-    from sotbus.comm.session.mail import Mailbox
     from sotbus.wire.fan_out import Copies, CopyResult
     from sotbus.wire.fields import Request
     from sotbus.wire.results import SendResult
@@ -110,7 +111,7 @@ def open_bus(
     """Open a bus, as an async context manager.
 
     :param name: join as this handle, in a separate session. By default the program acts as the session that it
-        runs in, which must have joined (``sotbus join``).
+        runs in. If that has not joined, the bus is anonymous: it can send and ask, but has no mailbox.
     :param comm_home: the comm folder; default ``$SOT_COMM_HOME``, the config's, or ``~/.sot-comm``.
     :param config: the configuration file; default ``$SOTBUS_CONFIG`` or the usual paths.
     :param project: a folder in the project to act for; default the working directory.
@@ -120,8 +121,8 @@ def open_bus(
     The handle is live while the block runs, and for ten minutes more. The program keeps it after the block, so that
     mail waits for the next run; ``sotbus leave --name`` releases it.
 
-    *Errors*: ConfigError, PluginError, FolderError, BadHandle; NotJoined without a name; SlotTaken if another live
-    process on this box has the name, or another host of the comm folder serves it; RegistryUnreadable,
+    *Errors*: ConfigError, PluginError, FolderError, BadHandle; NotJoined if the session has lost its handle; SlotTaken
+    if another live process on this box has the name, or another host of the comm folder serves it; RegistryUnreadable,
     RegistryWriteFailed.
     """
     make = client_maker(name=name, comm_home=comm_home, config=config, project=project, notify=notify)
@@ -136,12 +137,12 @@ async def open_bus_over(
 
     :param make: returns a new :class:`Client` for this session. It is called in a worker thread, once for each of the
         bus's three threads.
-    :param join: the handle to join as, or None to use the handle that the session already has.
+    :param join: the handle to join as, or None to use the handle that the session already has, if any.
     """
     _check_trio()
     alone = trio.CapacityLimiter(1)
     clients = await run_in_thread(lambda: [make() for _ in range(3)], alone)
-    sending, reading, keeping = clients
+    sending, reading, _ = clients
     folder, settings = sending.folder, sending.settings
     try:
         limiter = await mount_limiter(folder.root)
@@ -153,11 +154,19 @@ async def open_bus_over(
         queue_s = await run_in_thread(partial(sending.registry.lock.extra_wait_s, membership.QUEUE_S), alone)
     worker = Worker(limiter, entering_s + DISK_S, entering_s + queue_s + settings.mount_wait_s)
     handle = await worker.run(partial(_enter, sending, join, expertise))
+    if not handle:
+        script = await worker.run(partial(default_name, sending))
+        anonymous = Bus("", limiter, clients, Mailboxes(), script)
+        try:
+            yield anonymous
+        finally:
+            anonymous._close()
+        return
     boxes = await worker.run(partial(mailboxes, reading, handle))
     if boxes.missing and not (boxes and boxes[0].owner == handle):
         raise boxes.missing
     is_service = join is not None and await worker.run(partial(service_mark.is_marked, sending, handle))
-    bus = Bus(handle, limiter, sending, boxes, keeping)
+    bus = Bus(handle, limiter, clients, boxes)
     bus._presence.is_service = is_service
     scope = trio.CancelScope()
     # Not a nursery: that would wrap every exception of the caller's block into a group.
@@ -216,7 +225,8 @@ def _whole_seconds(name: str, length_s: float | None) -> int:
 def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
     """Create the folder of inboxes if needed, mark the session's handle as live, and return the handle. This blocks.
 
-    If ``join`` is given, join under that handle. Otherwise use the handle that the session already has.
+    If ``join`` is given, join under that handle. Otherwise use the handle that the session already has, or return
+    ``""`` if it has none.
     """
     client.ensure()
     if join is not None:
@@ -227,13 +237,21 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
         register.register(client, handle)
         return handle
     agents = client.registry.agents()
-    handle = client.identity(agents, adopt=True).handle
+    try:
+        handle = client.identity(agents, adopt=True).handle
+    except NotJoined as error:
+        if error.subcode != NO_HANDLE:
+            raise
+        return ""
     touch(client, handle, agents)
     return handle
 
 
 class Bus(Replier):
     """An open bus, returned by :func:`open_bus`. ``handle`` is this program's handle, without the ``@``.
+
+    An anonymous bus has the handle ``""``, and sends everything through the node. It gets replies only from :meth:`ask`
+    and :meth:`gather`. The methods that need a mailbox or a handle raise NotJoined.
 
     Any task in the trio run may use it. Direct sends are serialised, and so are reads. Sends through the node run
     concurrently, over one connection that stays open until the bus is closed.
@@ -244,13 +262,20 @@ class Bus(Replier):
     """
 
     def __init__(
-        self, handle: str, limiter: trio.CapacityLimiter, sending: Client, boxes: Sequence[Mailbox], keeping: Client
+        self,
+        handle: str,
+        limiter: trio.CapacityLimiter,
+        clients: Sequence[Client],
+        boxes: Mailboxes,
+        script: str | None = None,
     ) -> None:
+        sending, reading, keeping = clients
         settings = sending.settings
         self.handle = handle
+        self._script = script  # an anonymous bus's name, which is the ``sender`` of each of its requests
         self._sender = HandleSender(sending, handle)
-        self._boxes = boxes if isinstance(boxes, Mailboxes) else Mailboxes(boxes)
-        self._reading = boxes[0].client
+        self._boxes = boxes
+        self._reading = reading
         self._presence = Presence(keeping, handle)
 
         def worker(wait_s: float) -> Worker:
@@ -272,7 +297,8 @@ class Bus(Replier):
 
     def __repr__(self) -> str:
         state = "" if self._open else " (closed)"
-        return f"<Bus @{self.handle} in {self._reading.folder.root}{state}>"
+        who = f"@{self.handle}" if self.handle else "anonymous"
+        return f"<Bus {who} in {self._reading.folder.root}{state}>"
 
     async def send(
         self,
@@ -308,7 +334,8 @@ class Bus(Replier):
         """
         self._check_open()
         _check_texts(to=to, text=text)
-        if not to.startswith("@") or quiet or (id, key, expires_s, expect_s) != (None, None, None, None):
+        has_options = quiet or (id, key, expires_s, expect_s) != (None, None, None, None)
+        if has_options or not (to.startswith("@") and self.handle):
             return await self._send(_request(to, text, id, key, expires_s, quiet, expect_s), hold)
         try:
             return await self._file(to[1:], text)
@@ -337,6 +364,7 @@ class Bus(Replier):
         if not isinstance(hold, bool):
             raise TypeError(f"hold is {type(hold).__name__}; expected bool; nothing was sent")
         request.hold = hold
+        request.sender = self._script
         check_text(request.text, self._reading.settings.max_text_bytes)
         self._used.set()
         return await self._kept.call(request)
@@ -387,9 +415,9 @@ class Bus(Replier):
         try:
             sent = await self._submit(request, hold)
             self._asks.note_sent(ask, sent.id)
-            if note := no_reply_note(sent):
+            if note := no_reply_note(sent, is_anonymous=not self.handle):
                 self._reading.notify(note)
-            elif line := await self._replies.first(sent.id, wait_s):
+            elif line := await self._replies.first(sent.id, wait_s, sender=self._script):
                 reply = parse_message(line.encode(), "")
         finally:
             if reply is None:
@@ -405,6 +433,8 @@ class Bus(Replier):
 
     async def _mark_returned(self, reply: Message) -> None:
         """Mark a reply in its mailbox. If that fails, it stays unread. This cannot be cancelled."""
+        if not self._boxes:
+            return
         with suppress(SotbusError), trio.CancelScope(shield=True):
             await self._read_worker.run(partial(mark_shown, self._boxes, reply))
 
@@ -500,7 +530,7 @@ class Bus(Replier):
         topic = read_topic(topic)
         check_text(options.text, self._reading.settings.max_text_bytes)
         self._used.set()
-        return SendManyRequest(options.replace(hold=hold).payload(), topic, node, colleagues)
+        return SendManyRequest(options.replace(hold=hold, sender=self._script).payload(), topic, node, colleagues)
 
     async def reply(self, message: Message, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
         """Reply to the session that sent a message, or to the sender's handle if the message has no ID.
@@ -512,9 +542,9 @@ class Bus(Replier):
         ``message`` was sent to another session, or ``gone`` if its sender has ended permanently. With ``gone``, the
         reply is not delivered, but is kept in the message's thread.
         """
+        self._check_joined()
         if not message.id:
             return await self.send(f"@{message.sender}", text, expect_s=expect_s)
-        self._check_open()
         _check_texts(text=text)
         request = SendRequest("", text, re=message.id, expect_s=_whole_seconds("expect_s", expect_s))
         return await self._send(request, hold)
@@ -525,7 +555,7 @@ class Bus(Replier):
         *Durability*: on disk when this returns.
         *Errors*: BadRequest for a message without an ID; NeedsNode; Refused.
         """
-        self._check_open()
+        self._check_joined()
         if not message.id:
             raise BadRequest("only a message with an ID can be acknowledged; this one was sent to a handle")
         await self._kept.call(AckRequest([message.id], note))
@@ -533,7 +563,7 @@ class Bus(Replier):
     async def receipt(self, message_id: str) -> MessageReceipt:
         """Return the state of a message that this session has sent or received. *Errors*: NeedsNode; Refused."""
         self._check_open()
-        found = await self._kept.call(MessageRequest(message_id))
+        found = await self._kept.call(MessageRequest(message_id, self._script))
         facts = tuple((fact.state, fact.at, fact.by) for fact in found.facts)
         return MessageReceipt(found.id, found.state, found.address, facts)
 
@@ -550,7 +580,7 @@ class Bus(Replier):
         *Errors*: NeedsNode; Refused if the job or ``to`` is unknown, or the node tracks too many jobs.
         *Cancellation*: a request that was sent waits up to 20 s for the node.
         """
-        self._check_open()
+        self._check_joined()
         _check_texts(job=job, name=name, to=to)
         self._used.set()
         expect_s = _whole_seconds("expect_s", expect_s) or 0
@@ -594,7 +624,7 @@ class Bus(Replier):
         *Errors*: BadRequest, TooLarge, NotJoined: nothing was filed.
         *Cancellation*: between recipients; copies that were already filed remain.
         """
-        self._check_open()
+        self._check_joined()
         _check_texts(text=text)
         filings: Filings = []
         try:
@@ -629,7 +659,7 @@ class Bus(Replier):
             await confirm()
 
     async def _wait_for_mail(self, wait_s: float) -> None:
-        self._check_open()
+        self._check_joined()
         if wait_s != 0:
             with closing(self.messages(wait_s)) as mail:
                 await anext(mail, None)  # only waits: the message stays unread
@@ -663,7 +693,7 @@ class Bus(Replier):
         another task is waiting on the same iterator.
         *Cancellation*: the message that is being handled, or the next one, is returned again.
         """
-        self._check_open()
+        self._check_joined()
         _check_wait(wait_s)
         self._boxes.check(self._reading.notify, has_mail=True)
         worker = self._read_worker
@@ -689,7 +719,7 @@ class Bus(Replier):
         *Cancellation*: cancels the handlers, and leaves their requests for the next run. A reply that is being sent is
         awaited, as in :meth:`send`.
         """
-        self._check_open()
+        self._check_joined()
         check_arguments(handler, workers)
         if self._service is not None:
             raise RuntimeError("this bus is already serving; to handle requests concurrently, pass workers=N to serve")
@@ -756,6 +786,12 @@ class Bus(Replier):
         _check_trio()
         if not self._open:
             raise BadRequest(CLOSED)
+
+    def _check_joined(self) -> None:
+        """Check that the bus is open and not anonymous."""
+        self._check_open()
+        if not self.handle:
+            raise not_joined(self._reading)
 
     def _close(self) -> None:
         self._open = False

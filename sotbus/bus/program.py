@@ -130,7 +130,7 @@ def client_maker(
             )
         settings = configuration.load_own(environ, box.declared_host, config, lenient=True)
         client = assemble(box, environ, settings, notify, partial(ProgramClient, name, project), report)
-        client.not_joined = _not_joined
+        client.not_joined = not_joined
         if comm_home is not None and not _is_selected(client.folder, inherited, settings):
             _set_sockets_aside(client)
         return client
@@ -138,11 +138,13 @@ def client_maker(
     return make
 
 
-def _not_joined(client: Client) -> NotJoined:
+def not_joined(client: Client) -> NotJoined:
+    """Build the error for a call that needs a handle, if the program has none."""
     if client.bus_name:
         return NotJoined(f"this program no longer has the handle @{client.bus_name}", hint="open a new bus")
     return NotJoined(
-        'this program is not in a session that has joined; pass a name, as in open_bus("worker")',
+        "this program is not in a session that has joined, so it has no handle or mailbox; "
+        'pass a name, as in open_bus("worker")',
         hint="to act as this terminal or agent instead, run 'sotbus join' first",
     )
 

@@ -130,7 +130,7 @@ class Deliveries:
         if sent.kind == HANDLE:
             await self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s, quota)
         elif sent.kind == ANONYMOUS:
-            await self._to_anonymous(new, sent)
+            return await self._to_anonymous(new, sent)
         elif sent.kind == SUBAGENT:
             await self._to_subagent(new.filing(sent), bound_s, quota)
         elif "re" in new.fields:
@@ -152,11 +152,13 @@ class Deliveries:
             return sent
         return sent._replace(reply_line=written[0].removesuffix(b"\n"))
 
-    async def _to_anonymous(self, reply: Outgoing, sent: Dispatch) -> None:
-        if not await self.keep(reply, sent.message_id):
+    async def _to_anonymous(self, reply: Outgoing, sent: Dispatch) -> Dispatch:
+        line = await self.keep(reply, sent.message_id)
+        if not line:
             raise Refused(
                 f"the thread has reached its limit of {MAX_KEPT} stored replies; nothing was sent", "mailbox_full"
             )
+        return sent._replace(reply_line=line)
 
     async def _to_subagent(self, filing: Filing, bound_s: float, quota: Quota) -> None:
         await self._writers[SUBAGENT].write(filing, bound_s, quota=quota)
@@ -209,8 +211,10 @@ class Deliveries:
                 fault = Fault.of(delivery.plugin, "deliver", problem, delivery.inner, mailbox_check.HINT)
                 delivery.faults.add(fault, filing.to, LOST)
 
-    async def keep(self, reply: Outgoing, message_id: str = "") -> bool:
-        """Store a reply with its thread, for a recipient without a mailbox. Return False if the thread is full.
+    async def keep(self, reply: Outgoing, message_id: str = "") -> bytes:
+        """Store a reply with its thread, for a recipient without a mailbox.
+
+        Return its line, or ``b""`` if the thread is full.
 
         :param message_id: the reply's ID. The default is a hash of the reply, so that a retry is not stored twice.
         """
@@ -220,9 +224,10 @@ class Deliveries:
         message_id = message_id or hashlib.sha256(json.dumps(same).encode()).hexdigest()
         ts = message.stamp()
         more = {**reply.fields, message.TO_NAME: to.label}
-        line = message.encode(sender.name, to.sender, sender.repo, reply.text, ts, message_id, more=more)
-        keep = partial(self._receipts.keep, message_id, to.message_id, to.thread, line[:-1])
-        return await run_in_thread(keep, self._threads)
+        line = message.encode(sender.name, to.sender, sender.repo, reply.text, ts, message_id, more=more)[:-1]
+        keep = partial(self._receipts.keep, message_id, to.message_id, to.thread, line)
+        is_kept = await run_in_thread(keep, self._threads)
+        return line if is_kept else b""
 
 
 def _for_folder(deliveries: Mapping[str, Delivery], root: str, node: str) -> Iterable[FolderPlugin]:

@@ -404,10 +404,7 @@ async def test_an_exception_in_the_block_propagates_unwrapped(world: World) -> N
             raise ZeroDivisionError
 
 
-async def test_a_session_must_have_joined(world: World) -> None:
-    with pytest.raises(errors.NotJoined):
-        async with open_bus_over(partial(world.client, "nobody")):
-            pytest.fail("opened")
+async def test_a_name_must_be_a_handle(world: World) -> None:
     with pytest.raises(errors.BadHandle):
         sotbus.open_bus("../x", comm_home=str(world.home))
 
@@ -456,9 +453,18 @@ async def test_a_plugin_that_this_environment_lacks_gives_no_warning(here: World
 
 
 async def test_a_program_outside_a_session_is_told_to_pass_a_name(here: World) -> None:
-    with pytest.raises(errors.NotJoined, match="pass a name"):
-        async with sotbus.open_bus():
-            pass
+    async with sotbus.open_bus() as bus:
+        assert bus.handle == ""
+        for call in (
+            lambda: bus.poll().__aenter__(),
+            bus.messages,
+            lambda: bus.serve(lambda _: trio.sleep(0)),
+            lambda: bus.track("pid:1"),
+            lambda: bus.broadcast("hello"),
+        ):
+            with pytest.raises(errors.NotJoined, match="pass a name"):
+                await call()
+        assert await bus.list() == []
 
 
 async def test_two_named_buses_exchange_a_reply_without_a_node(here: World) -> None:
