@@ -22,7 +22,7 @@ SNAKEMAKE ?= $(VENV)/snakemake
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test medium slow compat wheel faults kills other-faults lab lab-slow slurm slurm-slow macos soak nights harness bench bench-tiny spec-map tiers versions lock docs plugin-index pictures lint types clean
+.PHONY: demo test medium slow compat wheel faults kills other-faults lab lab-slow slurm slurm-slow macos soak nights questions harness bench bench-tiny spec-map tiers versions lock docs plugin-index pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two; a job wakes its session
 	@$(BIN)/python demo/demo.py
@@ -75,6 +75,10 @@ nights: $(VENV)/.dev      ## generated nights with faults, for 30 minutes; MINUT
 	@$(BIN)/python -m compileall -q sotbus plugins
 	@PYTHONPATH=tests $(BIN)/python -m nights $(MINUTES:%=--minutes %) $(NIGHTS:%=--nights %) $(SEED:%=--seed %) \
 		$(SHORTEN:%=--shorten) $(PLANT:%=--plant %) $(STORY)
+
+questions: $(VENV)/.dev   ## generated runs of a service and its askers, with faults; RUNS=, SEED=, AT_ONCE=
+	@$(BIN)/python -m compileall -q sotbus plugins
+	@PYTHONPATH=tests $(BIN)/python -m questions $(RUNS:%=--runs %) $(SEED:%=--seed %) $(AT_ONCE:%=--at-once %)
 
 harness: $(VENV)/.dev     ## the real agents, installed by npm and pip; PROGRAMS=DIR keeps them in DIR
 	@PROGRAMS="$(PROGRAMS)" PYTHONPATH=tests $(BIN)/python -m harness

@@ -30,6 +30,7 @@ class Site(NodeWorld):
         base.mkdir()
         super().__init__(base)
         self.name, self.address = name, address
+        self.relay_address = ""  # what the entries written from now on dial, in place of the address
         self.user, self.host = name.rsplit(".", 1)
         self.settings = self.config / "sotbus"
         self.settings.mkdir(parents=True)
@@ -64,7 +65,8 @@ class Site(NodeWorld):
 
     def trust(self, other: Site, **keys: Any) -> None:
         """Write the entry for another node, and have a running node read it. One end of each pair dials."""
-        keys = {"allow": TALK, "address": other.address if other.name > self.name else None} | keys
+        dialled = other.relay_address or other.address
+        keys = {"allow": TALK, "address": dialled if other.name > self.name else None} | keys
         peers_edit.put(self.peers_file, Peer(other.user, other.host, other.key.public, **keys))
         if self.process is not None:
             self.process.reload()

@@ -2,12 +2,16 @@
 
 ``TEST_MOUNTINFO``, ``TEST_MACHINE_ID``, ``TEST_RUN_USER``, ``TEST_TMP``: so no node of the person who tests is asked. A
 node reads its box again whenever it makes a client, so the reading itself is replaced.
-``TEST_CLOCK_AHEAD_S`` shifts ``time.time()``. For ``TEST_PATIENT``, see ``patience.py``.
+``TEST_CLOCK_AHEAD_S`` shifts ``time.time()``; with ``TEST_COLD``, also where sotbus binds that function on import.
+For ``TEST_PATIENT``, see ``patience.py``.
 """
 
 import os
 import sys
 import time
+
+if ahead_s := float(os.environ.get("TEST_CLOCK_AHEAD_S", 0)):
+    time.time = lambda real=time.time: real() + ahead_s
 
 from sotbus.cli.main import main
 from sotbus.machine import runtime_folder
@@ -36,8 +40,6 @@ def use_test_machine() -> None:
 
 if __name__ == "__main__":
     use_test_machine()
-    if ahead_s := float(os.environ.get("TEST_CLOCK_AHEAD_S", 0)):
-        time.time = lambda real=time.time: real() + ahead_s
     if {"TEST_HANGS", "TEST_NO_THREADS", "TEST_LOOK_S"} & os.environ.keys():
         import node_trouble
 
