@@ -132,37 +132,12 @@ def keep_live(client: Client, handle: str) -> None:
         return
 
 
-class Presence:
-    """The upkeep of a bus's registry entry: its ``last_seen`` time and, for a named bus, its mark as a service.
-
-    ``serves`` is true once the bus has begun to serve, and ``is_service`` while its handle is known to be marked.
-    """
-
-    def __init__(self, client: Client, handle: str) -> None:
-        self._client = client
-        self._handle = handle
-        self.serves = False
-        self.is_service = False
-
-    def keep_live(self) -> None:
-        """Do as :func:`keep_live`, and restore a missing mark. Errors are ignored."""
-        keep_live(self._client, self._handle)
-        if self.serves and self._client.bus_name:
-            with suppress(SotbusError, OSError):
-                self._mark()
-
-    def _mark(self) -> None:
-        entry = self._client.registry.find(self._handle)
-        if entry is None or not self._client.session.recorded_by(entry):
-            return
-        if entry.service_ended or not entry.is_service:
-            service_mark.mark(self._client, self._handle)
-        self.is_service = True
-
-    def record_end(self) -> None:
-        """Record that the service has ended. *Errors*: SotbusError."""
-        self.serves = False
-        service_mark.record_end(self._client, self._handle)
+def update_presence(client: Client, handle: str, is_serving: Callable[[], bool]) -> None:
+    """Do as :func:`keep_live`, and record whether a named program serves its handle. Errors are ignored."""
+    keep_live(client, handle)
+    if client.bus_name:
+        with suppress(SotbusError, OSError):
+            service_mark.update(client, handle, is_serving)
 
 
 def warn_if_outranked(client: Client, handle: str, boxes: Iterable[Mailbox]) -> None:

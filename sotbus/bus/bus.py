@@ -23,9 +23,10 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.bus.asks import Ask, Asks
-from sotbus.bus.blocking import HandleSender, MailboxReader, Presence, mark_shown, warn_if_outranked
+from sotbus.bus.blocking import HandleSender, MailboxReader, mark_shown, update_presence, warn_if_outranked
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker, not_joined
+from sotbus.bus.server import Server, is_served_here
 from sotbus.bus.service import Service, check_arguments
 from sotbus.bus.service_reader import ServiceReader
 from sotbus.bus.values import (
@@ -45,7 +46,7 @@ from sotbus.client.fan_out import gather_replies, send_copies
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.client.waiting import no_reply_note
 from sotbus.comm.session import join as membership
-from sotbus.comm.session import register, service_mark
+from sotbus.comm.session import register
 from sotbus.comm.session.anonymous import default_name
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import NO_HANDLE
@@ -165,9 +166,7 @@ async def open_bus_over(
     boxes = await worker.run(partial(mailboxes, reading, handle))
     if boxes.missing and not (boxes and boxes[0].owner == handle):
         raise boxes.missing
-    is_service = join is not None and await worker.run(partial(service_mark.is_marked, sending, handle))
     bus = Bus(handle, limiter, clients, boxes)
-    bus._presence.is_service = is_service
     scope = trio.CancelScope()
     # Not a nursery: that would wrap every exception of the caller's block into a group.
     trio.lowlevel.spawn_system_task(bus._keep_live, scope, name=f"keeps @{handle} live")
@@ -177,7 +176,6 @@ async def open_bus_over(
     finally:
         scope.cancel()
         bus._close()
-        await bus._record_end()
 
 
 def _check_trio() -> None:
@@ -276,7 +274,7 @@ class Bus(Replier):
         self._sender = HandleSender(sending, handle)
         self._boxes = boxes
         self._reading = reading
-        self._presence = Presence(keeping, handle)
+        self._update_presence = partial(update_presence, keeping, handle, partial(is_served_here, keeping, handle))
 
         def worker(wait_s: float) -> Worker:
             return Worker(limiter, wait_s + DISK_S, wait_s + settings.mount_wait_s)
@@ -291,7 +289,7 @@ class Bus(Replier):
         self._used = trio.Event()
         self._mail: weakref.WeakSet[Mail] = weakref.WeakSet()
         self._asks = Asks()
-        self._service: Service | None = None
+        self._servers: set[Server] = set()
         self._pid = os.getpid()
         self._open = True
 
@@ -703,28 +701,40 @@ class Bus(Replier):
         return mail
 
     async def serve(self, handler: Callable[[Message], Awaitable[str | None]], workers: int = 1) -> None:
-        """Answer requests until this call is cancelled or the bus is closed.
+        """Answer requests until this call is cancelled, the bus is closed, or a newer call takes over.
 
         :param handler: takes a request, and returns the text of its reply, or None to send none. If it raises, that is
             logged, and the asker gets a reply with :attr:`Message.error`.
         :param workers: how many requests are handled at once.
 
         Replies, broadcasts, notices and expired requests are skipped. Mail without an ID is handled, but not answered.
-        Problems are logged to ``sotbus.bus``. The name of a named bus is watched as a service from now on.
+        Problems are logged to ``sotbus.bus``. The name of a named bus is watched as a service from now on, and is
+        ``up`` while this call runs.
+
+        A mailbox has one server. If this process already serves it, on any bus, this call takes over: the older one
+        returns once its running handlers have finished, and this one begins then.
 
         *Durability*: each request is recorded as begun and as done. One that is done runs again only after a power
         loss. After a death, those that were running run again one at a time. One that was running alone at three
         deaths gets an error reply instead.
-        *Errors*: NotJoined if this session has lost its handle or service; RuntimeError if the bus is already serving.
+        *Errors*: NotJoined if this session has lost its handle or service; Conflict if another process serves it.
         *Cancellation*: cancels the handlers, and leaves their requests for the next run. A reply that is being sent is
         awaited, as in :meth:`send`.
         """
         self._check_joined()
         check_arguments(handler, workers)
-        if self._service is not None:
-            raise RuntimeError("this bus is already serving; to handle requests concurrently, pass workers=N to serve")
         self._boxes.check(self._reading.notify, has_mail=True)
-        self._service = Service(
+        server = Server(self._reading, self._boxes, partial(self._make_service, handler, workers), self._announce)
+        self._servers.add(server)
+        try:
+            with suppress(SotbusError, OSError):  # only advice
+                await self._read_worker.run(partial(warn_if_outranked, self._reading, self.handle, self._boxes))
+            await server.run()
+        finally:
+            self._servers.remove(server)
+
+    def _make_service(self, handler: Callable[[Message], Awaitable[str | None]], workers: int) -> Service:
+        return Service(
             handler,
             workers,
             readers=self._readers(ServiceReader),
@@ -733,23 +743,15 @@ class Bus(Replier):
             receive=self._receive,
             submit=partial(self._submit, hold=True),
         )
-        try:
-            with suppress(SotbusError, OSError):  # only advice
-                await self._read_worker.run(partial(warn_if_outranked, self._reading, self.handle, self._boxes))
-            await self._mark_as_service()
-            await self._service.run()
-        finally:
-            self._service = None
 
-    async def _mark_as_service(self) -> None:
-        """Mark a named bus's handle as a service. If that fails, the bus tries again whenever it keeps it live."""
-        self._presence.serves = True
-        with suppress(MountHung):
-            await self._keep_worker.run(self._presence.keep_live)
+    async def _announce(self) -> None:
+        """Record whether a named bus's handle is served. If that fails, :meth:`_keep_live` records it later."""
+        with suppress(SotbusError):
+            await self._keep_worker.run(self._update_presence)
 
     def _note_death(self) -> None:
-        if self._service is not None:
-            self._service.note_death()
+        for server in self._servers:
+            server.note_death()
 
     async def _receive(self, stored: Message) -> Message:
         """Turn a stored message into the one that the program gets."""
@@ -799,8 +801,8 @@ class Bus(Replier):
         self._replies.close()
         for mail in self._mail:
             mail.close()
-        if self._service is not None:
-            self._service.stop()
+        for server in self._servers:
+            server.stop()
 
     async def _last_touch(self) -> None:
         """Update the handle's ``last_seen`` time when the bus closes, if the bus was used since the last update.
@@ -810,13 +812,7 @@ class Bus(Replier):
         if self._used.is_set():
             self._used = trio.Event()
             with suppress(MountHung):  # best effort
-                await self._keep_worker.run(self._presence.keep_live)
-
-    async def _record_end(self) -> None:
-        """Record that a service has ended, even if the bus is closed by a cancellation or an error."""
-        if self._presence.is_service:
-            with suppress(SotbusError), trio.CancelScope(shield=True):  # the node records it once the process is gone
-                await self._keep_worker.run(self._presence.record_end)
+                await self._keep_worker.run(self._update_presence)
 
     async def _keep_live(self, scope: trio.CancelScope) -> None:
         """Keep the handle live: update its ``last_seen`` time after the bus is used, and every ``HEARTBEAT_S``.
@@ -829,7 +825,7 @@ class Bus(Replier):
                     await self._used.wait()
                 self._used = trio.Event()
                 try:
-                    await self._keep_worker.run(self._presence.keep_live)
+                    await self._keep_worker.run(self._update_presence)
                 except Exception:
                     log.exception("@%s could not be kept live", self.handle)
                 await trio.sleep(TOUCH_EVERY_S)

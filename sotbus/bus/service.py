@@ -119,6 +119,7 @@ class Service:
         self._saving = trio.Lock()
         self._has_room = trio.lowlevel.ParkingLot()
         self._scope = trio.CancelScope()
+        self._intake = trio.CancelScope()
         self._pid = os.getpid()
         self._has_died = False
         self._is_stopping = False
@@ -129,8 +130,9 @@ class Service:
         try:
             with self._scope:
                 async with trio.open_nursery() as self._tasks:
-                    await self._resume()
-                    await self._read_requests()
+                    with self._intake:
+                        await self._resume()
+                        await self._read_requests()
         except BaseExceptionGroup as group:  # callers expect the error itself
             _, errors = group.split(trio.Cancelled)
             if errors is None:
@@ -144,6 +146,10 @@ class Service:
     def stop(self) -> None:
         """Cancel the handlers, and make :meth:`run` return."""
         self._scope.cancel()
+
+    def drain(self) -> None:
+        """Begin no more requests, and make :meth:`run` return once the running ones are finished."""
+        self._intake.cancel()
 
     def note_death(self) -> None:
         """Note that the program is dying, so that the running requests stay recorded as running."""
@@ -161,7 +167,9 @@ class Service:
                 _log_suspect(begun)
             begun.progress.set_running(begun.stretch, is_running=False)
         for begun in suspects:
-            await self._work(begun)
+            is_over = trio.Event()
+            self._tasks.start_soon(self._work_alone, begun, is_over)  # in a task, which a drain does not cancel
+            await is_over.wait()
         for begun in others:
             await self._free_workers.acquire()
             self._tasks.start_soon(self._use_worker, begun)
@@ -226,6 +234,10 @@ class Service:
     async def _use_worker(self, begun: _Begun) -> None:
         await self._work(begun)
         self._free_workers.release()
+
+    async def _work_alone(self, begun: _Begun, is_over: trio.Event) -> None:
+        await self._work(begun)
+        is_over.set()
 
     async def _work(self, begun: _Begun) -> None:
         """Handle and answer one request. A reply that must be retried gets a task, so that others need not wait."""

@@ -114,7 +114,7 @@ class Entry:
     conversation = _TextField()
     """The agent program's ID for the conversation. It is set only if one process runs several conversations."""
     service_ended = _TextField()
-    """When the program of a service ended; ``""`` if it runs, or nobody has recorded its end."""
+    """When a service's program stopped serving; ``""`` if it serves, or nobody has recorded its end."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self.fields = fields

@@ -624,8 +624,8 @@ def _entry(client: Client, agents: dict[str, Any], handle: str, now: str, expert
     if session.harness:
         entry["harness"] = session.harness
     entry["instance"] = choose_id(client, agents)
-    if client.bus_name and Entry.find_or_empty(agents, handle).is_service:
-        entry["service"] = True
+    if client.bus_name:
+        entry |= service_mark.inherit(client, Entry.find_or_empty(agents, handle), now)
     return entry | session.entry_fields()
 
 

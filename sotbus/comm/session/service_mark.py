@@ -13,7 +13,7 @@ from sotbus.wire.message import shown, stamp
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Container, Mapping
+    from collections.abc import Callable, Container, Mapping
     from typing import Any
 
     from sotbus.comm.registry.entry import Observer
@@ -32,7 +32,7 @@ def is_marked(client: Client, handle: str) -> bool:
 
 
 def is_up(entry: Entry, observer: Observer, now_s: float | None = None) -> bool:
-    """Check whether a marked handle's program runs. If its process cannot be seen from here, ``last_seen`` decides."""
+    """Check whether a marked handle is being served. If its process cannot be seen from here, ``last_seen`` decides."""
     if entry.service_ended:
         return False
     is_alive = entry.is_alive(observer)
@@ -53,31 +53,42 @@ def is_served_elsewhere(entry: Entry, host: str) -> bool:
     return entry.is_service and not entry.is_on(host) and not entry.service_ended and entry.is_live()
 
 
-def mark(client: Client, handle: str) -> None:
-    """Mark the caller's handle as a service that is running. *Errors*: RegistryWriteFailed."""
+def inherit(client: Client, earlier: Entry, now: str) -> dict[str, Any]:
+    """Return the fields that a program's new entry takes from the one that it replaces.
 
-    def change(entry: Entry) -> bool:
-        if not client.session.recorded_by(entry):
-            return False
-        entry.fields["service"] = True
-        entry.remove("service_ended")
-        return True
+    A service is down until the program serves, unless another bus of the same process is serving it.
+    """
+    if not earlier.is_service:
+        return {}
+    if client.session.recorded_by(earlier) and not earlier.service_ended:
+        return {"service": True}
+    return {"service": True, "service_ended": earlier.service_ended or now}
 
-    client.registry.edit(handle, change, client.settings.lock_wait_s)
 
+def update(client: Client, handle: str, is_serving: Callable[[], bool]) -> None:
+    """Mark the caller's handle as a service that is up, or record that it is no longer served.
 
-def record_end(client: Client, handle: str) -> None:
-    """Record that the caller no longer runs its service. *Errors*: RegistryWriteFailed."""
+    :param is_serving: is asked again under the registry's lock, since another bus of this process may write too.
+
+    *Errors*: RegistryUnreadable, RegistryWriteFailed.
+    """
     now = stamp(client.clock())
 
     def change(entry: Entry) -> bool:
-        if not (entry.is_service and client.session.recorded_by(entry)):
+        is_marked_up = entry.is_service and not entry.service_ended
+        if not client.session.recorded_by(entry) or is_serving() == is_marked_up:
             return False
-        entry.last_seen = now
-        entry.service_ended = now
+        if is_marked_up:
+            entry.last_seen = now
+            entry.service_ended = now
+        else:
+            entry.fields["service"] = True
+            entry.remove("service_ended")
         return True
 
-    client.registry.edit(handle, change, client.settings.lock_wait_s)
+    entry = client.registry.find(handle)
+    if entry is not None and change(entry.copy()):
+        client.registry.edit(handle, change, client.settings.lock_wait_s)
 
 
 def find_dead(agents: Mapping[str, Any], observer: Observer) -> frozenset[str]:

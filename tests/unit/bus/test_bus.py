@@ -216,7 +216,7 @@ async def test_a_bus_does_nothing_for_a_handle_that_another_session_has_taken(wo
         with pytest.raises(errors.NotJoined):
             await anext(a.messages())
         edit_registry(world, "a", last_seen="2020-01-01T00:00:00Z")
-        await a._keep_worker.run(a._presence.keep_live)
+        await a._keep_worker.run(a._update_presence)
         assert last_seen(world, "a") == "2020-01-01T00:00:00Z"
     assert texts(world, "b") == []
 

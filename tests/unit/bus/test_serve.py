@@ -9,17 +9,20 @@ import sys
 import threading
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 from support.bus.bus import here, polled
-from support.world import WAIT_S
+from support.world import WAIT_S, amend
+from support.world import until as wait_until
 
 import sotbus
 from sotbus import aio, sync
-from sotbus.bus import service, service_reply
+from sotbus.bus import server, service, service_reply
 from sotbus.bus.blocking import MailboxReader
 from sotbus.bus.service_reader import ServiceReader
 from sotbus.client.connection import NoResponse
@@ -598,19 +601,156 @@ async def test_a_running_service_corrects_a_record_of_its_end(node, monkeypatch)
     async with sotbus.open_bus("stage") as bus, trio.open_nursery() as tasks:
         tasks.start_soon(bus.serve, shout)
         await until(lambda: is_up(node))
-        async with sotbus.open_bus("stage"):  # closing it records the end
-            pass
+        amend(node.world, "stage", service_ended=PAST)
         await until(lambda: is_up(node))
         tasks.cancel_scope.cancel()
 
 
-async def test_a_bus_serves_once_at_a_time_and_until_it_is_closed(node):
+async def test_a_bus_serves_until_it_is_closed(node):
     node.put("a")
     async with trio.open_nursery() as tasks, sotbus.open_bus("stage") as bus:
         tasks.start_soon(bus.serve, shout)
         await until(node.cursor)
-        with pytest.raises(RuntimeError, match="workers=N"):
-            await bus.serve(shout)
+    assert not is_up(node)
+
+
+@pytest.mark.parametrize("end", ["cancelled", "error"])
+async def test_a_service_is_down_while_its_open_bus_does_not_serve(node, monkeypatch, end):
+    def fail(_):
+        raise NotJoined("taken")
+
+    await serve_until(lambda: is_up(node), shout)
+    async with sotbus.open_bus("stage") as bus:
+        for _ in range(2):
+            assert not is_up(node)
+            with monkeypatch.context() as patch, suppress(NotJoined), trio.CancelScope() as scope:
+                if end == "error":
+                    patch.setattr(ServiceReader, "read_ahead", fail)
+                    await bus.serve(shout)
+                async with trio.open_nursery() as tasks:
+                    tasks.start_soon(bus.serve, shout)
+                    await until(lambda: is_up(node))
+                    scope.cancel()
+        assert not is_up(node)
+        assert node.world.client("observer").registry.find("stage").is_service
+
+
+class Cell:
+    """A notebook cell that opens @stage and serves it in a thread. Its handlers wait for ``may_end``."""
+
+    def __init__(self, variant, workers=1):
+        self.begun = []
+        self.may_end = threading.Event()
+        self.serving = Future()
+        self._stop = threading.Event()
+        self._workers = workers
+        self._thread = threading.Thread(target=getattr(self, f"_run_{variant}"), daemon=True)
+        self._thread.start()
+
+    def close(self):
+        self.may_end.set()
+        self._stop.set()
+        self._thread.join(WAIT_S)
+
+    def _handle(self, request):
+        self.begun.append(request.text)
+        self.may_end.wait(WAIT_S)
+        return request.text.upper()
+
+    def _run_sync(self):
+        with ThreadPoolExecutor() as pool, sync.open_bus("stage") as bus:
+            pool.submit(bus.serve, self._handle, self._workers).add_done_callback(self._note_return)
+            self._stop.wait()
+
+    def _note_return(self, done):
+        self.serving.set_result(done.result())
+
+    def _run_aio(self):
+        async def main():
+            async with aio.open_bus("stage") as bus:
+                task = asyncio.create_task(bus.serve(partial(asyncio.to_thread, self._handle), self._workers))
+                task.add_done_callback(self._note_return)
+                await asyncio.to_thread(self._stop.wait)
+            await task
+
+        asyncio.run(main())
+
+    def _run_trio(self):
+        async def serve(bus):
+            self.serving.set_result(await bus.serve(partial(trio.to_thread.run_sync, self._handle), self._workers))
+
+        async def main():
+            async with trio.open_nursery() as tasks, sotbus.open_bus("stage") as bus:
+                tasks.start_soon(serve, bus)
+                await trio.to_thread.run_sync(self._stop.wait)
+
+        trio.run(main)
+
+
+@pytest.fixture
+def cell(node, monkeypatch):
+    monkeypatch.setattr(server, "QUIET_S", 0.01)
+    with ExitStack() as stack:
+        yield lambda *given: stack.enter_context(closing(Cell(*given)))
+
+
+def count_waits(caplog):
+    return sum("waiting for a running handler" in text for text in caplog.messages)
+
+
+@pytest.mark.never_rerun
+@pytest.mark.parametrize(
+    ("older", "newer", "workers"), [("sync", "aio", 1), ("aio", "trio", 2), ("trio", "sync", 1), ("sync", "sync", 2)]
+)
+def test_a_newer_serve_takes_over_once_the_running_handlers_have_returned(node, cell, caplog, older, newer, workers):
+    node.put("a", "b", "c")
+    first = cell(older, workers)
+    wait_until(lambda: len(first.begun) == workers)
+    second = cell(newer)
+    wait_until(lambda: count_waits(caplog))
+    assert (second.begun, first.serving.done(), is_up(node)) == ([], False, True)
+    first.may_end.set()
+    first.serving.result(WAIT_S)
+    first.close()
+    assert is_up(node)
+    second.may_end.set()
+    wait_until(lambda: node.cursor() == 3)
+    assert (sorted(first.begun), second.begun) == (["a", "b"][:workers], ["a", "b", "c"][workers:])
+    assert sorted(node.replies) == [("a", "A"), ("b", "B"), ("c", "C")]
+    second.close()
+    assert not is_up(node)
+
+
+@pytest.mark.parametrize("third_is_closed", [False, True])
+def test_a_serve_that_waits_to_take_over_can_be_taken_over_or_closed(node, cell, caplog, third_is_closed):
+    node.put("a", "b")
+    first = cell("sync")
+    wait_until(lambda: first.begun)
+    second = cell("trio")
+    wait_until(lambda: count_waits(caplog) == 1)
+    third = cell("aio")
+    second.serving.result(WAIT_S)
+    wait_until(lambda: count_waits(caplog) == 2)
+    if third_is_closed:
+        third.close()
+    assert is_up(node)
+    first.may_end.set()
+    first.serving.result(WAIT_S)
+    assert is_up(node) != third_is_closed
+    wait_until(lambda: third_is_closed or third.begun == ["b"])
+    assert (first.begun, second.begun, node.replies) == (["a"], [], [("a", "A")])
+
+
+async def test_a_second_serve_of_one_bus_replaces_the_handler(node):
+    node.put("a")
+    async with trio.open_nursery() as tasks, sotbus.open_bus("stage") as bus:
+        tasks.start_soon(bus.serve, shout)
+        await until(node.cursor)
+        tasks.start_soon(bus.serve, lambda request: request.text * 2)
+        await until(lambda: len(tasks.child_tasks) == 1)
+        node.put("b")
+        await until(lambda: node.cursor() == 2)
+    assert node.replies == [("a", "A"), ("b", "bb")]
 
 
 async def test_an_error_during_cancellation_leaves_the_request(node):
