@@ -264,7 +264,7 @@ class _HandlerTasks:
 
     async def _call(self, call: HandlerCall) -> None:
         try:
-            text = await call_handler(self._handler, self._bus._own(call.request))
+            call.text = await call_handler(self._handler, self._bus._own(call.request))
         except asyncio.CancelledError:
             raise
         except Exception as error:
@@ -272,7 +272,8 @@ class _HandlerTasks:
         except BaseException as fatal:
             self._service.abort(call, fatal)
         else:
-            call.succeed(text)
+            if keep := call.succeed():
+                await asyncio.to_thread(keep)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Report a handler that was cancelled as failed.

@@ -154,7 +154,7 @@ class Bus:
         """Answer requests until interrupted or closed. See :meth:`sotbus.Bus.serve`.
 
         One worker runs in the calling thread. Several run in daemon threads, which cannot be interrupted: when this
-        call ends, their handlers go on, but the results are ignored and the requests left for the next run.
+        call ends, their handlers go on. The next run sends their results, or repeats those that have none yet.
         """
         check_arguments(handler, workers)
         if inspect.iscoroutinefunction(handler):
@@ -209,14 +209,15 @@ class _HandlerThreads:
             if call is None or self._service.is_stopped or self._bus._portal.stopped:
                 return
             try:
-                text = self._handler(self._bus._own(call.request))
+                call.text = self._handler(self._bus._own(call.request))
             except Exception as error:
                 call.fail(error)
             except BaseException as fatal:
                 self._service.abort(call, fatal)
                 return
             else:
-                call.succeed(text)
+                if keep := call.succeed():
+                    keep()
 
     def _ended(self, done: Future[None]) -> None:
         self._done = done

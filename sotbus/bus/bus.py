@@ -741,7 +741,7 @@ class Bus(Replier):
             disk=self._read_worker,
             watch=MailWatch(self._boxes, self._read_worker),
             receive=self._receive,
-            submit=partial(self._submit, hold=True),
+            submit=self._kept.call,
         )
 
     async def _announce(self) -> None:

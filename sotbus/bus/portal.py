@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.bus.bus import CLOSED, FORKED
-from sotbus.bus.service import log_exit
+from sotbus.bus.service import keep_late, log_exit
 from sotbus.bus.service_exit import is_death
 from sotbus.errors import BadRequest
 
@@ -160,30 +160,44 @@ class Handoff:
 class HandlerCall:
     """One call of a service's handler, which another thread makes while the trio thread waits.
 
-    That thread ends the call with :meth:`succeed` or :meth:`fail`.
+    That thread assigns the handler's result to ``text`` and calls :meth:`succeed`, or calls :meth:`fail`. Ctrl-C cannot
+    come between a return and an assignment, so the result counts even if :meth:`succeed` is not reached.
     """
+
+    text: str | None
 
     def __init__(self, request: Message, portal: Portal) -> None:
         self.request = request
         self._portal = portal
         self._ended = trio.Event()
-        self._text: str | None = None
         self._error: Exception | None = None
+        self._keep: Callable[[str | None], None] | None = None
 
-    def succeed(self, text: str | None) -> None:
-        self._text = text
+    def succeed(self) -> Callable[[], None] | None:
+        """Pass ``text`` on. If the service has ended meanwhile, return a blocking function that stores it instead."""
+        if self._keep is not None:
+            return partial(self._keep, self.text)
         self._portal.soon(self._ended.set)
+        return None
 
     def fail(self, error: Exception) -> None:
         self._error = error
         self._portal.soon(self._ended.set)
 
     async def result(self) -> str | None:
-        """Wait for the handler, and return its result or raise its exception."""
-        await self._ended.wait()
+        """Wait for the handler, and return its result or raise its exception.
+
+        *Cancellation*: a result that is there is still returned.
+        """
+        try:
+            await self._ended.wait()
+        except trio.Cancelled:
+            self._keep = keep_late.get()  # first, so that at least one thread takes the result
+            if not hasattr(self, "text"):
+                raise
         if self._error is not None:
             raise self._error
-        return self._text
+        return self.text
 
 
 class ServiceHandoff:
@@ -209,7 +223,7 @@ class ServiceHandoff:
         return await call.result()
 
     def stop(self) -> None:
-        """End the service. The results of handlers that are still running will be ignored."""
+        """End the service. The results of handlers that are still running are stored for its next run."""
         self.is_stopped = True
         self._portal.soon(self.scope.cancel)
 

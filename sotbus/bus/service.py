@@ -1,9 +1,11 @@
 """The loop of :meth:`Bus.serve`, for all three variants of the API (docs/services.md).
 
-read -> skip what is no request -> wait for a worker -> record as begun -> run the handler -> reply -> record as done
+read -> skip what is no request -> wait for a worker -> record as begun -> run the handler -> store its
+result -> reply -> record as done
 
 A mailbox has one cursor, which passes a request only when all before it are done too. The record covers the rest
-(docs/adr/0025-services.md). A request that it shows as running at the next start was running when the service died.
+(docs/adr/0025-services.md). A request that it shows as running at the next start was running when the service died,
+unless its result is stored. A reply that cannot be filed at once is synced, and resent while the service goes on.
 """
 
 from __future__ import annotations
@@ -12,6 +14,8 @@ import atexit
 import inspect
 import logging
 import os
+from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -19,28 +23,29 @@ import trio
 
 from sotbus.bus.mail import find_oldest
 from sotbus.bus.service_exit import is_death
-from sotbus.bus.service_progress import Progress, Stretch
+from sotbus.bus.service_progress import Progress, Stretch, name_result
 from sotbus.bus.service_reader import NO_MESSAGE
-from sotbus.bus.service_reply import Outages, Reply, describe, format_failure
+from sotbus.bus.service_reply import Reply, check_reply, describe, format_failure, format_invalid, make_result
+from sotbus.bus.service_sender import AT_ONCE_S, ReplySender
 from sotbus.bus.values import kind_to_skip
 from sotbus.comm.session.mail import merged
 from sotbus.errors import NotJoined, SotbusError
+from sotbus.runtime.threads import run_in_thread
 from sotbus.text import quoted
+from sotbus.wire.message import is_question, to_valid_unicode
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from sotbus.bus.blocking import Part
     from sotbus.bus.service_reader import ServiceReader
-    from sotbus.bus.service_reply import Submit
+    from sotbus.bus.service_sender import Submit
     from sotbus.bus.values import Message
+    from sotbus.comm.mailbox.results import Result
     from sotbus.runtime.threads import Worker
     from sotbus.runtime.watch import MailWatch
 
     Handler = Callable[[Message], Awaitable[str | None]]
-
-READ_AHEAD = 32
-"""Maximum number of unfinished requests of one mailbox, for each worker. It limits the replies that are retried."""
 
 MAX_DEATHS = 3
 """Number of deaths at which a request must have been the only one running, before it is given up."""
@@ -51,6 +56,9 @@ INTERRUPTED = "error: the service stopped during this request, which expired bef
 
 DISK_RETRY_S = 1.0
 """Seconds between attempts to use a mailbox that is locked, or whose disk is full or does not respond."""
+
+keep_late: ContextVar[Callable[[str | None], None]] = ContextVar("keep_late")
+"""For a handler that runs in another thread, the blocking function that stores a result which comes after a stop."""
 
 log = logging.getLogger("sotbus.bus")
 
@@ -65,6 +73,7 @@ def check_arguments(handler: object, workers: object) -> None:
         raise ValueError(f"workers must be 1 or more, not {workers}")
 
 
+@trio.lowlevel.disable_ki_protection
 async def call_handler(handler: Handler, request: Message) -> str | None:
     """Call a handler of trio or asyncio and return its result. One that never waits need not be ``async``."""
     result: Awaitable[str | None] | str | None = handler(request)
@@ -84,6 +93,7 @@ class _Begun(NamedTuple):
     request: Message
     stretch: Stretch
     progress: Progress
+    reader: ServiceReader
     is_resumed: bool = False
 
 
@@ -108,18 +118,19 @@ class Service:
     ) -> None:
         self._handler = handler
         self._free_workers = trio.Semaphore(workers)
-        self._max_unfinished = READ_AHEAD * workers
         self._progress = {reader: Progress() for reader in readers}
         self._readers = readers
         self._disk = disk
         self._watch = watch
         self._receive = receive
         self._submit = submit
-        self._outages = Outages()
+        self._settings = readers[0].client.settings
+        self._writing = trio.CapacityLimiter(workers)
+        self._backlog: dict[Reply, Progress] = {}
+        self._settled = trio.Event()
         self._saving = trio.Lock()
-        self._has_room = trio.lowlevel.ParkingLot()
-        self._scope = trio.CancelScope()
         self._intake = trio.CancelScope()
+        self._scope = trio.CancelScope()
         self._pid = os.getpid()
         self._has_died = False
         self._is_stopping = False
@@ -129,15 +140,12 @@ class Service:
         atexit.register(self._save_at_exit)
         try:
             with self._scope:
-                async with trio.open_nursery() as self._tasks:
-                    with self._intake:
-                        await self._resume()
-                        await self._read_requests()
+                await self._serve()
         except BaseExceptionGroup as group:  # callers expect the error itself
             _, errors = group.split(trio.Cancelled)
             if errors is None:
                 raise
-            raise errors.exceptions[0] from None
+            raise _first_error(errors) from None
         finally:
             self._watch.close()
             await self._save_at_end()
@@ -155,9 +163,22 @@ class Service:
         """Note that the program is dying, so that the running requests stay recorded as running."""
         self._has_died = True
 
+    async def _serve(self) -> None:
+        async with trio.open_nursery() as sending:
+            self._sender = ReplySender(
+                sending, self._submit, self._disk, self._settings.human_inbox, self._note_settled
+            )
+            sending.start_soon(self._remove_settled)
+            async with trio.open_nursery() as self._tasks:
+                with self._intake:
+                    await self._resume()
+                    await self._read_requests()
+            sending.cancel_scope.cancel()
+
     async def _resume(self) -> None:
-        """Take up the requests that an earlier run has left. Those that were running at a death run one at a time."""
-        await _keep_trying(self._recover)
+        """Take up the work that an earlier run has left. Requests that were running at a death run one at a time."""
+        for reader in self._readers:
+            await _keep_trying(partial(self._recover, reader))
         left = await self._list_left()
         _count_death([begun.stretch for begun in left if begun.stretch.is_running])
         suspects = [begun for begun in left if begun.stretch.is_suspect]
@@ -167,24 +188,40 @@ class Service:
                 _log_suspect(begun)
             begun.progress.set_running(begun.stretch, is_running=False)
         for begun in suspects:
-            is_over = trio.Event()
-            self._tasks.start_soon(self._work_alone, begun, is_over)  # in a task, which a drain does not cancel
-            await is_over.wait()
+            await self._free_workers.acquire()
+            await self._start_work(begun).wait()
         for begun in others:
             await self._free_workers.acquire()
-            self._tasks.start_soon(self._use_worker, begun)
+            self._start_work(begun)
+        await _keep_trying(self._save)
 
-    async def _recover(self) -> None:
-        self._progress = await self._disk.run(lambda: {reader: Progress(reader.recover()) for reader in self._readers})
+    async def _recover(self, reader: ServiceReader) -> None:
+        """Read an earlier run's progress, finish the requests that have a stored result, and resend their replies."""
+        stretches = await self._disk.run(reader.recover)
+        replies = {}
+        for name in await self._disk.run(reader.list_results):
+            reply = await self._disk.run(partial(reader.recover_reply, name))  # one by one, since each job has a bound
+            if reply is not None:
+                reply.uncache()
+                replies[name] = reply
+        progress = Progress(stretches, answered=replies)
+        self._progress[reader] = progress
+        for stretch in progress.unfinished():
+            stretch.reply = replies.get(name_result(stretch.step))
+            if stretch.reply is not None:
+                progress.finish(stretch)
+        for reply in replies.values():
+            self._backlog[reply] = progress
+            self._sender.send_later(reply)
 
     async def _list_left(self) -> list[_Begun]:
         """Return the unfinished requests of all mailboxes, oldest first."""
         by_mailbox = []
-        for progress in self._progress.values():
+        for reader, progress in self._progress.items():
             left = []
             for stretch in progress.unfinished():
                 assert stretch.request is not None
-                left.append(_Begun(await self._receive(stretch.request), stretch, progress, is_resumed=True))
+                left.append(_Begun(await self._receive(stretch.request), stretch, progress, reader, is_resumed=True))
             by_mailbox.append(left)
         return list(merged(by_mailbox, lambda begun: begun.request.raw))
 
@@ -194,16 +231,17 @@ class Service:
                 await _keep_trying(self._watch.wait)
             await _keep_trying(partial(self._disk.run, self._read))
             while reader := find_oldest(self._readers):
-                await self._accept(reader.queue.popleft(), self._progress[reader])
+                await self._accept(reader.queue.popleft(), reader)
             await _keep_trying(self._save)
 
     def _read(self) -> None:
         for reader in self._readers:
             reader.read_ahead()
 
-    async def _accept(self, part: Part, progress: Progress) -> None:
+    async def _accept(self, part: Part, reader: ServiceReader) -> None:
         """Skip a message, or begin it as soon as a worker is free."""
-        if part.message is NO_MESSAGE:
+        progress = self._progress[reader]
+        if part.message is NO_MESSAGE or progress.has_result(part.seen):
             progress.skip(part.seen)
             return
         message = await self._receive(part.message)
@@ -214,7 +252,6 @@ class Service:
             _log_skipped(kind, message)
             progress.skip(part.seen)
             return
-        await self._wait_for_room(progress)
         await self._free_workers.acquire()
         if message.expired:  # checked last, since it may expire while it waits for a worker
             self._free_workers.release()
@@ -222,83 +259,113 @@ class Service:
             progress.skip(part.seen)
             return
         stretch = progress.add(message, part.seen)
-        self._tasks.start_soon(self._use_worker, _Begun(message, stretch, progress))
+        self._start_work(_Begun(message, stretch, progress, reader))
 
-    async def _wait_for_room(self, progress: Progress) -> None:
-        """Wait until another request of a mailbox may begin."""
-        if len(progress.unfinished()) >= self._max_unfinished:
-            log.warning("the service waits, because %d of its requests are unanswered", self._max_unfinished)
-        while len(progress.unfinished()) >= self._max_unfinished:
-            await self._has_room.park()
+    def _start_work(self, begun: _Begun) -> trio.Event:
+        """Give a request to a worker that the caller has acquired. Return an event that is set when it is finished."""
+        finished = trio.Event()
+        self._tasks.start_soon(self._work, begun, finished)
+        return finished
 
-    async def _use_worker(self, begun: _Begun) -> None:
-        await self._work(begun)
-        self._free_workers.release()
-
-    async def _work_alone(self, begun: _Begun, is_over: trio.Event) -> None:
-        await self._work(begun)
-        is_over.set()
-
-    async def _work(self, begun: _Begun) -> None:
-        """Handle and answer one request. A reply that must be retried gets a task, so that others need not wait."""
-        reply = await self._handle(begun)
-        with trio.CancelScope(shield=True):  # the work is done, so a shutdown must not make it run again
-            is_done = reply is None or await reply.attempt()
-        if reply is None or is_done:
-            self._finish(begun)
-        else:
-            begun.progress.set_running(begun.stretch, is_running=False)
-            self._tasks.start_soon(self._retry, reply, begun)
-        await _keep_trying(self._save)
-
-    async def _retry(self, reply: Reply, begun: _Begun) -> None:
-        await reply.retry()
-        self._finish(begun)
-        await _keep_trying(self._save)
-
-    def _finish(self, begun: _Begun) -> None:
+    @trio.lowlevel.enable_ki_protection  # Ctrl-C may interrupt the handler, but must not lose what it has returned
+    async def _work(self, begun: _Begun, finished: trio.Event) -> None:
+        """Handle and answer one request. While its result can be neither filed nor synced, the worker stays busy."""
+        await self._handle(begun)
+        reply = begun.stretch.reply
+        if reply is not None:
+            await self._write_result(reply)
+            await self._sender.send(reply)
+            if not reply.is_settled:
+                self._backlog[reply] = begun.progress
         begun.progress.finish(begun.stretch)
-        self._has_room.unpark_all()
+        await _keep_trying(self._save)
+        self._free_workers.release()
+        finished.set()
 
-    async def _handle(self, begun: _Begun) -> Reply | None:
-        """Run the handler unless the request is given up or has expired, and return the reply to send, if any."""
+    async def _write_result(self, reply: Reply) -> None:
+        """Try to store a result before anybody can see its reply. The next save makes up for a failure."""
+        with trio.move_on_after(AT_ONCE_S, shield=True), suppress(SotbusError, OSError):
+            await run_in_thread(reply.write, self._writing)
+
+    def _note_settled(self, reply: Reply) -> None:
+        progress = self._backlog.pop(reply, None)
+        if progress is not None:
+            progress.due.add(reply)
+            self._settled.set()
+
+    async def _remove_settled(self) -> None:
+        """Remove the results of the replies that were sent late."""
+        while True:
+            await self._settled.wait()
+            self._settled = trio.Event()
+            await _keep_trying(self._save)
+
+    async def _handle(self, begun: _Begun) -> None:
+        """Run the handler unless the request is given up or has expired, and set the reply to send, if any."""
         request = begun.request
         await trio.lowlevel.checkpoint_if_cancelled()
         if begun.stretch.step.deaths >= MAX_DEATHS:
             log.error("gave up %s, which has ended the service %d times", describe(request), MAX_DEATHS)
-            return self._build_reply(request, GIVEN_UP, error=True)
+            self._give_up(begun, GIVEN_UP, is_awaited=is_question(request.raw) and not request.expired)
+            return
         if begun.is_resumed and request.expired:
             _log_skipped("an expired request", request)
-            return self._build_reply(request, INTERRUPTED, error=True)
+            self._give_up(begun, INTERRUPTED, is_awaited=False)
+            return
         begun.progress.set_running(begun.stretch, is_running=True)
         await _keep_trying(self._save)
         await trio.lowlevel.checkpoint_if_cancelled()
-        reply = await self._call(request)
-        begun.stretch.is_suspect = False
-        return reply
+        await self._call(begun)
 
-    async def _call(self, request: Message) -> Reply | None:
+    async def _call(self, begun: _Begun) -> None:
+        request = begun.request
+        keep_late.set(partial(self._keep_late, begun))
         try:
             text = await call_handler(self._handler, request)
-            if not isinstance(text, str | None):
-                raise TypeError(f"the handler returned {type(text).__name__}; expected str or None")
         except Exception as error:
             log.exception("the handler failed on %s", describe(request))
             await trio.lowlevel.checkpoint_if_cancelled()  # if a shutdown caused the error, the request is unfinished
-            return self._build_reply(request, format_failure(error), error=True)
+            self._answer(begun, make_result(request, format_failure(error), error=True))
         except BaseException as fatal:
             if is_death(fatal):
                 log_exit(request)
                 self.note_death()
             raise
-        if text is None:
-            return None
-        return self._build_reply(request, text)
+        else:
+            self._answer(begun, self._make_result(request, text))
 
-    def _build_reply(self, request: Message, text: str, *, error: bool = False) -> Reply | None:
-        if not request.id:  # its reply would look like a request, so two services could answer each other for ever
-            return None
-        return Reply(request, text, self._submit, self._outages, error=error)
+    def _keep_late(self, begun: _Begun, text: str | None) -> None:
+        """Store the result of a handler that has outlasted :meth:`run`, for the next run to send. This blocks."""
+        if begun.reader.is_replaced:  # that run has begun the request again
+            return
+        result = self._make_result(begun.request, text)
+        try:
+            Reply(begun.reader.results, name_result(begun.stretch.step), result).sync()
+        except OSError as error:
+            log.warning("%s is finished, but will run again: %s", describe(begun.request), error)
+
+    def _make_result(self, request: Message, text: str | None) -> Result:
+        """Build the result for what a handler has returned, which is an error if that cannot be sent."""
+        try:
+            check_reply(text, self._settings.max_text_bytes)
+        except (TypeError, SotbusError) as error:
+            log.error("the handler's reply to %s is invalid: %s", describe(request), error)
+            why = format_invalid(error) if isinstance(error, SotbusError) else format_failure(error)
+            return make_result(request, why, error=True)
+        return make_result(request, text)
+
+    def _give_up(self, begun: _Begun, text: str, *, is_awaited: bool) -> None:
+        """Answer a request that has begun and will not be finished. The owner is told, unless its asker is."""
+        request = begun.request
+        why = text.removeprefix("error: ")
+        report = f"I gave up {describe(request)}: {quoted(request.text)}\nIt may be partly done: {why}."
+        result = make_result(request, text, error=True)
+        self._answer(begun, result._replace(report=to_valid_unicode(report), is_awaited=is_awaited))
+
+    def _answer(self, begun: _Begun, result: Result) -> None:
+        """Set a request's result. From now on, no stop of the service makes it run again."""
+        if result.text is not None or result.report:
+            begun.stretch.reply = Reply(begun.reader.results, name_result(begun.stretch.step), result)
 
     async def _save(self) -> None:
         """Bring each mailbox's record and cursor up to date. *Errors*: SotbusError, OSError."""
@@ -314,7 +381,13 @@ class Service:
             version = progress.version
             finished = progress.finished()
             steps = progress.steps(is_stopping=self._is_stopping) if version != progress.recorded else []
-            await self._disk.run(partial(reader.save, steps, finished))
+            replies = progress.due
+            progress.due = set()
+            try:
+                await self._disk.run(partial(reader.save, steps, finished, replies))
+            except BaseException:
+                progress.due |= replies
+                raise
             progress.recorded = version
             if finished is not None:
                 progress.trim(finished)
@@ -323,8 +396,10 @@ class Service:
         """Note that the handlers are being stopped on purpose, unless the program is dying."""
         self._is_stopping = not self._has_died
         for progress in self._progress.values():
-            if progress.unfinished():
+            for stretch in progress.unfinished():
                 progress.version += 1
+                if stretch.reply is not None:  # an exit has interrupted its sending
+                    progress.finish(stretch)
 
     async def _save_at_end(self) -> None:
         self._note_stop()
@@ -341,13 +416,21 @@ class Service:
         self._note_stop()
         try:
             for reader, progress in self._progress.items():
-                reader.save(progress.steps(is_stopping=self._is_stopping), finished=None)
+                reader.save(progress.steps(is_stopping=self._is_stopping), None, list(progress.due))
         except (SotbusError, OSError) as error:
             log.warning("this exit will count as a death of the service: %s", error)
 
 
 def _is_unsaved(progress: Progress) -> bool:
-    return progress.version != progress.recorded or progress.finished() is not None
+    return progress.version != progress.recorded or progress.finished() is not None or bool(progress.due)
+
+
+def _first_error(error: BaseException) -> BaseException:
+    """Unwrap the two groups in which the service's nurseries raise a task's exception."""
+    for _ in range(2):
+        if isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+    return error
 
 
 def _count_death(running: Sequence[Stretch]) -> None:

@@ -11,6 +11,7 @@ from sotbus.comm.mailbox.served import DONE, LEFT, RUNNING, SUSPECT, Step
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from sotbus.bus.service_reply import Reply
     from sotbus.bus.values import Message
     from sotbus.comm.mailbox.reader import Snapshot
 
@@ -22,6 +23,7 @@ class Stretch:
     :param seen: a snapshot that moves the cursor past it.
     :param request: None once it is finished.
     :param is_suspect: whether it was running when the service died, and its handler has not returned since.
+    :param reply: its result, from the handler's return until the request is finished.
     """
 
     step: Step
@@ -29,21 +31,31 @@ class Stretch:
     request: Message | None
     is_running: bool = False
     is_suspect: bool = False
+    reply: Reply | None = None
 
 
 class Progress:
     """The stretches of one mailbox that its cursor has not passed.
 
     ``version`` rises with each change that belongs into the record, and ``recorded`` is its value at the last write.
+    ``due`` has the replies to finished requests whose files the next write must sync or, once settled, remove.
+
+    :param answered: the names of the results that an earlier run has stored.
     """
 
-    def __init__(self, stretches: Iterable[Stretch] = ()) -> None:
+    def __init__(self, stretches: Iterable[Stretch] = (), answered: Iterable[str] = ()) -> None:
         self.version = 0
         self.recorded = 0
+        self.due: set[Reply] = set()
+        self._answered = frozenset(answered)
         self._stretches = list(stretches)
 
     def unfinished(self) -> list[Stretch]:
         return [stretch for stretch in self._stretches if stretch.request is not None]
+
+    def has_result(self, seen: Snapshot) -> bool:
+        """Check whether an earlier run has stored the result of the request in these lines."""
+        return bool(self._answered) and name_result(_describe(seen)) in self._answered
 
     def add(self, request: Message, seen: Snapshot) -> Stretch:
         """Add a request, which is not running yet."""
@@ -63,6 +75,9 @@ class Progress:
         self.version += 1
 
     def finish(self, stretch: Stretch) -> None:
+        if stretch.reply is not None:
+            self.due.add(stretch.reply)
+        stretch.reply = None
         stretch.request = None
         stretch.step.deaths = 0
         self.version += 1
@@ -104,6 +119,11 @@ class Progress:
             state = _choose_state(stretch, is_stopping=is_stopping)
             steps.append(Step(state, step.before, step.last, step.size, step.hash, step.deaths))
         return steps
+
+
+def name_result(step: Step) -> str:
+    """Name the file of a request's result. Names sort as the requests do."""
+    return f"{step.last:012}-{step.hash}"
 
 
 def _describe(seen: Snapshot) -> Step:

@@ -8,15 +8,17 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.blocking import MailboxReader, Part, parts
 from sotbus.bus.service_progress import Stretch
+from sotbus.bus.service_reply import Reply
 from sotbus.bus.values import Message
 from sotbus.comm.folder import open_regular, refresh_folder
 from sotbus.comm.mailbox import served
 from sotbus.comm.mailbox.blocks import blocks_between, line_before, read_signature
 from sotbus.comm.mailbox.reader import Position, Snapshot, UnlockedMailbox, locked_for_reading
+from sotbus.comm.mailbox.results import ResultFolder
 from sotbus.errors import NotJoined
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
     from sotbus.comm.mailbox.cursor import Hint
     from sotbus.comm.mailbox.shown_replies import LineSpan
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
 
 NO_MESSAGE = Message(sender="", to="", repo="", text="", ts="", unread=False, raw={})
 """The stand-in for lines that hold no message. A service must account for every line, or its record has a gap."""
+
+_latest: dict[str, ResultFolder] = {}
+"""For each folder of results, the object with which this process has last recovered it."""
 
 
 class ServiceReader(MailboxReader):
@@ -37,6 +42,7 @@ class ServiceReader(MailboxReader):
     def __init__(self, mailbox: Mailbox, owner: str | None = None) -> None:
         super().__init__(mailbox, owner)
         self.has_more = False
+        self.results = ResultFolder(self.client.folder, self.key)
         self._last_queued: Hint | None = None
         self._record = served.RecordWriter(self.client.folder, self.key)
         self._recording = threading.Lock()  # the last write may come from the thread that ends the program
@@ -59,6 +65,24 @@ class ServiceReader(MailboxReader):
         if stretches:
             self._last_queued = stretches[-1].seen.hint
         return stretches
+
+    def list_results(self) -> list[str]:
+        """Return the names of the results whose replies an earlier run has not sent, oldest first."""
+        _latest[self.results.path] = self.results
+        return sorted(self.results.list_times())
+
+    def recover_reply(self, name: str) -> Reply | None:
+        """Return the reply for a stored result. A torn one is removed."""
+        result = self.results.read(name)
+        if result is None:
+            self.results.remove(name)
+            return None
+        return Reply(self.results, name, result, is_written=True)
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether a later run in this process has taken up the mailbox."""
+        return _latest.get(self.results.path) is not self.results
 
     def _restore(self, step: served.Step, span: LineSpan, fd: int) -> Stretch:
         """Rebuild a stretch from the open mailbox. Of finished lines, only the last is read."""
@@ -93,14 +117,23 @@ class ServiceReader(MailboxReader):
         self.has_more = head.end < seen.end
         self._note_read(now, head)
 
-    def save(self, steps: Sequence[served.Step], finished: Snapshot | None) -> None:
-        """Record these steps, if there are any, and then move the cursor past what is ``finished``."""
+    def save(self, steps: Sequence[served.Step], finished: Snapshot | None, replies: Collection[Reply]) -> None:
+        """Record these steps, if there are any, and then move the cursor past what is ``finished``.
+
+        :param replies: the replies to finished requests. One that waits is synced before its request counts as done,
+            and one that is settled is removed after that.
+        """
         self._check_ours()
+        settled = [reply for reply in replies if reply.is_settled]
+        for reply in replies:
+            reply.sync()
         if steps:
             with self._recording:
                 self._record.write(steps)
         if finished is not None:
             self.advance(finished)
+        for reply in settled:
+            reply.remove()
 
     def _check_ours(self) -> None:
         """Raise NotJoined if this session has lost the mailbox's handle, ID or service."""

@@ -1,139 +1,119 @@
-"""A service's reply, which is filed once although nodes restart or refuse it for a while."""
+"""A handler's result, from its return until its reply is filed or refused for good."""
 
 from __future__ import annotations
 
-import logging
-import uuid
-from dataclasses import dataclass
+import threading
+import time
 from typing import TYPE_CHECKING
 
-import trio
-
-from sotbus.client.connection import NoResponse
-from sotbus.errors import BadRequest, Busy, FilingFailed, MountHung, NeedsNode, SotbusError, TooLarge
+from sotbus.comm.mailbox.results import Result
+from sotbus.errors import BadRequest, SotbusError, TooLarge
 from sotbus.text import bounded
-from sotbus.wire.message import to_valid_unicode
-from sotbus.wire.operations import SendRequest
+from sotbus.wire.message import check_text, is_question, to_valid_unicode
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from sotbus.bus.values import Message
-
-    Submit = Callable[[SendRequest], Awaitable[object]]
-
-FIRST_PAUSE_S = 0.1
-LONGEST_PAUSE_S = 2.0
-"""The pause between two attempts doubles up to this many seconds."""
-
-PATIENCE_S = 30.0
-"""How long a reply is retried after a failure that may last, such as a link that is down and holds no mail, in seconds.
-
-That covers a restart of the asker's node. The reply takes room in the read-ahead meanwhile.
-"""
-
-FORGET_S = 30.0
-"""Seconds without a failure after which an outage counts as over. That is longer than an attempt and its pause."""
+    from sotbus.comm.mailbox.results import ResultFolder
 
 MAX_ERROR_CHARACTERS = 500
 
-log = logging.getLogger("sotbus.bus")
+MAX_CACHED_CHARACTERS = 1000
+"""Length above which a reply that waits is only on disk, so that a backlog of large ones needs little memory."""
 
 
 def describe(message: Message) -> str:
     """Name a message for the log."""
-    if message.id:
-        return f"message {bounded(message.id)} from {bounded(message.sender)}"
-    return f"a message from {bounded(message.sender)}"
+    return describe_request(message.id, message.sender)
 
 
-@dataclass
-class _Outage:
-    began_at: float
-    seen_at: float
-
-
-class Outages:
-    """The askers that cannot be reached at present.
-
-    All replies to one asker share ``PATIENCE_S``. Otherwise its backlog would hold up the service again and again.
-    """
-
-    def __init__(self) -> None:
-        self._by_asker: dict[str, _Outage] = {}
-
-    def note_failure(self, asker: str) -> float:
-        """Record a failed reply, and return for how many seconds this asker's replies have been failing."""
-        now = trio.current_time()
-        self._by_asker = {name: past for name, past in self._by_asker.items() if now - past.seen_at < FORGET_S}
-        outage = self._by_asker.setdefault(asker, _Outage(began_at=now, seen_at=now))
-        outage.seen_at = now
-        return now - outage.began_at
-
-    def forget(self, asker: str) -> None:
-        self._by_asker.pop(asker, None)
+def describe_request(message_id: str, sender: str) -> str:
+    if message_id:
+        return f"message {bounded(message_id)} from {bounded(sender)}"
+    return f"a message from {bounded(sender)}"
 
 
 class Reply:
-    """The reply to one request. All attempts have the same idempotency key."""
+    """A result and its file. The methods block, and any thread may call them. *Errors*: OSError.
 
-    def __init__(self, request: Message, text: str, submit: Submit, outages: Outages, *, error: bool = False) -> None:
-        self._request = request
-        self._submit = submit
-        self._send = _build_send(request, text, error=error)
-        self._outages = outages
-        self._is_logged = False
+    ``is_settled`` is true once nothing is left to send.
 
-    async def attempt(self) -> bool:
-        """Try to send the reply. Return False if it should be retried; otherwise it is sent, or logged as lost."""
-        try:
-            await self._send_valid()
-        except SotbusError as error:
-            if not self._may_retry(error):
-                why = str(error).partition(". Your reply was saved")[0]  # the log's reader cannot open that thread
-                log.warning("cannot reply to %s: %s", describe(self._request), why)
-                return True
-            if not self._is_logged:
-                log.warning("the reply to %s will be retried: %s", describe(self._request), error)
-            self._is_logged = True
-            return False
-        self._outages.forget(self._request.sender)
-        return True
+    :param name: the file's name in ``folder``.
+    """
 
-    async def retry(self) -> None:
-        """Repeat :meth:`attempt` until the reply is sent or lost."""
-        pause_s = FIRST_PAUSE_S
-        while True:
-            await trio.sleep(pause_s)
-            if await self.attempt():
+    def __init__(self, folder: ResultFolder, name: str, result: Result, *, is_written: bool = False) -> None:
+        self.name = name
+        self.node = result.node
+        self.about = describe_request(result.re, result.asker)
+        self.cached: Result | None = result
+        self.is_settled = False
+        self._folder = folder
+        self._is_written = is_written
+        self._lock = threading.Lock()  # a write that hangs must not land after the removal
+
+    def load(self) -> Result | None:
+        """Return the result, or None if its file was removed."""
+        return self.cached or self._folder.read(self.name)
+
+    def write(self) -> None:
+        """Store the result so that it outlasts this process."""
+        with self._lock:
+            self._write()
+
+    def sync(self) -> None:
+        """Store the result so that it outlasts a power loss."""
+        with self._lock:
+            if self.is_settled:
                 return
-            pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
-
-    async def _send_valid(self) -> None:
-        """Send the reply. If its text is empty, too large or not Unicode, tell the asker that instead."""
-        try:
-            await self._submit(self._send)
-        except SotbusError as error:
-            if self._send.error or error.code not in (BadRequest.code, TooLarge.code):
+            self._write()
+            try:
+                self._folder.sync(self.name)
+            except OSError:
+                self._is_written = self.cached is None  # write it again, since the kernel may have dropped the data
                 raise
-            log.error("the handler's reply to %s is invalid: %s", describe(self._request), error)
-            why = str(error).partition("; nothing was ")[0]
-            text = f"error: the request was handled, but its reply cannot be sent: {why}"
-            self._send = _build_send(self._request, text, error=True)
-            await self._submit(self._send)
+            self.uncache()
 
-    def _may_retry(self, error: SotbusError) -> bool:
-        is_own_node_down = isinstance(error, NeedsNode | NoResponse)
-        if is_own_node_down or error.code in (Busy.code, "rate_limited"):
-            self._outages.forget(self._request.sender)
-            return True
-        may_pass = error.outcome_unknown or error.code in (NeedsNode.code, FilingFailed.code, MountHung.code)
-        return may_pass and self._outages.note_failure(self._request.sender) < PATIENCE_S
+    def uncache(self) -> None:
+        """Free the memory of a large result that is stored. No I/O."""
+        if self.cached is not None and len(self.cached.text or "") > MAX_CACHED_CHARACTERS:
+            self.cached = None
+
+    def remove(self) -> None:
+        with self._lock:
+            self._folder.remove(self.name)
+
+    def _write(self) -> None:
+        if not (self._is_written or self.is_settled):
+            assert self.cached is not None
+            self._folder.write(self.name, self.cached)
+            self._is_written = True
 
 
-def _build_send(request: Message, text: str, *, error: bool) -> SendRequest:
-    # The key is not derived from the request: if that runs again after a kill, another text would be a conflict.
-    return SendRequest("", text, key=uuid.uuid4().hex, re=request.id, error=error)
+def make_result(request: Message, text: str | None, *, error: bool = False) -> Result:
+    """Build a request's result. A question gets an empty reply if there is nothing to say."""
+    if not request.id:  # its reply would look like a request, so two services could answer each other for ever
+        text = None
+    elif text is None and is_question(request.raw):
+        text = ""
+    return Result(request.id, request.sender, request.node, time.time(), text, error)
+
+
+def check_reply(text: object, max_bytes: int) -> None:
+    """Check what a handler has returned. *Errors*: TypeError; BadRequest, TooLarge."""
+    if not isinstance(text, str | None):
+        raise TypeError(f"the handler returned {type(text).__name__}; expected str or None")
+    if text:
+        check_text(text, max_bytes)
+
+
+def is_invalid(error: SotbusError) -> bool:
+    """Check whether an error refuses a reply's text, so that another text may still pass."""
+    return error.code in (BadRequest.code, TooLarge.code)
+
+
+def format_invalid(error: SotbusError) -> str:
+    """Build the error reply that stands in for a text that cannot be sent."""
+    why = str(error).partition("; nothing was ")[0]
+    return f"error: the request was handled, but its reply cannot be sent: {why}"
 
 
 def format_failure(failure: Exception) -> str:

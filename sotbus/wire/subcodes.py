@@ -12,5 +12,8 @@ OUTDATED = "outdated"
 INBOX_AWAY = "inbox_away"
 """The hub that was asked works, but cannot reach the spoke that has the person's inbox."""
 
+NO_WAY_BACK = "no_way_back"
+"""No link has the right to carry a reply to the sender's node. Nothing was sent."""
+
 UNKNOWN_OP = "unknown_op"
 """A daemon of sot-comm lacks the operation. It may have given any code, or none."""

@@ -39,6 +39,7 @@ from sotbus.resolve.local import (
 )
 from sotbus.resolve.view import looked_up
 from sotbus.text import bounded, quoted
+from sotbus.wire import subcodes
 from sotbus.wire.message import NOTICE_SENDER
 from sotbus.wire.peer_operations import LEFT_TO_OTHER, NOT_LIVE
 
@@ -376,7 +377,9 @@ class Router:
                 return ResolveResult(remote(Address(parse(replied_to.sender).recipient, replied_to.node), peer))
             why = f"no link can carry a reply to {replied_to.node}"
             hint = "run 'sotbus link' to enable replies, or use 'sotbus send @HANDLE TEXT'"
-            return ResolveResult(Unavailable(f"{why}; nothing was sent", hint=hint))
+            error = Unavailable(f"{why}; nothing was sent", hint=hint)
+            error.subcode = subcodes.NO_WAY_BACK
+            return ResolveResult(error)
         if replied_to.sender == ANON:
             address = Address(Name(ANON), replied_to.node)
             return ResolveResult(ResolvedTarget(ANONYMOUS, address, "the anonymous sender must fetch it"))

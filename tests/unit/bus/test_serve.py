@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 import time
+import tracemalloc
 from collections import Counter
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
@@ -22,13 +23,15 @@ from support.world import until as wait_until
 
 import sotbus
 from sotbus import aio, sync
-from sotbus.bus import server, service, service_reply
+from sotbus.bus import server, service, service_reply, service_sender
 from sotbus.bus.blocking import MailboxReader
+from sotbus.bus.portal import HandlerCall
 from sotbus.bus.service_reader import ServiceReader
 from sotbus.client.connection import NoResponse
 from sotbus.client.kept import KeptConnections
 from sotbus.comm.mailbox import blocks, prune, served
 from sotbus.comm.mailbox.reader import read_marks
+from sotbus.comm.mailbox.results import ResultFolder
 from sotbus.errors import NeedsNode, NotJoined, Refused, SotbusError
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.wire.message import stamp
@@ -46,7 +49,9 @@ class Node:
     def __init__(self, world):
         self.world = world
         self.record = Path(served.record_path(world.folder, "stage"))
+        self.results = ResultFolder(world.folder, "stage")
         self.filed = {}
+        self.reports = {}
         self.fault = lambda _: None
 
     def put(self, *texts, to="stage", **fields):
@@ -57,9 +62,12 @@ class Node:
 
     async def call(self, request):
         await trio.lowlevel.checkpoint()
+        if request.to == "human":
+            self.reports[request.key] = request.text
+            return
         error = self.fault(request)
         if error is None or error.outcome_unknown:
-            self.filed[request.key] = request
+            self.filed[request.re, request.key] = request
         if error is not None:
             raise error
 
@@ -83,8 +91,8 @@ def node(here, monkeypatch):
     sync.open_bus("stage").close()
     node = Node(here)
     monkeypatch.setattr(KeptConnections, "call", node.call)
-    monkeypatch.setattr(service_reply, "FIRST_PAUSE_S", 0.001)
-    monkeypatch.setattr(service_reply, "LONGEST_PAUSE_S", 0.001)
+    monkeypatch.setattr(service_sender, "FIRST_PAUSE_S", 0.001)
+    monkeypatch.setattr(service_sender, "LONGEST_PAUSE_S", 0.001)
     return node
 
 
@@ -118,6 +126,8 @@ class Process:
         self._scope = trio.CancelScope()
         monkeypatch.setattr(served.RecordWriter, "write", self._while_alive(served.RecordWriter.write))
         monkeypatch.setattr(MailboxReader, "advance", self._while_alive(MailboxReader.advance))
+        for name in ("write", "sync", "remove"):
+            monkeypatch.setattr(ResultFolder, name, self._while_alive(getattr(ResultFolder, name)))
 
     def _while_alive(self, method):
         return lambda *arguments: None if self.is_dead else method(*arguments)
@@ -143,7 +153,6 @@ class Process:
 async def test_no_request_is_lost_or_blamed_wrongly_and_none_that_is_done_runs_again(node, monkeypatch, seed):
     chance = random.Random(seed)
     workers = chance.choice([1, 2, 5])
-    monkeypatch.setattr(service, "READ_AHEAD", 2)
     monkeypatch.setattr(blocks, "BLOCK_BYTES", chance.choice([100, 700, 1 << 20]))
     kinds = chance.choices(["quick", "slow", "failing", "silent", "reply", "expired"], [4, 2, 2, 1, 1, 1], k=28)
     kinds += ["fatal", "fatal"]
@@ -176,7 +185,13 @@ async def test_no_request_is_lost_or_blamed_wrongly_and_none_that_is_done_runs_a
         return planned[reply.re].pop() if planned[reply.re] else None
 
     def is_finished(text):
-        return ended[text] if text.startswith("silent") else text in dict(node.replies)
+        if text.startswith("silent"):
+            return ended[text]
+        return text in find_stored() or text in dict(node.replies)
+
+    def find_stored():
+        results = map(node.results.read, node.results.list_times())
+        return {result.re for result in results if result is not None}
 
     def find_done():
         done = {texts[number - 1] for number in node.read_lines()} & set(requests)
@@ -185,7 +200,11 @@ async def test_no_request_is_lost_or_blamed_wrongly_and_none_that_is_done_runs_a
 
     async def handle(request):
         text = request.text
-        if text in find_done() | done_before or text in begun or len(running) >= workers:
+        if (
+            text in find_done() | find_stored() | done_before | set(dict(node.replies))
+            or text in begun
+            or len(running) >= workers
+        ):
             broken.append(f"{text} began beside {running}, after {begun}")
         begun.append(text)
         running.add(text)
@@ -214,20 +233,23 @@ async def test_no_request_is_lost_or_blamed_wrongly_and_none_that_is_done_runs_a
             node.put(text, **{"reply": {"re": "earlier"}, "expired": {"exp": PAST}}.get(kind, {}))
             await trio.sleep(chance.choice([0, 0, 0.002]))
 
+    def is_over():
+        return node.cursor() == len(texts) and not node.results.list_times()
+
     node.fault = fault
     done_before = set()
     async with sotbus.open_bus("stage") as bus, trio.open_nursery() as tasks:
         tasks.start_soon(send_all)
-        while node.cursor() < len(texts):
+        while not is_over():
             begun = []
-            await process.serve(bus, handle, workers, lambda: node.cursor() == len(texts))
+            await process.serve(bus, handle, workers, is_over)
             done_before |= find_done()
             assert crashes.total() < 20
     assert broken == []
     assert not stops
     assert set(ended) == set(harmless)
     assert done_before == set(requests)
-    assert Counter(re for re, _ in node.replies if re in harmless) <= ended
+    assert sorted(re for re, _ in node.replies) == sorted(text for text in requests if not text.startswith("silent"))
     for reply in node.filed.values():
         kind = reply.re.partition("-")[0]
         errors = {"failing": f"error: ValueError: {reply.re}", "fatal": service.GIVEN_UP}
@@ -344,14 +366,109 @@ async def test_the_record_stays_small_while_thousands_finish_behind_one_request(
     assert len(served.read(node.world.folder, "stage")) == 2
 
 
-async def test_unanswered_requests_bound_the_read_ahead_and_are_logged(node, monkeypatch, caplog):
-    monkeypatch.setattr(service, "READ_AHEAD", 3)
-    attempts = Counter()
-    node.fault = lambda reply: attempts.update([reply.re]) or NeedsNode("down")
-    node.put(*"abcde")
-    await serve_until(lambda: attempts["c"] > 5, shout)
-    assert set(attempts) == set("abc")
-    assert "3 of its requests are unanswered" in caplog.text
+def node_is_down(_):
+    return NeedsNode("down")
+
+
+async def send_the_rest(node):
+    """Serve with a working node until no reply waits, and return the requests that ran."""
+    handled = []
+    node.fault = lambda _: None
+    await serve_until(lambda: not node.results.list_times(), lambda request: handled.append(request.text))
+    return handled
+
+
+@pytest.mark.parametrize("loses_record", [False, True])
+async def test_results_outlast_a_stop_and_are_sent_in_order(node, monkeypatch, loses_record):
+    texts = [f"dose {number}" for number in range(40)]
+    node.fault = node_is_down
+    node.put(*texts)
+    await serve_until(lambda: node.cursor() == 40, shout)
+    if loses_record:  # as at a power loss
+        node.record.unlink()
+        Path(node.world.folder.cursor("stage")).unlink()
+    assert await send_the_rest(node) == []
+    assert node.replies == [(text, text.upper()) for text in texts]
+
+
+async def test_a_reply_that_was_filed_just_before_a_kill_is_not_filed_again(node, monkeypatch):
+    process = Process(monkeypatch)
+    node.fault = lambda _: process.die()
+    node.put("a")
+    async with sotbus.open_bus("stage") as bus:
+        await process.serve(bus, shout, 1, lambda: False)
+    assert node.cursor() == 0
+    process.is_dead = False
+    assert await send_the_rest(node) == []
+    assert node.replies == [("a", "A")]
+
+
+async def test_only_a_result_whose_reply_must_wait_is_synced(node, monkeypatch):
+    synced = []
+    monkeypatch.setattr(ResultFolder, "sync", lambda folder, name: synced.append((folder.read(name).re, node.cursor())))
+    node.fault = lambda reply: NeedsNode("down") if reply.re == "b" else None
+    node.put("a", "b")
+    await serve_until(lambda: node.cursor() == 2, shout)
+    assert synced == [("b", 1)]
+
+
+async def test_a_result_that_cannot_be_stored_is_kept_in_memory(node, monkeypatch, caplog):
+    def fail(*_):
+        raise OSError("no space")
+
+    monkeypatch.setattr(service, "DISK_RETRY_S", 0.001)
+    monkeypatch.setattr(ResultFolder, "write", fail)
+    node.fault = node_is_down
+    node.put("a", "b")
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(serve_until, lambda: node.cursor() == 2, shout)
+        await until(lambda: "no space" in caplog.text)
+        assert node.read_lines() == set()
+        node.fault = lambda _: None
+    assert node.replies == [("a", "A"), ("b", "B")]
+
+
+async def test_a_reply_does_not_wait_for_a_write_that_hangs(node, monkeypatch):
+    back = threading.Event()
+    write = ResultFolder.write
+    monkeypatch.setattr(service, "AT_ONCE_S", 0.01)
+    monkeypatch.setattr(ResultFolder, "write", lambda *arguments: back.wait(WAIT_S) and write(*arguments))
+    node.fault = lambda _: back.set()
+    node.put("a")
+    await serve_until(node.cursor, shout)
+    assert node.replies == [("a", "A")]
+    assert node.results.list_times() == {}
+
+
+async def test_a_torn_result_repeats_its_request(node, monkeypatch):
+    process = Process(monkeypatch)
+    node.fault = lambda _: process.die() or NeedsNode("dead")
+    node.put("a")
+    async with sotbus.open_bus("stage") as bus:
+        await process.serve(bus, shout, 1, lambda: False)
+    [path] = Path(node.results.path).iterdir()
+    path.write_bytes(path.read_bytes()[:-1])
+    process.is_dead = False
+    assert await serve_the_rest(node) == ["a"]
+    assert not path.exists()
+
+
+async def test_large_replies_wait_on_disk_and_not_in_memory_or_the_record(node):
+    node.fault = node_is_down
+    node.put(*map(str, range(40)))
+    tracemalloc.start()
+    try:
+        async with sotbus.open_bus("stage") as bus, trio.open_nursery() as tasks:
+            tasks.start_soon(bus.serve, lambda request: request.text.ljust(250_000))
+            await until(lambda: node.cursor() == 40)
+            assert tracemalloc.get_traced_memory()[0] < 4_000_000
+            assert node.record.stat().st_size < served.REWRITE_BYTES
+            node.fault = lambda _: None
+            await until(lambda: not node.results.list_times())
+            tasks.cancel_scope.cancel()
+    finally:
+        tracemalloc.stop()
+    assert node.replies == [(str(number), str(number).ljust(250_000)) for number in range(40)]
 
 
 DAMAGE = {
@@ -483,6 +600,9 @@ def test_an_exit_from_the_subtask_of_an_asyncio_handler_is_a_death(node, status,
     assert node.replies == []
 
 
+INVALID = "error: the request was handled, but its reply cannot be sent"
+
+
 class Unprintable(Exception):
     def __str__(self):
         raise AttributeError
@@ -496,9 +616,10 @@ class Unprintable(Exception):
         (Unprintable(), "error: Unprintable"),
         (OSError("x" * 1000), "error: OSError: " + "x" * 484),
         (3, "error: TypeError: the handler returned int; expected str or None"),
-        ("", "error: the request was handled, but its reply cannot be sent: the text is empty"),
+        ("\udcff", f"{INVALID}: the text is not valid Unicode at character 1"),
+        ("x" * 300_000, f"{INVALID}: too_large: the text has 300000 bytes and the limit is 262144"),
     ],
-    ids=["lines", "group", "unprintable", "huge", "int", "empty"],
+    ids=["lines", "group", "unprintable", "huge", "int", "surrogate", "too large"],
 )
 async def test_the_asker_is_told_of_a_failure(node, caplog, outcome, text):
     node.put("bad")
@@ -518,31 +639,94 @@ def test_an_error_about_an_undecodable_file_name_can_be_sent():
     assert service_reply.format_failure(OSError("\udcff")) == "error: OSError: \ufffd"
 
 
-@pytest.mark.parametrize("code", ["gone", "mailbox_full", "op_denied", "unavailable"])
-async def test_an_asker_that_cannot_be_answered_does_not_stop_the_service(node, monkeypatch, caplog, code):
-    monkeypatch.setattr(service_reply, "PATIENCE_S", 0.02)
-    node.fault = lambda reply: Refused("no", code) if reply.re == "a" else None
+def refusal(code, **fields):
+    error = Refused("no", code)
+    vars(error).update(fields)
+    return error
+
+
+@pytest.mark.parametrize(
+    "error",
+    [*map(refusal, ["gone", "mailbox_full", "op_denied"]), refusal("unavailable", subcode="no_way_back")],
+    ids=lambda error: error.code,
+)
+async def test_a_reply_that_is_refused_for_good_is_dropped(node, caplog, error):
+    node.fault = lambda reply: error if reply.re == "a" else None
     node.put("a", "b")
     await serve_until(lambda: node.cursor() == 2, shout)
     assert node.replies == [("b", "B")]
+    assert node.results.list_times() == {}
     assert "cannot reply to message a from asker: no" in caplog.messages
 
 
-async def test_a_reply_that_is_being_retried_keeps_its_request_unread_but_frees_the_worker(node):
-    node.fault = lambda reply: Refused("no", "unavailable") if reply.re == "a" else None
-    node.put("a", "b")
-    await serve_until(lambda: node.filed, shout)
-    assert unread() == ["a"]
+@pytest.mark.parametrize(
+    "error",
+    [
+        *map(refusal, ["internal", "file_failed", "timeout", "unavailable", "hold_full", "not_found", "a new code"]),
+        refusal("op_denied", unattested=True),
+    ],
+    ids=lambda error: error.code,
+)
+async def test_any_other_failure_is_retried_and_delays_no_other_reply(node, error):
+    node.fault = lambda reply: error if reply.re == "a" and len(node.filed) < 3 else None
+    node.put(*"abcd")
+    await serve_until(lambda: len(node.filed) == 4, shout)
+    assert node.replies == [("b", "B"), ("c", "C"), ("d", "D"), ("a", "A")]
 
 
-async def test_the_backlog_of_an_unreachable_asker_is_waited_for_only_once(node, monkeypatch):
-    monkeypatch.setattr(service_reply, "PATIENCE_S", 0.02)
-    monkeypatch.setattr(service, "READ_AHEAD", 1)
-    attempts = Counter()
-    node.fault = lambda reply: attempts.update([reply.re]) or Refused("no", "unavailable")
-    node.put("a", "b", "c")
-    await serve_until(lambda: node.cursor() == 3, shout)
-    assert attempts["a"] > attempts["b"] == attempts["c"] == 1
+async def test_a_node_that_does_not_answer_delays_no_other(node, monkeypatch):
+    call = node.call
+
+    async def hang_for_far_node(_, request):
+        if request.re.startswith("far"):
+            await until(lambda: node.filed)
+        await call(request)
+
+    monkeypatch.setattr(service_sender, "AT_ONCE_S", 0.01)
+    monkeypatch.setattr(KeptConnections, "call", hang_for_far_node)
+    node.put(*(f"far {number}" for number in range(50)), origin=ASKER | {"node": "ann.far"})
+    node.put("near")
+    await serve_until(lambda: len(node.filed) == 51, shout)
+    assert node.replies[0] == ("near", "NEAR")
+
+
+async def test_a_text_that_the_askers_node_refuses_becomes_an_error(node):
+    node.fault = lambda reply: None if reply.error else Refused("the text is empty; nothing was sent", "bad_request")
+    node.put("a")
+    await serve_until(node.cursor, lambda _: "")
+    assert node.replies == [("a", f"{INVALID}: the text is empty")]
+
+
+@pytest.mark.parametrize(
+    ("fields", "returned", "replies"),
+    [({"ask": True}, None, [("a", "")]), ({"ask": True}, "", [("a", "")]), ({}, "", [("a", "")]), ({}, None, [])],
+)
+async def test_a_question_gets_an_empty_reply_if_there_is_nothing_to_say(node, fields, returned, replies):
+    node.put("a", **fields)
+    await serve_until(node.cursor, lambda _: returned)
+    assert node.replies == replies
+    assert not any(reply.error for reply in node.filed.values())
+
+
+@pytest.mark.parametrize(
+    ("fields", "error", "is_told"),
+    [
+        ({}, None, True),
+        ({"id": None}, None, True),
+        ({"ask": True}, None, False),
+        ({"ask": True}, refusal("gone"), True),
+    ],
+    ids=["send", "plain mail", "question", "asker gone"],
+)
+def test_the_owner_is_told_of_a_request_that_is_given_up_unless_its_asker_is(node, fields, error, is_told):
+    node.fault = lambda _: error
+    node.put("typo", **fields)
+    with sync.open_bus("stage") as bus:
+        for _ in range(service.MAX_DEATHS):
+            with pytest.raises(SystemExit):
+                bus.serve(exit_program)
+    assert trio.run(serve_the_rest, node) == []
+    assert ['from asker: "typo"' in report for report in node.reports.values()] == ([True] if is_told else [])
 
 
 async def test_the_service_waits_for_a_full_disk(node, monkeypatch, caplog):
@@ -793,21 +977,78 @@ def test_ctrl_c_interrupts_a_single_blocking_handler(node):
     assert node.replies == [("a", "done")]
 
 
-def test_closing_the_bus_ends_a_blocking_service_whose_workers_are_busy(node):
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_closing_the_bus_ends_a_blocking_service_and_keeps_what_its_workers_return_later(node, is_replaced):
     node.put("a", "b", "c")
     together = threading.Barrier(4, timeout=WAIT_S)
+    workers = []
 
-    def handle(_):
+    def handle(request):
+        workers.append(threading.current_thread())
         together.wait()
         together.wait()
+        return None if request.text == "c" else "late"
 
     with ThreadPoolExecutor() as threads:
         with sync.open_bus("stage") as bus:
             serving = threads.submit(bus.serve, handle, workers=3)
             together.wait()
         assert serving.result(WAIT_S) is None
-        together.wait()
-    assert unread() == ["a", "b", "c"]
+    if is_replaced:
+        assert trio.run(serve_the_rest, node) == ["a", "b", "c"]
+    together.wait()
+    for worker in workers:
+        worker.join(WAIT_S)
+    assert trio.run(send_the_rest, node) == []
+    assert node.replies == ([] if is_replaced else [("a", "late"), ("b", "late")])
+    assert unread() == []
+
+
+def test_ctrl_c_just_after_a_blocking_handler_has_returned_loses_no_result(node, monkeypatch):
+    monkeypatch.setattr(HandlerCall, "succeed", lambda _: signal.raise_signal(signal.SIGINT))
+    node.put("a", "b")
+    with sync.open_bus("stage") as bus, pytest.raises(KeyboardInterrupt):
+        bus.serve(lambda _: "done")
+    assert node.replies == [("a", "done")]
+    assert unread() == ["b"]
+
+
+def test_ctrl_c_just_after_a_trio_handler_has_returned_loses_no_result(node, monkeypatch):
+    monkeypatch.setattr(service, "check_reply", lambda *_: signal.raise_signal(signal.SIGINT))
+    node.put("a")
+
+    async def main():
+        async with sotbus.open_bus("stage") as bus:
+            await bus.serve(shout)
+
+    with pytest.raises(KeyboardInterrupt):
+        trio.run(main)
+    assert node.replies == [("a", "A")]
+    assert unread() == []
+
+
+def test_an_asyncio_handler_that_finishes_despite_its_cancellation_is_done(node):
+    def is_left():
+        return [step.state for step in served.read(node.world.folder, "stage")] == [served.LEFT]
+
+    node.put("a")
+
+    async def main():
+        async def handle(_):
+            serving.cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            while not is_left():
+                await asyncio.sleep(0.001)
+            return "parked"
+
+        async with aio.open_bus("stage") as bus:
+            serving = asyncio.create_task(bus.serve(handle))
+            await asyncio.wait([serving])
+
+    asyncio.run(main())
+    assert trio.run(send_the_rest, node) == []
+    assert node.replies == [("a", "parked")]
 
 
 def test_a_worker_thread_can_exit_the_program(node, caplog):
