@@ -28,6 +28,7 @@ class SotbusError(Exception):
     outcome_unknown = False
     subcode = ""
     raised_by = ""
+    retry_after_s = 0  # with the code rate_limited: the whole seconds after which the limit allows a message
     unknown_field = ""  # the field of a request that the node does not know
 
     def __init__(self, text: str, *, hint: str = "", outcome_unknown: bool = False) -> None:
@@ -215,7 +216,6 @@ class Refused(SotbusError):
 
     candidates: tuple[str, ...] = ()
     nodes: tuple[str, ...] = ()
-    retry_after_s = 0
     unattested = False
     no_session = False
 

@@ -143,7 +143,7 @@ def report(error: SotbusError, prefix: str = "") -> int:
 
 def error_fields(error: SotbusError) -> dict[str, object]:
     """Return the fields of an error for ``--json``."""
-    names = ("candidates", "nodes", "hint", "outcome_unknown")
+    names = ("candidates", "nodes", "hint", "outcome_unknown", "retry_after_s")
     more = {name: value for name in names if (value := getattr(error, name, None))}
     return {"error": error.code, "detail": str(error), **more}
 

@@ -243,6 +243,7 @@ class NodeConnection:
             setattr(error, name, value if isinstance(value, str) else "")
         if not self.version and sot_comm_errors.is_unknown_op(response.error):
             error.subcode = subcodes.UNKNOWN_OP
+        error.retry_after_s = response.retry_after_s
         error.unattested = response.payload.get("unattested") is True
         error.no_session = response.payload.get("no_session") is True
         raise error

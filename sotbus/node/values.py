@@ -19,7 +19,7 @@ from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT, for_p
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
 from sotbus.times import MAX_WHOLE_S
-from sotbus.wire.message import ASK, TO_NAME, stamp
+from sotbus.wire.message import ASK, FROM_SERVICE, TO_NAME, stamp
 from sotbus.wire.results import HELD, Addressed, RecipientNote, SendResult
 
 if TYPE_CHECKING:
@@ -137,6 +137,7 @@ class Sender(NamedTuple):
     :param former: the kind and key of each mailbox whose mail it may have been shown earlier, and the time stamp up to
         which. These are the handles that it has lost, and the IDs of the conversations that it has replaced.
     :param remote_handle: the handle of a labelled session on another node. Unlike ``handle``, it means nothing here.
+    :param is_service: whether it is a registered service of this node, or a program whose handle is marked as one.
     """
 
     kind: str
@@ -150,6 +151,7 @@ class Sender(NamedTuple):
     mailboxes: frozenset[tuple[str, str]] = frozenset()
     former: tuple[tuple[str, str, str], ...] = ()
     remote_handle: str = ""
+    is_service: bool = False
 
     def origin(self) -> dict[str, Any]:
         """Build the ``origin`` field of a stored message, which mail readers use to display the sender."""
@@ -417,6 +419,8 @@ class Outgoing:
             fields["error"] = True
         if request.wait_s or request.expect_s:
             fields[ASK] = True
+        if replied_to and sender.is_service:
+            fields[FROM_SERVICE] = True
         to = f"re:{request.re}" if request.re else request.to
         new = cls(sender, to, request.text, fields, deadline, request.id, request.key, replied_to)
         new.may_hold = request.hold

@@ -273,6 +273,9 @@ def is_question(value: Mapping[str, Any]) -> bool:
     return isinstance(more, dict) and more.get(ASK) is True
 
 
+FROM_SERVICE = "from_service"
+"""The field of a service's reply. Each node on its way refunds the question to the asker's rate limit."""
+
 OTHER_USER = "other_user"
 """The field of plain mail, which has no origin, that names the node of another user from which it came."""
 
@@ -304,6 +307,7 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "quiet": _quiet,
     "error": _is_true,
     ASK: _is_true,
+    FROM_SERVICE: _is_true,
     "notice": _notice,
     "same_user": _is_true,
     NOTIFIED: _is_true,

@@ -64,6 +64,12 @@ class Response:
     def ok(self) -> bool:
         return self.error is None
 
+    @property
+    def retry_after_s(self) -> int:
+        """The seconds until a rate limit allows another attempt, or 0."""
+        wait_s = self.payload.get("retry_after_s")
+        return wait_s if type(wait_s) is int else 0
+
     def check(self) -> None:
         """Check that the request succeeded. *Errors*: :class:`Refused` with the reason, its code and the hint."""
         if self.error is not None:
@@ -74,6 +80,7 @@ class Response:
         error = Refused(text, code, hint=self.hint, outcome_unknown=self.outcome_unknown)
         error.subcode = self.subcode
         error.raised_by = self.raised_by
+        error.retry_after_s = self.retry_after_s
         return error
 
 
@@ -114,8 +121,8 @@ def refusal_payload(error: SotbusError) -> dict[str, Any]:
             payload[name] = error_text(to_valid_unicode(value))
     if error.hint:
         payload["hint"] = error_text(to_valid_unicode(error.hint))
-    if retry_after_s := getattr(error, "retry_after_s", 0):
-        payload["retry_after_s"] = retry_after_s
+    if error.retry_after_s:
+        payload["retry_after_s"] = error.retry_after_s
     return payload | {name: list(found) for name in ("candidates", "nodes") if (found := getattr(error, name, ()))}
 
 

@@ -1,7 +1,7 @@
 """The limit on a mailbox's unread mail, so that mail for an absent session cannot fill the disk.
 
-It applies to the mailboxes of session IDs and services, which the node keeps in its own folder, and to other users'
-mail in a handle's inbox. Replies that ``ask`` has returned use no room, and one that it is waiting for needs none.
+It applies to the mailboxes of session IDs and services, and to other users' mail in a handle's inbox. Requests that a
+service has finished use no room, nor do replies that ``ask`` has returned. One that it is waiting for needs none.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ import os
 from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.comm.folder import open_regular
-from sotbus.comm.mailbox.blocks import newlines_between
+from sotbus.comm.folder import open_regular, refresh_folder
+from sotbus.comm.mailbox.blocks import line_before, newlines_between
+from sotbus.comm.mailbox.cursor import Hint, cksum
 from sotbus.comm.mailbox.reader import UnlockedMailbox
 from sotbus.errors import SotbusError
 
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from sotbus.comm.folder import Folder
-
-    Signature = tuple[int, int] | None
 
 COUNTS_KEPT = 1024
 """Maximum number of mailboxes whose unread count is cached."""
@@ -44,22 +43,20 @@ class Quota(Enum):
 
 
 class _Count(NamedTuple):
-    """The number of ``lines`` between the cursor's byte offset, ``start``, and the ``end`` of a mailbox.
+    """The unread ``lines`` of a mailbox that is ``end`` bytes long, and their ``size``.
 
-    ``files`` identifies the cursor file and the inbox file. The count is stale once a read or a prune replaces either.
-    ``shown_lines`` and ``shown_bytes`` measure the replies among them that were marked as shown at the last look.
+    Both are upper bounds, because the recipient may have read since. ``last`` locates the last line that was counted in
+    the file, so that no line is read twice.
     """
 
-    files: tuple[Signature, int]
-    start: int
-    end: int
     lines: int
-    shown_lines: int
-    shown_bytes: int
+    size: int
+    end: int
+    last: Hint
 
 
 class UnreadLimit:
-    """A limit on each mailbox's unread mail. Counts are cached, and start afresh when the recipient reads."""
+    """A limit on each mailbox's unread mail. A mailbox is counted again only if it may be nearly full."""
 
     def __init__(self, max_lines: int, max_bytes: int) -> None:
         self.max_lines = max_lines
@@ -70,31 +67,24 @@ class UnreadLimit:
         """Return how many more lines and bytes a mailbox accepts. The caller must hold its lock.
 
         :param end: the length of its file, in bytes.
-        :param wanted: the lines to be filed. As long as they fit in any quota, the room that new marks have freed may
-            be left out.
+        :param wanted: the lines to be filed. As long as they fit in any quota, the room that the recipient has freed
+            may be left out.
 
         *Errors*: OSError.
         """
         path = folder.inbox(key)
-        read_to, before = _signature(folder.cursor(key)), self._counts.pop(path, None)
+        count = self._counts.pop(path, None)
         if end == 0:
             return self.max_lines, self.max_bytes
-        files = (read_to, os.stat(path).st_ino)
-        if before is not None and (before.files != files or before.end > end):
-            before = None
-        if before is not None and before.end == end and self._fits(before, wanted):
-            count = before
-        else:
-            count = _counted(folder, key, files, before, end)
+        if count is None or count.end != end or not self._fits(count, wanted):
+            count = _count_unread(folder, key, end, count.last if count else None)
         if len(self._counts) >= COUNTS_KEPT:
             del self._counts[next(iter(self._counts))]
         self._counts[path] = count
         return self._left(count)
 
     def _left(self, count: _Count) -> tuple[int, int]:
-        lines = count.lines - count.shown_lines
-        size = count.end - count.start - count.shown_bytes
-        return self.max_lines - lines, self.max_bytes - size
+        return self.max_lines - count.lines, self.max_bytes - count.size
 
     def _fits(self, count: _Count, wanted: Sequence[bytes]) -> bool:
         lines, size = self._left(count)
@@ -105,8 +95,8 @@ class UnreadLimit:
         path = folder.inbox(key)
         before = self._counts.get(path)
         if before is not None:
-            end = before.end + sum(map(len, lines))
-            self._counts[path] = before._replace(end=end, lines=before.lines + len(lines))
+            size = sum(map(len, lines))
+            self._counts[path] = _Count(before.lines + len(lines), before.size + size, before.end + size, before.last)
 
     def admits(self, quota: Quota, lines_left: float, bytes_left: float) -> bool:
         """Check whether a message may be filed, given the :meth:`room` that would be left after it."""
@@ -131,31 +121,26 @@ class UnreadLimit:
         )
 
 
-def _counted(folder: Folder, key: str, files: tuple[Signature, int], before: _Count | None, end: int) -> _Count:
-    """Count the unread lines up to byte ``end``, continuing from ``before`` if given. *Errors*: OSError."""
+def _count_unread(folder: Folder, key: str, end: int, counted: Hint | None) -> _Count:
+    """Count the unread lines up to byte ``end``. *Errors*: OSError.
+
+    :param counted: a line whose number is known from an earlier count.
+    """
+    refresh_folder(folder.cursors)  # the recipient may read on another host
+    refresh_folder(folder.state)
     with UnlockedMailbox(folder, key) as mailbox, open(open_regular(folder.inbox(key)), "rb", buffering=0) as file:
         fd = file.fileno()
         marks = mailbox.find_marks(fd)
-        if before is not None:
-            start, counted_to, lines = before.start, before.end, before.lines
-        else:
-            place = mailbox.locate(fd)
-            start = place.at
-            counted_to = start
-            lines = 0
-            if marks:  # the lines up to there are counted already
-                counted_to = marks[-1].end
-                lines = marks[-1].last - place.count
-        lines += newlines_between(fd, counted_to, end)
-    shown_lines = sum(span.last - span.before for span in marks)
-    shown_bytes = sum(span.end - span.start for span in marks)
-    return _Count(files, start, end, lines, shown_lines, shown_bytes)
-
-
-def _signature(path: str) -> Signature:
-    """Return a cursor file's inode and mtime, which change whenever the cursor moves, or None if it is missing."""
-    try:
-        found = os.stat(path)
-    except FileNotFoundError:
-        return None
-    return found.st_ino, found.st_mtime_ns
+        place = mailbox.locate(fd)
+        known = [(place.at, place.count)]  # offsets, each with the number of lines before it
+        if marks:
+            known.append((marks[-1].end, marks[-1].last))
+        if counted is not None and counted.holds(fd):
+            known.append((counted.end, counted.count))
+        counted_to, total = max(known)
+        total += newlines_between(fd, counted_to, end)
+        start, line = line_before(fd, end)
+        last = Hint(os.fstat(fd).st_ino, total, start, end, cksum(line))
+    lines = total - place.count - sum(span.last - span.before for span in marks)
+    size = end - place.at - sum(span.end - span.start for span in marks)
+    return _Count(lines, size, end, last)

@@ -235,6 +235,8 @@ class AgentService:
         first_wait_s = 0 if request.after else request.wait_s
         with self._asks.waits.waiting(sender, message_id), self._polling(sender, message_id, first_wait_s):
             found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
+        if found:
+            self._pipeline.admission.note_fetched(message_id)
         return results.Replies(replies=found)
 
     async def first_reply(self, request: ops.FirstReplyRequest, caller: Caller, bound_s: float) -> results.FirstReply:

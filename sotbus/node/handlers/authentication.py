@@ -543,8 +543,9 @@ def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str,
         handles can reply.
     """
     if isinstance(owner, str):
-        return Sender(SERVICE, Name(owner), node)
+        return Sender(SERVICE, Name(owner), node, is_service=True)
     entry = own_entry(owner, agents)
     if entry is None:
         return Sender(INSTANCE, owner.instance, node, owner.label or "")
-    return Sender(INSTANCE, owner.instance, node, session_label(owner, agents), owner.handle, entry.repo)
+    label = session_label(owner, agents)
+    return Sender(INSTANCE, owner.instance, node, label, owner.handle, entry.repo, is_service=entry.is_service)

@@ -31,7 +31,7 @@ from sotbus.resolve.local import HANDLE, REMOTE
 from sotbus.text import bounded
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import ASK, HELD_FOR, MANY, NOTIFIED, TOPIC, check_fields, check_sender, stamp
+from sotbus.wire.message import ASK, FROM_SERVICE, HELD_FOR, MANY, NOTIFIED, TOPIC, check_fields, check_sender, stamp
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
@@ -139,7 +139,7 @@ class PeerService:
                 )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            kept = ("exp", "quiet", "error", "notice", "same_user", ASK, HELD_FOR, NOTIFIED, MANY, TOPIC)
+            kept = ("exp", "quiet", "error", "notice", "same_user", ASK, FROM_SERVICE, HELD_FOR, NOTIFIED, MANY, TOPIC)
             options = {key: given[key] for key in kept if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only, all_boxes=all_boxes)

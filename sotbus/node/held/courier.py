@@ -137,7 +137,7 @@ class Courier:
             except SotbusError as error:
                 queue.why = _without_outcome(error)
                 if error.code == RateLimited.code:  # nothing can be sent sooner, whatever changes
-                    await trio.sleep(min(max(getattr(error, "retry_after_s", 0), RETRY_MIN_S), RETRY_MAX_S))
+                    await trio.sleep(min(max(error.retry_after_s, RETRY_MIN_S), RETRY_MAX_S))
                     continue
                 may_go_on = False
             else:

@@ -251,7 +251,8 @@ def _json(value: object, status: int = 200) -> Response:
 
 def refusal(payload: Mapping[str, Any]) -> Response:
     """Build the HTTP error response for an error payload."""
-    more = {name: payload[name] for name in ("hint", "candidates", "nodes", "outcome_unknown") if name in payload}
+    names = ("hint", "candidates", "nodes", "outcome_unknown", "retry_after_s")
+    more = {name: payload[name] for name in names if name in payload}
     made = _json({"error": payload["code"], "detail": payload["error"], **more}, STATUSES.get(payload["code"], 500))
     if made.status_code == STATUSES["unauthorized"]:
         made.headers["www-authenticate"] = "Bearer"
@@ -268,7 +269,7 @@ def _sender(service: str | None, node: str, given: dict[str, Any]) -> Sender:
     if service is not None:
         if named is not None:
             raise BadRequest(f"'from' cannot be used with a service token; the sender is {service}")
-        return Sender(local.SERVICE, Name(service), node)
+        return Sender(local.SERVICE, Name(service), node, is_service=True)
     if named is not None and not isinstance(named, str):
         raise BadRequest(f"send: 'from' must be a string, not {quoted(named)}")
     return anonymous(clean_from(named) if named is not None else "", node)

@@ -28,6 +28,7 @@ REFUSAL = {
         "error": {"type": "string", "enum": list(STATUSES)},
         "detail": {"type": "string", "description": "the error message"},
         "hint": {"type": "string", "description": "how to fix the error"},
+        "retry_after_s": {"type": "integer", "description": "with rate_limited: the seconds until a retry is allowed"},
         "candidates": {
             "type": "array",
             "items": {"type": "string"},

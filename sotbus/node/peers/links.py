@@ -335,9 +335,8 @@ def _payload(operation: Request[Any]) -> dict[str, Any]:
 
 def _refusal(node: str, response: Response) -> Refused:
     error = response.as_error(f"{node}: {response.error}", response.code or SotbusError.code)
-    candidates, retry_after_s = response.payload.get("candidates"), response.payload.get("retry_after_s")
+    candidates = response.payload.get("candidates")
     error.candidates = tuple(filter(_is_address, candidates[:MAX_CANDIDATES])) if isinstance(candidates, list) else ()
-    error.retry_after_s = retry_after_s if type(retry_after_s) is int else 0
     return error
 
 

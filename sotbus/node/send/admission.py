@@ -1,6 +1,7 @@
 """The checks that a new message must pass: the recipient's mute list, the sender's rate limit, and its unread quota.
 
-The rate limit stops a runaway script. Agents are too slow to reach it; the wake budget stops their loops.
+The rate limit stops a runaway script. Agents are too slow to reach it; the wake budget stops their loops. A caller that
+waits for each answer of a service is paced by that service, so the answer refunds the question.
 """
 
 from __future__ import annotations
@@ -8,15 +9,16 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.config.all_boxes import is_named_for
 from sotbus.errors import EX_TRY_AGAIN, SotbusError
 from sotbus.node.filing.unread_limit import Quota
-from sotbus.resolve.local import HANDLE
+from sotbus.resolve.local import HANDLE, SERVICE
 from sotbus.text import seconds
-from sotbus.wire.message import OTHER_USER
+from sotbus.wire.message import ASK, FROM_SERVICE, OTHER_USER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -31,6 +33,9 @@ SENDERS_KEPT = 10_000
 
 ANSWERS_KEPT = 10_000
 """Maximum number of messages that are remembered as answered."""
+
+CHARGES_KEPT = 10_000
+"""Maximum number of recent messages whose charge can still be refunded."""
 
 
 class RateLimited(SotbusError):
@@ -66,6 +71,12 @@ class Rates:
         if left < 1:
             wait_s = math.ceil((1 - left) * 60 / self._per_minute)
             raise RateLimited(f"rate limit reached ({self._per_minute} messages a minute); nothing was filed", wait_s)
+
+    def refund(self, sender: str) -> None:
+        """Give one message back to a sender. :meth:`take` caps the allowance."""
+        if sender in self._left:
+            left, at = self._left[sender]
+            self._left[sender] = (left + 1, at)
 
 
 class PeerCharge:
@@ -118,6 +129,15 @@ class FreeAnswers:
             self._forgotten_to.popitem(last=False)
 
 
+@dataclass(slots=True)
+class Charge:
+    """The cost of one message, which is refunded once its sender has waited for a reply and a service has given one."""
+
+    sender: Sender
+    is_awaited: bool
+    is_answered: bool = False
+
+
 class Admission:
     """The rate-limit and mute checks for new messages. A retry of an already filed message skips them.
 
@@ -130,9 +150,10 @@ class Admission:
         self._rates = rates
         self._anonymous = anonymous
         self._free = FreeAnswers()
+        self._charges: OrderedDict[str, Charge] = OrderedDict()  # by message ID
 
     @contextmanager
-    def charge(self, new: Outgoing) -> Iterator[None]:
+    def charge(self, new: Outgoing, message_id: str) -> Iterator[None]:
         """Apply the rate limits to a message that the block sends.
 
         The first answer to a message that is not itself a reply is free, because its asker has paid. If it fails, the
@@ -141,32 +162,57 @@ class Admission:
         *Errors*: :class:`RateLimited`.
         """
         question = new.replied_to
+        if question is not None and new.fields.get(FROM_SERVICE):
+            self._note_answered(question.message_id)  # before the delivery, after which the asker sends again
         if question is None or not self._free.take(question, new.hop.peer or new.sender.principal):
-            self._pay(new)
+            self._pay(new, message_id)
             yield
             return
         try:
             yield
         except BaseException:
             with suppress(RateLimited):
-                self._pay(new)
+                self._pay(new, message_id)
                 self._free.give_back(question)
             raise
         if new.peer_charge is not None:
             new.peer_charge.waive()
 
-    def _pay(self, new: Outgoing) -> None:
+    def _pay(self, new: Outgoing, message_id: str) -> None:
         if new.peer_charge is not None:
             new.peer_charge.pay()
-        if "notice" not in new.fields or new.hop.peer:  # a thousand jobs may end together
-            self.count(new.sender)
+        if "notice" in new.fields and not new.hop.peer:  # a thousand jobs may end together
+            return
+        self.count(new.sender)
+        self._charges[message_id] = Charge(new.sender, is_awaited=_counts_as_awaited(new))
+        if len(self._charges) > CHARGES_KEPT:
+            self._charges.popitem(last=False)
+
+    def note_fetched(self, message_id: str) -> None:
+        """Note that a message's sender has fetched its replies, which is how a question is asked over HTTP."""
+        if charge := self._charges.get(message_id):
+            charge.is_awaited = True
+            self._settle(message_id, charge)
+
+    def _note_answered(self, message_id: str) -> None:
+        if charge := self._charges.get(message_id):
+            charge.is_answered = True
+            self._settle(message_id, charge)
+
+    def _settle(self, message_id: str, charge: Charge) -> None:
+        if charge.is_awaited and charge.is_answered:
+            del self._charges[message_id]
+            self._choose_rates(charge.sender).refund(charge.sender.principal)
+
+    def _choose_rates(self, sender: Sender) -> Rates:
+        return self._anonymous if sender.is_http_anonymous else self._rates
 
     def count(self, sender: Sender) -> None:
         """Count one message against its sender's rate limit. A subagent uses its parent session's limit.
 
         *Errors*: :class:`RateLimited`.
         """
-        (self._anonymous if sender.is_http_anonymous else self._rates).take(sender.principal)
+        self._choose_rates(sender).take(sender.principal)
 
     def check(self, new: Outgoing, to: ResolvedTarget, agents: Mapping[str, Any]) -> None:
         """Check that the recipient has not muted the sender.
@@ -183,11 +229,35 @@ class Admission:
         self.mutes.check(recipient, sender, origin.get("label", ""), origin.get("handle", ""))
 
 
+def _counts_as_awaited(new: Outgoing) -> bool:
+    """Check whether a new message is a question, or must be taken for one.
+
+    An HTTP client asks by fetching the reply. Only its own node sees that, and so only that node limits its other mail
+    to a service that replies.
+    """
+    sender = new.sender
+    may_use_http = sender.is_http_anonymous or sender.kind == SERVICE
+    return bool(new.fields.get(ASK)) or (sender.is_remote and may_use_http)
+
+
 def choose_quota(router: Router, new: Outgoing, sent: Dispatch) -> Quota:
-    """Choose how much of the limit on unread mail a message may use. sot-comm has none for one's own handles."""
-    if not _is_from_other_user(router, new):
-        return Quota.UNLIMITED if sent.kind == HANDLE else Quota.WHOLE
-    return Quota.GUARDED if router.recipients.person.has_received(sent) else Quota.WHOLE
+    """Choose how much of the limit on unread mail a message may use.
+
+    sot-comm has none for one's own handles. Of these, only a service has it, and not for plain mail, which its sender
+    could append without the node.
+    """
+    if _is_from_other_user(router, new):
+        return Quota.GUARDED if router.recipients.person.has_received(sent) else Quota.WHOLE
+    if sent.kind != HANDLE:
+        return Quota.WHOLE
+    if "origin" in new.fields and _is_service(router, sent.mailbox):
+        return Quota.WHOLE
+    return Quota.UNLIMITED
+
+
+def _is_service(router: Router, handle: str) -> bool:
+    snapshot = router.view.last
+    return snapshot is not None and Entry.find_or_empty(snapshot.agents, handle).is_service
 
 
 def _is_from_other_user(router: Router, new: Outgoing) -> bool:

@@ -277,8 +277,8 @@ class Pipeline:
     async def _send_new(self, new: Outgoing, message_id: str | None, once: IdempotencyKey | None) -> Dispatch:
         if new.sender.kind == CLAIMED:  # sot-comm has no limits, and its lines get no ID
             return await self._route(new, message_id or "", once)
-        with self.admission.charge(new):  # first, so that sends to nobody count too
-            message_id = message_id or new.assigned_id or self._generate_id(new)
+        message_id = message_id or new.assigned_id or self._generate_id(new)
+        with self.admission.charge(new, message_id):  # first, so that sends to nobody count too
             return await self._route(new, message_id, once)
 
     async def _route(self, new: Outgoing, message_id: str, once: IdempotencyKey | None) -> Dispatch:
@@ -401,7 +401,9 @@ class Pipeline:
         except SotbusError as error:
             if sent.node != HERE and not error.outcome_unknown:
                 why = f"{error}; an earlier attempt may have been filed, so the outcome is unknown"
-                raise Refused(why, error.code, hint=error.hint, outcome_unknown=True) from error
+                unsure = Refused(why, error.code, hint=error.hint, outcome_unknown=True)
+                unsure.retry_after_s = error.retry_after_s
+                raise unsure from error
             raise
 
     async def _resolve_peers_notice(self, new: Outgoing) -> ResolveResult:

@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 from support.http_client import HttpClient
@@ -59,6 +60,69 @@ def test_only_first_answers_are_free_also_after_a_restart(federation, layout):
     assert [answer.get("error") for answer in answers] == [None] * 4
     assert [service.json("reply", request, "again").get("error") for request in requests[:2]] == [None, "rate_limited"]
     assert [client.json("reply", answer["id"], "ok").get("error") for answer in answers[:2]] == [None, "rate_limited"]
+
+
+@contextmanager
+def serving(site):
+    """Run the service ``laser``, and yield its address."""
+    command = [sys.executable, "-u", SUPPORT / "bus" / "service.py", "trio", "laser"]
+    log = site.base / "laser.log"
+    with (
+        log.open("w") as output,
+        subprocess.Popen(command, env=site.environ(), cwd=site.base, stdout=output) as program,
+    ):
+        try:
+            until(log.read_text)
+            yield f"laser@{site.name}"
+        finally:
+            program.kill()
+
+
+SCAN = """
+from sotbus.errors import Refused
+from sotbus.sync import open_bus
+with open_bus("scan") as bus:
+    print([bus.ask({to!r}, text, 30).error for text in ["echo 1", "fail 2"] * 3])
+    try:
+        for _ in range(3):
+            bus.send({to!r}, "echo 3")
+            next(reply for reply in bus.messages(30) if reply.unread)
+    except Refused as error:
+        print(error.code, 0 < error.retry_after_s <= 30)
+"""
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("layout", [one_box, peers, colleagues_spokes])
+def test_a_caller_that_waits_for_each_answer_of_a_service_is_never_limited(federation, layout):
+    near, far = layout(federation)
+    for site in federation.sites:
+        site.more_config += "[http]\nsocket = true\n[limits]\nsender_per_min = 2\nanonymous_per_min = 2\n"
+    federation.start()
+    http = HttpClient(str(near.socket.with_name("http.sock")))
+    with serving(far) as to:
+        command = [sys.executable, "-c", SCAN.format(to=to)]
+        scan = subprocess.run(command, env=near.environ(), cwd=near.base, capture_output=True, text=True, check=False)
+        assert scan.stdout.splitlines() == [str([False, True] * 3), "rate_limited True"], scan.stderr
+        assert [near.command("ask", "--body", to, "echo 4").stdout for _ in range(3)] == ["4\n"] * 3
+        for _ in range(3):
+            sent = http.post("/v1/messages", {"to": to, "text": "echo 5"}).body
+            assert http.get(f"/v1/messages/{sent['id']}/replies?wait=20s").body["replies"]
+        *_, refused = [http.post("/v1/messages", {"to": to, "text": "echo 6"}) for _ in range(3)]
+        assert 0 < refused.body["retry_after_s"] == int(refused.headers["retry-after"]) <= 30
+
+
+@pytest.mark.slow
+def test_a_registered_service_refunds_a_question_and_an_agent_does_not(federation):
+    near, far = peers(federation)
+    far.more_config = "[limits]\nsender_per_min = 1\n"
+    client, service, _ = backlog(federation, near, far, 0)
+    for responder in (service, service, far.agent("helper")):
+        question = client.send(responder.address, "q", "--expect", "1h")
+        responder.ok("reply", question["id"], "done")
+    refused = client.send(service.address)
+    assert refused["error"] == "rate_limited"
+    assert 0 < refused["retry_after_s"] <= 60
 
 
 @pytest.mark.slow
@@ -163,16 +227,33 @@ def test_every_interface_shows_a_failure_and_passes_an_expiry(federation):
     client.conversation = ""
     http = HttpClient(str(site.socket.with_name("http.sock")))
     request = {"to": "laser", "text": "fail now", "expires": "1h"}
-    command = [sys.executable, "-u", SUPPORT / "bus" / "service.py", "trio", "laser"]
-    with subprocess.Popen(command, env=site.environ(), cwd=site.base, stdout=subprocess.PIPE) as program:
-        try:
-            program.stdout.readline()
-            assert service.json("ask", "--expires", "1h", "laser", "fail now")["sotbus"]["error"] is True
-            failed = site.command("ask", "--body", "--expires", "1h", "laser", "fail now")
-            assert (failed.returncode, failed.stdout, failed.stderr) == (1, "", "error: ValueError: now\n")
-            assert use(client, ("ask", request))[0]["reply"]["error"] is True
-            sent = http.post("/v1/messages", request).body
-            assert http.get(f"/v1/messages/{sent['id']}/replies?wait=20s").body["replies"][0]["error"] is True
-        finally:
-            program.kill()
+    with serving(site):
+        assert service.json("ask", "--expires", "1h", "laser", "fail now")["sotbus"]["error"] is True
+        failed = site.command("ask", "--body", "--expires", "1h", "laser", "fail now")
+        assert (failed.returncode, failed.stdout, failed.stderr) == (1, "", "error: ValueError: now\n")
+        assert use(client, ("ask", request))[0]["reply"]["error"] is True
+        sent = http.post("/v1/messages", request).body
+        assert http.get(f"/v1/messages/{sent['id']}/replies?wait=20s").body["replies"][0]["error"] is True
     assert ["exp" in line["sotbus"] for line in site.lines("laser")] == [True] * 4
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("layout", [one_box, peers])
+@pytest.mark.parametrize("limit", ["max_unread = 5", "max_bytes = 300000"])
+def test_the_unread_limit_counts_only_the_unfinished_requests_of_a_service(federation, layout, limit):
+    near, far = layout(federation)
+    far.more_config = f"[mail]\n{limit}\n"
+    client, _, _ = backlog(federation, near, far, 0)
+    padding = "/" * 55_000
+    gate = far.base / "gate"
+    with serving(far) as to:
+        client.ok("ask", to, "echo up")
+        client.send(to, f"wait {gate}")
+        for _ in range(7):  # finished out of order, behind the long request
+            client.ok("ask", to, f"echo {padding}")
+        for _ in range(3):  # the other workers
+            client.send(to, f"wait {gate}")
+        until(lambda: client.send(to, f"echo {padding}").get("error") == "mailbox_full")
+        assert len(far.lines("laser")) <= 1 + 7 + 4 + 5
+        gate.touch()
+        until(lambda: "error" not in client.send(to, f"echo {padding}"))
