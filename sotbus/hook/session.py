@@ -405,6 +405,8 @@ def _join(client: Client) -> str:
     from sotbus.comm.session import register
 
     expertise = register.parse_expertise(client.environ.get("SOT_COMM_EXPERTISE", "")) or register.last_topics(client)
+    if expertise:
+        expertise = _valid_topics(client, expertise)
     try:
         return register.join(client, expertise=expertise).handle
     except SlotTaken as error:
@@ -413,6 +415,17 @@ def _join(client: Client) -> str:
         client.notify(str(error))
     client.environ = {**client.environ, "SOT_COMM_NAME": ""}
     return register.join(client, expertise=expertise).handle
+
+
+def _valid_topics(client: Client, words: list[str]) -> list[str]:
+    """Return the topics that a join accepts, and warn of the others. They must not keep an agent off the bus."""
+    from sotbus.wire.topics import MAX_TOPIC, MAX_TOPICS, listed_topics, split_topics
+
+    topics = listed_topics(words)
+    if topics != split_topics(words):
+        limits = f"at most {MAX_TOPICS}, of 1 to {MAX_TOPIC} printable characters"
+        client.notify(f"warning: some of this session's topics are left out; a session has {limits}")
+    return topics
 
 
 def _remove_old_files(client: Client) -> None:

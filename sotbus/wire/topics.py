@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import unicodedata
 
-from sotbus.errors import BadRequest
+from sotbus.errors import BadRequest, TooLarge
 from sotbus.text import quoted
 
 TYPE_CHECKING = False
@@ -82,6 +82,16 @@ def read_topic(text: str) -> str:
         hint = f"a topic has 1 to {MAX_TOPIC} printable characters"
         raise BadRequest(f"{quoted(text)} is not a valid topic", hint=hint)
     return topics[0]
+
+
+def read_topics(items: Iterable[str]) -> list[str]:
+    """Return the topics that a session asks for, as :func:`split_topics` does. *Errors*: BadRequest, TooLarge."""
+    topics = {}
+    for topic in _split(",".join(items)):
+        topics[topic_key(topic)] = read_topic(topic)
+        if len(topics) > MAX_TOPICS:
+            raise TooLarge(f"the list has more than {MAX_TOPICS} topics, which is the limit; nothing was written")
+    return list(topics.values())
 
 
 def listed_topics(words: Iterable[str]) -> list[str]:

@@ -381,8 +381,9 @@ def join(
     :param as_sot_comm: derive the name exactly as sot-comm does; see :mod:`sotbus.comm.registry.default_handles`.
 
     *Durability*: the registry entry, the inbox and the inbox's folder are synced.
-    *Errors*: :class:`SlotTaken` and :class:`BadHandle`, before anything is written; registry errors;
-    :class:`FolderError` if the entry was written, but the self file or the inbox could not be.
+    *Errors*: :class:`SlotTaken`, :class:`BadHandle`, and those of :func:`sotbus.wire.topics.read_topics`, before
+    anything is written; registry errors; :class:`FolderError` if the entry was written, but the self file or the inbox
+    could not be.
     """
     session = client.session
     project = client.project
@@ -393,6 +394,10 @@ def join(
     # Check the request before anything is written.
     if wanted is not None:
         handles.check(wanted)
+    if expertise and not as_sot_comm:  # sot-comm has no rules for topics
+        from sotbus.wire.topics import read_topics
+
+        expertise = read_topics(map(str, expertise))
     project.check()
     session.check_named()
     session.check_names()
@@ -418,8 +423,6 @@ def join(
         client.notify(warning)
 
     # Take a handle in the registry.
-    if expertise and not as_sot_comm:
-        expertise = _read_topics(client, expertise)
     has_pinned_handle = session.guarded and saved is not None
     previous = "" if has_pinned_handle else previous_handle(client)
     claim = _Claim(
@@ -571,17 +574,6 @@ class _Claim:
         self.others = sorted(other for other in agents if other != self.handle)
         self.protocol_version = document.get("protocol_version")
         return True
-
-
-def _read_topics(client: Client, expertise: Sequence[str]) -> list[str]:
-    """Return the topics to store, and warn of any that are invalid. They are kept, since sot-comm has no limits."""
-    from sotbus.wire.topics import MAX_TOPIC, MAX_TOPICS, listed_topics, split_topics
-
-    topics = split_topics(map(str, expertise))
-    if listed_topics(topics) != topics:
-        limits = f"at most {MAX_TOPICS}, of 1 to {MAX_TOPIC} printable characters"
-        client.notify(f"warning: some of these topics will get no mail; a session has {limits}")
-    return topics
 
 
 def _warn_of_other_protocol(client: Client, version: object) -> None:

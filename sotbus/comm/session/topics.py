@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from sotbus.comm.session.record import OwnRecordEditor, load_own_record
 from sotbus.comm.session.work_state import edit_own_entry
-from sotbus.errors import TooLarge
-from sotbus.wire.topics import MAX_TOPICS, read_topic, split_topics
+from sotbus.wire.topics import read_topics
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,16 +13,14 @@ if TYPE_CHECKING:
 
 
 def set_topics(client: Client, listed: str) -> tuple[str, list[str]]:
-    """Replace this session's topics with those in a list; see :func:`split_topics`.
+    """Replace this session's topics with those in a list; see :func:`read_topics`.
 
     Return its handle and the topics.
 
     *Durability*: on disk when this returns.
     *Errors*: BadRequest or TooLarge for the list; those of :func:`edit_own_entry`.
     """
-    topics = [read_topic(topic) for topic in split_topics([listed])]
-    if len(topics) > MAX_TOPICS:
-        raise TooLarge(f"the list has {len(topics)} topics and the limit is {MAX_TOPICS}; nothing was written")
+    topics = read_topics([listed])
 
     def change(entry: Entry) -> None:
         entry.fields["expertise"] = topics

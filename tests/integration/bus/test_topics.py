@@ -155,3 +155,11 @@ def test_a_list_in_one_item_is_several_topics_and_no_topic_to_publish():
             assert [name(outcome) for outcome in bus.publish(topic, "warm")] == ["listener"]
         with pytest.raises(sotbus.errors.BadRequest, match="a list of 2 topics"):
             bus.publish("K\xfchlung; pumps", "warm")
+
+
+def test_too_many_topics_are_refused_and_nothing_is_written(served):
+    with pytest.raises(errors.TooLarge):
+        open_bus("greedy", expertise=[f"topic {number}" for number in range(1_000_000)])
+    with pytest.raises(errors.BadRequest):
+        open_bus("greedy", expertise=["x" * 101])
+    assert "greedy" not in served.registry()["agents"]

@@ -133,8 +133,8 @@ def test_invalid_topics_change_nothing_and_an_empty_list_removes_them(desk):
     desk.sender.run("status", "--topics", "gpu")
     for listed in ("a\x1b[2J", "x" * 101, ",".join(map(str, range(101)))):
         assert (desk.sender.run("status", "--topics", listed)[0], topics()) == (1, ["gpu"])
+        assert (desk.sender.run("join", "sender", "--expertise", listed)[0], topics()) == (1, ["gpu"])
     assert (desk.sender.run("status", "--topics", "")[0], topics()) == (0, [])
-    assert "warning" in desk.sender.run("join", "sender", "--expertise", "x" * 101)[2]
 
 
 def test_no_answer_is_promised_if_no_copy_was_sent(desk):
