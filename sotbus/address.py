@@ -51,6 +51,9 @@ SERVICE = re.compile(rf"[A-Za-z0-9_-]{{1,{MAX_SERVICE}}}", re.ASCII)
 UNDASHED_UUID = re.compile(r"[0-9a-f]{32}", re.ASCII | re.IGNORECASE)
 NODE = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*", re.ASCII)
 
+PROGRAM_MARK = "-8b05-"
+"""The third group of a named program's ID. It begins with the UUID version for custom formats, which no agent uses."""
+
 
 @dataclass(frozen=True, order=True)
 class Instance:
@@ -64,6 +67,11 @@ class Instance:
 
     def __str__(self) -> str:
         return self.uuid if self.fork == 1 else f"{self.uuid}~{self.fork}"
+
+    @property
+    def is_program(self) -> bool:
+        """Whether this is the ID that a named program has in all its runs."""
+        return self.fork == 1 and self.uuid[13:19] == PROGRAM_MARK
 
 
 @dataclass(frozen=True, order=True)

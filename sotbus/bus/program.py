@@ -9,15 +9,18 @@ process, so the command's mail to addresses comes from the program's newest bus.
 
 from __future__ import annotations
 
+import hashlib
 import os
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from sotbus.address import PROGRAM_MARK
 from sotbus.client.node import RELAY_ENDPOINT, SOCKET
 from sotbus.client.served_folder import is_same_folder
 from sotbus.comm.folder import Folder
 from sotbus.comm.registry import handles
 from sotbus.comm.session.client import Client
+from sotbus.comm.session.conversation import format_uuid4
 from sotbus.comm.session.service_mark import is_served_elsewhere
 from sotbus.comm.session.session import Session, find_project, session_here
 from sotbus.config import loader as configuration
@@ -39,7 +42,7 @@ class ProgramSession(Session):
     It belongs to this process, and inherits no identity from the environment. Its self file (the file that stores a
     session's handle) is named after the program, so a restarted program finds its handle again. Its ``slot`` (the value
     that identifies a session in the registry) includes the process ID and start time, so two running programs with the
-    same name can be told apart.
+    same name can be told apart. Its ID is the same in every run; see :func:`program_id`.
     """
 
     __slots__ = ()
@@ -84,7 +87,19 @@ class ProgramClient(Client):
             path = f"{self.folder.selves}/{self_leaf(self.box.declared_host, self._name)}"
             process = (os.getpid(), start_ticks(os.getpid(), self.box.proc) or "")
             self._session = ProgramSession(path, None, "", process, "", here.ancestry, self.box)
+            self._session.program_id = program_id(self.folder, self.box.declared_host, self._name)
         return super().session
+
+
+def program_id(folder: Folder, host: str, name: str) -> str:
+    """Return the session ID of the program with this name on this box.
+
+    It is computed, so that nothing need be kept of a program between its runs. The comm folder's path tells the users
+    of one host apart.
+    """
+    parts = (os.path.realpath(folder.root), host.lower(), name)
+    uuid = format_uuid4(hashlib.sha256(ascii(parts).encode()).hexdigest())
+    return uuid[:13] + PROGRAM_MARK + uuid[19:]
 
 
 def self_leaf(host: str, name: str) -> str:

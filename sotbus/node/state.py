@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+from sotbus.address import PROGRAM_MARK
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, find_state_folder, open_work_path
 from sotbus.comm.session import node_presence
 from sotbus.comm.settings import Settings
@@ -30,6 +31,7 @@ from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.notices import Notices
 from sotbus.node.notify.table import AlertTable
+from sotbus.node.pruning.ended_programs import EndedPrograms
 from sotbus.node.pruning.job_logs import JobLogs
 from sotbus.node.pruning.probes import Probes
 from sotbus.node.pruning.pruner import Pruner
@@ -117,6 +119,7 @@ class State:
     expected: ExpectationTable
     jobs: Jobs
     pruner: Pruner
+    ended_programs: EndedPrograms
     stalls: StallTable
     task_stalls: StallTable
     alerts: AlertTable
@@ -203,6 +206,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         expected=expected,
         jobs=jobs,
         pruner=pruner,
+        ended_programs=EndedPrograms(setup.make_client(), pruner, reconciler, expected, receipts.held),
         alerts=AlertTable(store),
         stalls=stalls,
         task_stalls=StallTable(store, notices, person.address, for_tasks=True),
@@ -218,7 +222,14 @@ def _open_index(
     for reader in clients.values():
         reader.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # these clients only read mailboxes
     writes = {kind: manager for kind, target in targets.items() if isinstance(manager := target.manager(), Writes)}
-    active = None if store.is_new else lambda: [str(session.instance) for session in instances]
+
+    def list_active() -> list[str]:
+        """List the known sessions, and the programs that got a reply after they had left."""
+        names = os.listdir(folders[INSTANCE].root)
+        programs = [name.removesuffix(".jsonl") for name in names if PROGRAM_MARK in name and name.endswith(".jsonl")]
+        return [*(str(session.instance) for session in instances), *programs]
+
+    active = None if store.is_new else list_active
     kept_s = setup.config.receipts_days * DAY_S
     return MessageIndex(os.path.dirname(setup.store), clients, kept_s, time.time, writes, active)
 

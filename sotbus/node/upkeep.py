@@ -63,6 +63,14 @@ class Upkeep:
             await trio.sleep(SAVED_EVERY_S)
             await run_in_thread(self._state.sessions.instances.save_calls, thread)
 
+    async def remove_ended_programs(self) -> None:
+        """Periodically remove the programs that have ended, until cancelled."""
+        thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
+        while True:
+            with Step("ended programs", SotbusError, OSError):  # the next pass retries
+                await run_in_thread(self._state.ended_programs.remove, thread)
+            await tick(SAVED_EVERY_S)
+
     async def take_up_messages(self) -> None:
         """Periodically add new messages to the index that finds a message by its ID, until cancelled.
 

@@ -159,6 +159,7 @@ class Parts:
         return (
             self.upkeep.run,
             self.upkeep.reconcile,
+            self.upkeep.remove_ended_programs,
             self.upkeep.take_up_messages,
             self.bus.waking.loop.run,
             self.bus.waking.retry_failed_turns,

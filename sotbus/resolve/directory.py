@@ -52,6 +52,11 @@ class RegisteredSession:
         return self.instance, self.harness
 
     @property
+    def is_named_bus(self) -> bool:
+        """Whether this is a program's named bus, and so neither an agent nor a terminal."""
+        return self.shared and not self.harness
+
+    @property
     def conversation(self) -> str:
         """The ID by which the harness (the agent program) knows the conversation."""
         return self.native or self.instance.uuid

@@ -105,7 +105,9 @@ def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
 def is_resumable(wanted: Instance, directory: Directory) -> bool:
     """Check whether a session that is not running can be resumed, so that mail may be queued for it."""
     seen = [session for session in directory.sessions.get(wanted.uuid, ()) if session.instance == wanted]
-    return bool(seen) and wanted.fork == 1 and not seen[-1].ended and seen[-1].harness in directory.parkable
+    if not seen or wanted.fork > 1 or seen[-1].ended:
+        return False
+    return wanted.is_program or seen[-1].harness in directory.parkable
 
 
 REMOTE = "remote"
@@ -235,6 +237,10 @@ class _Search:
         return self._not_running(wanted, [session for session in seen if session.instance == wanted])
 
     def _not_running(self, wanted: Instance, seen: list[RegisteredSession]) -> ResolvedTarget:
+        # A reply proves that its program has run here, even if that has left since.
+        if wanted.is_program and (self._exact or is_resumable(wanted, self._in)):
+            self._note("seen before", "a parked program")
+            return ResolvedTarget(INSTANCE, self._at(wanted), "the program is not running; its next run gets the mail")
         if not seen:
             self._note("seen before", "no")
             raise NotFound(

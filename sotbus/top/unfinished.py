@@ -1,8 +1,7 @@
 """Storage for sessions of ``sotbus top`` that ended with unread mail, so that the next run can resume them.
 
-A reply is addressed to the ID of the session that asked, not to its handle. To read such replies, the next run needs
-the old session's ID as well as its handle. Each session is therefore saved as a file whose name is the ID and whose
-content is the handle.
+Each session is saved as a file whose name is the ID and whose content is the handle. The ID usually follows from the
+handle. If the saved one differs, its mailbox is read too (``Record.former``).
 """
 
 from __future__ import annotations
@@ -29,7 +28,8 @@ def remember(client: Client, handle: str) -> None:
         _, unread = mailboxes(client, handle).totals(client.notify)
         if not unread:
             return
-    if instance := load_own_record(client).instance:
+    record = load_own_record(client)
+    if instance := record.former or record.instance:
         make_folders(str(_folder(client)))
         replace_file(str(_folder(client) / instance), handle.encode())
 
@@ -46,7 +46,7 @@ def remembered(client: Client) -> dict[str, str]:
 
 @contextmanager
 def resuming(client: Client, instance: str) -> Iterator[None]:
-    """Make ``client`` use ``instance``, the session ID that an earlier ``sotbus top`` saved.
+    """Make ``client`` read the mail of ``instance``, the session ID that an earlier ``sotbus top`` saved.
 
     The caller joins the bus inside the ``with`` block. If the block succeeds, the session has been resumed, so the file
     in which it was saved is deleted. If the block raises, that file is kept for a later run.
@@ -54,7 +54,8 @@ def resuming(client: Client, instance: str) -> Iterator[None]:
     *Errors*: OSError.
     """
     with OwnRecordEditor(client) as record:
-        record.instance = record.conversation = instance
+        record.instance = instance
+        record.conversation = client.session.program_id
     try:
         yield
     except BaseException:

@@ -517,9 +517,13 @@ def describe_process(client: RecordOwner, record: Record) -> None:
 def own_conversation(client: RecordOwner, session: Session | None = None) -> str:
     """Return the agent program's ID for the calling conversation, or ``""`` if the program provides none.
 
+    The runs of a named program count as one conversation.
+
     :param session: the calling session, if the client is still identifying it.
     """
     session = session or client.session
+    if session.program_id:
+        return session.program_id
     return session.conversation or ("" if session.shared.pid else named_in(session.harness, client.environ))
 
 

@@ -185,6 +185,8 @@ class Session:
         """The process that this session shares with other conversations; the PID is 0 if there is none."""
         self.subagent = ""
         """The ID of the calling subagent, if the agent program provides it; else ``""``."""
+        self.program_id = ""
+        """The ID that a named program has in all its runs; ``""`` for any other session."""
         self.find_elsewhere: Callable[[Session, ProcessId], bool | None] = lambda *_: None
         """The function behind :meth:`is_alive_elsewhere`. The client sets it, since it may have to ask the node."""
         self._agent_key = ""

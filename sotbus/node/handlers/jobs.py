@@ -268,14 +268,14 @@ class JobService:
     def _owner(self, sender: Sender) -> str:
         """Return the recipient that stands for a caller for as long as its job may run.
 
-        That is an agent's ID; for a subagent, its parent's. The ID of a terminal or program ends with its process, so
-        its handle is used instead, which the next terminal can take.
+        That is the ID of an agent or a named program; for a subagent, its parent's. A terminal's ID ends with its
+        process, so its handle is used instead, which the next terminal can take.
         """
         recipient = sender.recipient.parent if isinstance(sender.recipient, Subagent) else sender.recipient
         if not isinstance(recipient, Instance):
             return f"{recipient}@{sender.node}"
-        is_agent = self._is_agent(recipient.uuid)
-        return f"{sender.handle}@{sender.node}" if sender.handle and not is_agent else str(recipient)
+        id_lasts = recipient.is_program or self._is_agent(recipient.uuid)
+        return f"{sender.handle}@{sender.node}" if sender.handle and not id_lasts else str(recipient)
 
     async def _recipient(self, sender: Sender, to: str, deadline: float) -> str:
         """Resolve the target of ``--to`` to the recipient that is stored.

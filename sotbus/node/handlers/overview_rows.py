@@ -231,9 +231,11 @@ class LocalSessions:
                 row["state"] = INBOX
             if row.kind not in (INSTANCE, HANDLE):
                 continue
-            if not row.live and row.state not in SERVICE_STATES:
+            is_service_name = row.kind == HANDLE and row.state in SERVICE_STATES
+            if not (row.live or is_service_name):
                 for ended in self._instances.with_id(row.instance or name)[-1:] if private else ():
-                    add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_in_commands(ended))
+                    if not ended.is_named_bus:  # a program needs nobody to resume it
+                        add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_in_commands(ended))
                 continue
             session = running.get(name if row.kind == INSTANCE else row.instance)
             if session is not None and self._instances.is_live(session):
@@ -264,7 +266,7 @@ class LocalSessions:
         self._parked_at = version
         found: dict[str, tuple[RegisteredSession, Local]] = {}
         for session in candidates:
-            if not session.ended and str(session.instance) not in live:
+            if not (session.ended or session.is_named_bus) and str(session.instance) not in live:
                 local = self._session(session, agents)
                 if local.row.unread and self._keeps_row(session, directory):
                     ended = "is not running" if self._has_died(session) else "was closed"
@@ -286,8 +288,13 @@ class LocalSessions:
         return (ending := self._endings.get(session)) is not None and ending.how != CLOSED
 
     def _keeps_row(self, session: RegisteredSession, directory: Directory) -> bool:
-        """Check whether a session that is not running is shown while work waits: it has died, or mail queues for it."""
-        return not session.ended and (self._has_died(session) or try_resolve(session.instance, directory) is not None)
+        """Check whether a session that is not running is shown while work waits: it has died, or mail queues for it.
+
+        A program is not, because nobody needs to resume it.
+        """
+        if session.ended or session.is_named_bus:
+            return False
+        return self._has_died(session) or try_resolve(session.instance, directory) is not None
 
     def _parked_with_work(self, names: set[str], agents: Mapping[str, Any], directory: Directory) -> list[Local]:
         """Build a row for each of these session IDs that belongs to a conversation which may be resumed."""
@@ -350,7 +357,10 @@ class LocalSessions:
             row["why"] = _why_request_waits(status)
         elif status.doing == STARTING:
             row.update(why=f"it {status.sentence()}", hint=status.remedy(name))
-        return self._with_mail(row, [Mailbox(self._mail.clients[HANDLE], name)])
+        boxes = [Mailbox(self._mail.clients[HANDLE], name)]
+        if entry.is_service and self._instances.with_id(entry.instance):
+            boxes.append(Mailbox(self._mail.clients[INSTANCE], entry.instance))
+        return self._with_mail(row, boxes)
 
     def _row(self, kind: str, address: str, state: str) -> Session:
         return Session(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)

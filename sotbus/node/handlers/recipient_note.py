@@ -12,7 +12,7 @@ import trio
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.recipient_note import NOT_RUNNING, describe, judge_holder
 from sotbus.comm.session.record import WORKING
-from sotbus.comm.session.status import PARKED, UNWAKEABLE, Status, judge
+from sotbus.comm.session.status import UNWAKEABLE, Status, judge
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.peers import public
@@ -172,7 +172,7 @@ class RecipientNotes:
         else:
             return None
         if not (session.harness or self._instances.is_live(session)):
-            return _Recipient(name, Status(PARKED if sent.waits else NOT_RUNNING))
+            return _Recipient(name, Status(NOT_RUNNING))
         return await self._describe(name, session, agents)
 
     def _session(self, instance: str) -> RegisteredSession | None:

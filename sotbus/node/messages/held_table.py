@@ -119,6 +119,11 @@ class HeldTable:
         """Return each peer, node and address with the number, the size and the oldest time of its messages."""
         return self._store.read("SELECT peer, node, address, count(*), sum(size), min(at) FROM held GROUP BY 1, 2, 3")
 
+    def senders(self) -> set[str]:
+        """Return the IDs of the senders whose mail is held."""
+        rows = self._store.read("SELECT DISTINCT sender FROM held CROSS JOIN crossings USING (link_id)")
+        return {sender for (sender,) in rows}
+
     def newest_number(self, peer: str, node: str) -> int:
         """Return the number of a destination's last message, or 0. Numbers are never reused."""
         [(number,)] = self._store.read("SELECT max(number) FROM held WHERE peer = ? AND node = ?", (peer, node))

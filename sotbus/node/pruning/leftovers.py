@@ -11,6 +11,7 @@ import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from sotbus.bus.program import self_leaf
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import old_rows
 from sotbus.comm.session import record as records
@@ -90,8 +91,14 @@ class Leftovers:
             record = entry.path.removesuffix(".lock")
             if record != entry.path and (record in self._old_records or not os.path.lexists(record)):
                 yield RECORDS, entry.path
+        program_prefix = self_leaf(host, "").removesuffix(".txt")
+        kept_programs = {self_leaf(host, name) for name in self.in_use}
         for entry in self._old(folder.selves):
-            if entry.name.startswith(f"{host}__sotbus-") and entry.name.endswith(".txt") and self._is_free(entry.name):
+            if entry.name.startswith(program_prefix):
+                is_left = entry.name not in kept_programs
+            else:
+                is_left = entry.name.startswith(f"{host}__sotbus-") and self._is_free(entry.name)
+            if is_left and entry.name.endswith(".txt"):
                 yield SELF_FILES, entry.path
         hooks = ((folder.state, (MAIL_TICK, FAULT_TICK)), (cache_folder(self._client.environ), ("hook-",)))
         for place, prefixes in hooks:

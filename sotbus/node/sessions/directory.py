@@ -243,8 +243,11 @@ class LocalRecipients:
                     else None
                 )
                 found.append(_listed(INSTANCE, outcome.address, label, waits, recipient.since, works))
-                if not waits and (held := own_entry(recipient, agents)) is not None:
+                held = own_entry(recipient, agents)
+                if held is not None and not waits:
                     _add_topics(found[-1], held)
+                if held is not None and waits and held.is_service:
+                    found[-1]["state"] = service_state(is_up=False)
                 if waits and (project := project_name(os.path.basename(recipient.cwd))):
                     found[-1]["project"] = project
                 if waits and recipient.handle:

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 REMEMBER_S = 90 * 86_400.0
 """Default number of seconds for which a session is remembered after it was last seen."""
 
+_PROGRAMS = "named programs"
+"""The key under which programs are counted beside the conversations of each harness."""
+
 _COLUMNS = "uuid, fork, harness, native, own_label, handle, cwd, pid, start, pidns, boot, shared, ended, since, seen"
 
 
@@ -83,14 +86,17 @@ class Instances:
         return [session for several in list(self._by_process.values()) for session in several]
 
     def count_resumable(self, harnesses: Collection[str], but: Iterable[str]) -> int:
-        """Count the conversations that these harnesses (agent programs) could resume, except the UUIDs in ``but``."""
+        """Count the programs, and the conversations that these harnesses could resume, except the UUIDs in ``but``."""
+        harnesses = {*harnesses, _PROGRAMS}
         left_out = sum(self._last_harness(conversation) in harnesses for conversation in but)
         return max(0, sum(self._last_in[harness] for harness in harnesses) - left_out)
 
     def _last_harness(self, conversation: str) -> str:
         """Return the agent program that last ran a conversation, or ``""`` if the conversation has ended for good."""
         plain = [session for session in self.sessions.get(conversation, ()) if session.instance.fork == 1]
-        return plain[-1].harness if plain and not plain[-1].ended else ""
+        if not plain or plain[-1].ended:
+            return ""
+        return _PROGRAMS if plain[-1].instance.is_program else plain[-1].harness
 
     def knows(self, instance: str) -> bool:
         """Check whether this node has seen a session with this ID, or a fork of it."""
@@ -212,11 +218,11 @@ class Instances:
             for session in self.running():
                 if self.seen(session) < now - 86_400 and self.is_live(session):
                     self.note_call(session)
-            dead = [session for session in self.running() if session.process and self._has_exited(session.process)]
+            dead = [session for session in self.running() if session.process and self.has_exited(session.process)]
             self._save([replace(session, process=None) for session in sorted(dead, key=lambda session: session.seen)])
             self._parked_at = version
 
-    def _has_exited(self, process: ProcessId) -> bool:
+    def has_exited(self, process: ProcessId) -> bool:
         """Check whether a process has certainly exited.
 
         Return False if that is unknown: the process's pid namespace is not visible, or no file descriptor is free.
@@ -278,7 +284,7 @@ class Instances:
         Return True for an unknown ID.
         """
         return all(
-            self.seen(session) < before_s and (not session.process or self._has_exited(session.process))
+            self.seen(session) < before_s and (not session.process or self.has_exited(session.process))
             for session in self.with_id(instance)
         )
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from sotbus.node.jobs.job import RUN
 from sotbus.node.jobs.wording import ENDED
 from sotbus.node.notices import GONE, PENDING, TURN_FAILED, UNDELIVERED, UNREAD
+from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.stalls.links import link_subject, peer_for
 from sotbus.node.tasks import Step
 from sotbus.plugin.protocols import JobOutcome
@@ -110,7 +111,7 @@ class NoticeCopies:
             if waited_s < patience_s:
                 continue
             with Step(f"notice {notice.id}"):
-                if why_stuck(notice.state, notice.target) and _is_news(json.loads(notice.fields)):
+                if why_stuck(notice.state, notice.target) and _is_news(notice):
                     due.append(notice.id)
         return due
 
@@ -177,7 +178,7 @@ class NoticeCopies:
         return ""
 
     def _readers(self, target: str) -> list[RegisteredSession]:
-        """Return the sessions that a target stands for. A terminal's or program's job reports to its handle."""
+        """Return the sessions that a target stands for. A terminal's job reports to its handle."""
         if sessions := self._instances.with_id(_reader(target)):
             return sessions
         handle, _, node = target.partition("@")
@@ -186,11 +187,17 @@ class NoticeCopies:
         return [session for session in self._instances if session.handle == handle]
 
 
-def _is_news(fields: Mapping[str, object]) -> bool:
+def _is_news(notice: UncopiedNotice) -> bool:
     """Check whether a notice is news to the person.
 
     A failed turn has its own report, and only its user cancels a command. An administrator may cancel a batch job.
+    A job's success can wait for a program's next run.
     """
+    fields = json.loads(notice.fields)
+    reader = parse_instance(notice.target)
+    waits_for_program = notice.state == UNREAD and reader is not None and reader.is_program
+    if waits_for_program and fields.get("outcome") == JobOutcome.SUCCEEDED.value:
+        return False
     is_cancelled = fields.get("outcome") == JobOutcome.CANCELLED.value
     is_command_end = fields.get("kind") == ENDED and fields.get("source") == RUN
     return fields.get("kind") != TURN_FAILED and not (is_command_end and is_cancelled)

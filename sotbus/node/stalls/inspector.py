@@ -126,6 +126,8 @@ class SessionInspector:
         if has_ended and is_agent:
             unread = self._cached_unread(watched, agents)
             return rules.ended_stalls(session, facts, now, unread, open_work, left_work=watched.left_work)
+        if session.instance.is_program:  # its next run reads its replies
+            return ()
         if has_ended or status.obstacle == PAUSED:
             return rules.unread_reply(session, status, self._cached_unread(watched, agents))
         if is_agent:

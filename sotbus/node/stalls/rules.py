@@ -242,7 +242,7 @@ def moved_stalls(
 
 
 def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> Iterator[Stall]:
-    """Yield a stall if an awaited reply waits for a session that is paused by hand, or a program that has ended."""
+    """Yield a stall if an awaited reply waits for a session that is paused by hand, or a terminal that has ended."""
     reply_at = unread.since(REPLY)
     if not reply_at:
         return

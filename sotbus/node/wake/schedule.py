@@ -245,7 +245,7 @@ class WakeSchedule:
     def _is_program(self, key: str) -> bool:
         """Check whether a session is a program's named bus, and so neither an agent nor a terminal."""
         session = self._changes.sessions.get(key)
-        return session is not None and session.shared and not session.harness
+        return session is not None and session.is_named_bus
 
     def _local_mailbox(self, sent: Dispatch) -> str | None:
         """Return the path of a message's mailbox, or None if that is not on this node."""

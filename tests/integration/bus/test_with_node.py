@@ -49,14 +49,13 @@ def test_each_example_prints_what_the_manual_shows(number, served, capsys, monke
     assert capsys.readouterr().out == printed
 
 
-def test_the_asyncio_example_survives_a_question_whose_sender_has_ended(served, capsys, caplog):
+def test_the_asyncio_example_survives_a_question_whose_sender_has_ended(served, capsys):
     ask = "from sotbus.sync import open_bus; open_bus('early').ask('@shouter', 'hi', wait_s=0)"
     open_bus("shouter").close()
     subprocess.run([sys.executable, "-c", ask], check=True)
     code, printed = re.search(r"```python\n(import asyncio.*?)```\n```text\n(.*?)```", MANUAL, re.DOTALL).groups()
     exec(code, {"__name__": "__main__"})
     assert capsys.readouterr().out == printed
-    assert "cannot reply to message" in caplog.text
 
 
 @pytest.mark.slow
