@@ -154,7 +154,7 @@ class Bus:
         """Answer requests until interrupted or closed. See :meth:`sotbus.Bus.serve`.
 
         One worker runs in the calling thread. Several run in daemon threads, which cannot be interrupted: when this
-        call ends, their handlers go on. The next run sends their results, or repeats those that have none yet.
+        call ends, their handlers go on. A later call of ``serve`` waits for them, and sends their results.
         """
         check_arguments(handler, workers)
         if inspect.iscoroutinefunction(handler):
@@ -209,6 +209,8 @@ class _HandlerThreads:
             if call is None or self._service.is_stopped or self._bus._portal.stopped:
                 return
             try:
+                if not call.begin_blocking():
+                    return
                 call.text = self._handler(self._bus._own(call.request))
             except Exception as error:
                 call.fail(error)
@@ -218,6 +220,8 @@ class _HandlerThreads:
             else:
                 if keep := call.succeed():
                     keep()
+            finally:
+                call.is_blocking = False
 
     def _ended(self, done: Future[None]) -> None:
         self._done = done

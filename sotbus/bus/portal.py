@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.bus.bus import CLOSED, FORKED
+from sotbus.bus.server import current_server
 from sotbus.bus.service import keep_late, log_exit
 from sotbus.bus.service_exit import is_death
 from sotbus.errors import BadRequest
@@ -162,16 +163,24 @@ class HandlerCall:
 
     That thread assigns the handler's result to ``text`` and calls :meth:`succeed`, or calls :meth:`fail`. Ctrl-C cannot
     come between a return and an assignment, so the result counts even if :meth:`succeed` is not reached.
+
+    ``is_blocking`` is true from :meth:`begin_blocking` until that thread has dealt with the result, and resets it.
     """
 
     text: str | None
 
     def __init__(self, request: Message, portal: Portal) -> None:
         self.request = request
+        self.is_blocking = False
         self._portal = portal
         self._ended = trio.Event()
         self._error: Exception | None = None
         self._keep: Callable[[str | None], None] | None = None
+
+    def begin_blocking(self) -> bool:
+        """Announce a handler that cannot be cancelled. Return False if the service has ended, so it must not run."""
+        self.is_blocking = True  # first, so that the server either waits for it or has already given it up
+        return self._keep is None
 
     def succeed(self) -> Callable[[], None] | None:
         """Pass ``text`` on. If the service has ended meanwhile, return a blocking function that stores it instead."""
@@ -193,6 +202,7 @@ class HandlerCall:
             await self._ended.wait()
         except trio.Cancelled:
             self._keep = keep_late.get()  # first, so that at least one thread takes the result
+            current_server.get().keep_mailboxes_while(lambda: self.is_blocking)
             if not hasattr(self, "text"):
                 raise
         if self._error is not None:

@@ -3,6 +3,9 @@
 A notebook's cell that is run again calls ``serve`` while the earlier call still runs. That one may be on another bus,
 and in another thread's trio run. It begins no more requests, and ends once its handlers have returned and their results
 are recorded. Only then does the newer one read the mailboxes.
+
+A blocking handler cannot be cancelled, and may outlast its call of ``serve``. Its server keeps the mailboxes until it
+has returned, or the next one would run its request again.
 """
 
 from __future__ import annotations
@@ -10,13 +13,16 @@ from __future__ import annotations
 import logging
 import os
 import threading
+import time
 from contextlib import ExitStack, suppress
+from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 import trio
 
 from sotbus.comm.mailbox.server_lock import ServerLock, lock_path
 from sotbus.errors import NoThread
+from sotbus.runtime.daemon_thread import start_daemon_thread
 from sotbus.runtime.threads import DISK_S, run_in_thread
 
 if TYPE_CHECKING:
@@ -30,10 +36,13 @@ QUIET_S = 5.0
 """Seconds that a server waits for an older one before it logs what it is waiting for."""
 
 POLL_S = 0.01
-"""Seconds between two looks at an older server, which may belong to another trio run."""
+"""Seconds between two looks at a server or a handler of another thread."""
 
 RETRY_S = 1.0
 """Seconds between attempts to create a lock file."""
+
+current_server: ContextVar[Server] = ContextVar("current_server")
+"""The server on whose behalf a task calls a handler."""
 
 log = logging.getLogger("sotbus.bus")
 
@@ -108,11 +117,13 @@ class Server:
         self._starting = trio.CancelScope()
         self._threads = trio.CapacityLimiter(2)
         self._pid = os.getpid()
+        self._late_handlers: list[Callable[[], bool]] = []
         self._locks = ExitStack()
         self._locking = threading.Lock()  # a thread that takes the locks may outlast its cancelled caller
 
     async def run(self) -> None:
         """Serve until cancelled, stopped or taken over. *Errors*: Conflict; those of the service."""
+        outer = current_server.set(self)
         try:
             with self._starting:
                 await self._take_over()
@@ -125,6 +136,7 @@ class Server:
         finally:
             if os.getpid() == self._pid:  # a handler's child process may unwind to here
                 await self._end()
+            current_server.reset(outer)
 
     def stop(self) -> None:
         """Cancel the handlers, and make :meth:`run` return."""
@@ -136,6 +148,10 @@ class Server:
         """Note that the program is dying; see :meth:`Service.note_death`."""
         if self._service is not None:
             self._service.note_death()
+
+    def keep_mailboxes_while(self, is_running: Callable[[], bool]) -> None:
+        """Keep the mailboxes even after :meth:`run` has ended, until a handler in another thread has returned."""
+        self._late_handlers.append(is_running)
 
     async def _take_over(self) -> None:
         """Make the older servers of these mailboxes end, and wait until they have."""
@@ -184,13 +200,24 @@ class Server:
             _servers.remove(self)
             self.has_ended = True
 
+    def _has_late_handler(self) -> bool:
+        return any(is_running() for is_running in self._late_handlers)
+
+    def _unlock_late(self) -> None:
+        while self._has_late_handler():
+            time.sleep(POLL_S)
+        self._unlock()
+
     @trio.lowlevel.enable_ki_protection  # a second Ctrl-C must not leave a server that never ends
     async def _end(self) -> None:
         """Give the mailboxes up. If their mount hangs, the locks are released when it responds again."""
         self.is_serving = False
         with trio.move_on_after(DISK_S, shield=True):
             try:
-                await run_in_thread(self._unlock, self._threads)
+                if self._has_late_handler():
+                    start_daemon_thread(self._unlock_late, "sotbus server")
+                else:
+                    await run_in_thread(self._unlock, self._threads)
             except NoThread:
                 self._unlock()
         with trio.CancelScope(shield=True):

@@ -336,8 +336,6 @@ class Service:
 
     def _keep_late(self, begun: _Begun, text: str | None) -> None:
         """Store the result of a handler that has outlasted :meth:`run`, for the next run to send. This blocks."""
-        if begun.reader.is_replaced:  # that run has begun the request again
-            return
         result = self._make_result(begun.request, text)
         try:
             Reply(begun.reader.results, name_result(begun.stretch.step), result).sync()

@@ -27,9 +27,6 @@ if TYPE_CHECKING:
 NO_MESSAGE = Message(sender="", to="", repo="", text="", ts="", unread=False, raw={})
 """The stand-in for lines that hold no message. A service must account for every line, or its record has a gap."""
 
-_latest: dict[str, ResultFolder] = {}
-"""For each folder of results, the object with which this process has last recovered it."""
-
 
 class ServiceReader(MailboxReader):
     """A reader that goes on before earlier messages are marked as read.
@@ -68,7 +65,6 @@ class ServiceReader(MailboxReader):
 
     def list_results(self) -> list[str]:
         """Return the names of the results whose replies an earlier run has not sent, oldest first."""
-        _latest[self.results.path] = self.results
         return sorted(self.results.list_times())
 
     def recover_reply(self, name: str) -> Reply | None:
@@ -78,11 +74,6 @@ class ServiceReader(MailboxReader):
             self.results.remove(name)
             return None
         return Reply(self.results, name, result, is_written=True)
-
-    @property
-    def is_replaced(self) -> bool:
-        """Whether a later run in this process has taken up the mailbox."""
-        return _latest.get(self.results.path) is not self.results
 
     def _restore(self, step: served.Step, span: LineSpan, fd: int) -> Stretch:
         """Rebuild a stretch from the open mailbox. Of finished lines, only the last is read."""

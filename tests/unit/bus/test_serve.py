@@ -978,7 +978,9 @@ def test_ctrl_c_interrupts_a_single_blocking_handler(node):
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-def test_closing_the_bus_ends_a_blocking_service_and_keeps_what_its_workers_return_later(node, is_replaced):
+def test_closing_the_bus_ends_a_blocking_service_and_keeps_what_its_workers_return_later(
+    node, cell, caplog, is_replaced
+):
     node.put("a", "b", "c")
     together = threading.Barrier(4, timeout=WAIT_S)
     workers = []
@@ -995,12 +997,18 @@ def test_closing_the_bus_ends_a_blocking_service_and_keeps_what_its_workers_retu
             together.wait()
         assert serving.result(WAIT_S) is None
     if is_replaced:
-        assert trio.run(serve_the_rest, node) == ["a", "b", "c"]
+        newer = cell("aio")
+        wait_until(lambda: count_waits(caplog))
+        assert not is_up(node)
     together.wait()
     for worker in workers:
         worker.join(WAIT_S)
+    if is_replaced:
+        wait_until(lambda: node.cursor() == 3 and len(node.replies) == 2)
+        assert newer.begun == []
+        newer.close()
     assert trio.run(send_the_rest, node) == []
-    assert node.replies == ([] if is_replaced else [("a", "late"), ("b", "late")])
+    assert node.replies == [("a", "late"), ("b", "late")]
     assert unread() == []
 
 
