@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
+import sys
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -9,7 +12,7 @@ import pytest
 from lab import server
 from lab.in_box_bus import NOTE_EVERY
 from lab.lab import Lab
-from lab.node_box import NodeBox
+from lab.node_box import NodeBox, wait_until
 from netns.sender import FILED, UNKNOWN
 from netns.sending import ANSWER_S, SLACK_S, judge, once_and_more, row, table
 
@@ -26,6 +29,22 @@ SLOW_MS, JITTER_MS = 150, 100
 TOO_SLOW_MS = 6000
 """Each way of a link on which no answer comes within the bound."""
 
+CUT_S = 90
+BACK_S = 300
+"""Within this a cut box is heard again: TCP sends the less often, the longer the cut was."""
+
+SERVICE = """
+import sys, sotbus
+
+def handle(request):
+    print(request.text, flush=True)
+    return sys.stdin.readline().strip()
+
+with sotbus.sync.open_bus("stage") as bus:
+    bus.serve(handle)
+"""
+"""It prints each request that it begins, and answers with the next line of its input."""
+
 
 @pytest.fixture
 def bus(lab: Lab) -> Iterator[list[NodeBox]]:
@@ -36,12 +55,12 @@ def bus(lab: Lab) -> Iterator[list[NodeBox]]:
         box.end()
 
 
-def start(bus: list[NodeBox]) -> None:
-    """The first is the hub; it and each other trust one another."""
+def start(bus: list[NodeBox], *options: str) -> None:
+    """The first is the hub; it and each other trust one another, with these options of ``keys trust``."""
     hub, *others = bus
     for other in others:
-        hub.trust(other)
-        other.trust(hub)
+        hub.trust(other, *options)
+        other.trust(hub, *options)
     for box in bus:
         box.start()
     for box in bus:
@@ -136,3 +155,28 @@ def test_a_slow_link_and_one_that_is_too_slow(lab: Lab, bus: list[NodeBox], pyte
         line = [*row("delay in the guest", answers, found), retried, retried, *once_and_more(then)]
         print(f"\n{table([line])}")
     assert any(one["outcome"] == UNKNOWN for one in answers)
+
+
+@pytest.mark.never_rerun
+def test_a_service_loses_its_cable_during_a_request_and_its_reply_arrives(
+    lab: Lab, bus: list[NodeBox], shared: str
+) -> None:
+    hub = NodeBox(lab.server, "hub", f"{shared.replace('/nfs', server.EXPORT)}/comm")
+    rig = NodeBox(lab.box("a"), "guest", f"{shared}/comm")
+    bus += [hub, rig]
+    start(bus, "--allow", "send,reply,list", "--same-user")
+    service = rig.script("shell", f"exec {shlex.join([sys.executable, '-c', SERVICE])}")
+    wait_until(lambda: " up" in hub.did("admin", "recipients", "--name", "stage"), "the service")
+    asker = hub.script("asker", "sotbus ask --body stage first; sotbus ask --body stage second")
+    wait_until(lambda: b"first" in service.out, "the request")
+
+    lab.cut("a")
+    service.send("moved\n")
+    time.sleep(CUT_S)  # longer than any timeout on the reply's way, and than the lease of the box's locks
+    assert b"moved" not in asker.out
+    lab.mend("a")
+
+    service.send("still here\n")
+    asker.wait(BACK_S)
+    assert asker.out.splitlines()[-2:] == [b"moved", b"still here"], (asker.err, service.err)
+    assert service.out.splitlines().count(b"first") == 1
