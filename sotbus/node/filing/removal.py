@@ -9,6 +9,8 @@ and the next removal deletes the remaining files.
 from __future__ import annotations
 
 import os
+import shutil
+import stat
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -17,6 +19,7 @@ from sotbus.comm.folder import close_quietly, open_regular, sync_folder
 from sotbus.comm.lock import flock
 from sotbus.comm.mailbox import cursor, served, shown_replies
 from sotbus.comm.mailbox.reader import read_marks, take_snapshot
+from sotbus.comm.mailbox.results import ResultFolder
 from sotbus.errors import SotbusError
 from sotbus.files import error_reason
 
@@ -36,7 +39,8 @@ SUFFIXES = (".jsonl", ".lock", ".cursor", f".cursor{PRUNED}", shown_replies.SUFF
 class MailboxFiles:
     """The state of a mailbox's files. Times are seconds since the epoch, or 0 if the file does not exist.
 
-    :param files: the existing files, in the order of removal.
+    :param files: the existing files and folders, in the order of removal.
+    :param unread: the number of unread messages, and of requests whose replies their service has not sent.
     :param problem: why the mailbox cannot be examined or locked, or ``""``.
     """
 
@@ -65,7 +69,8 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
     """
     inbox, position = folder.inbox(key), folder.cursor(key)
     beside = (cursor.hint_path(folder, key), shown_replies.marks_path(folder, key), served.record_path(folder, key))
-    paths = (inbox, position, position + PRUNED, *beside, folder.inbox_lock(key))
+    results = ResultFolder(folder, key)
+    paths = (inbox, position, position + PRUNED, *beside, results.path, folder.inbox_lock(key))
     found = MailboxFiles(key, [path for path in paths if os.path.lexists(path)])
     try:
         if lock is not None and found.files:
@@ -80,6 +85,8 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
                 flock.fence(fd, 0)  # excludes a writer whose lock file was removed
             found.written_at = os.fstat(fd).st_mtime
             found.unread = _unread(folder, key, found.files)
+        if results.path in found.files:
+            found.unread += len(results.list_times())
     except flock.LockTimeoutError:
         found.problem = "it is in use"
     except OSError as error:
@@ -115,4 +122,11 @@ def remove(folder: Folder, mailboxes: Sequence[MailboxFiles]) -> None:
     for mailbox in mailboxes:
         for path in mailbox.files:
             with suppress(FileNotFoundError):
-                os.unlink(path + PRUNED if path in with_cursor else path)
+                _remove_path(path + PRUNED if path in with_cursor else path)
+
+
+def _remove_path(path: str) -> None:
+    if stat.S_ISDIR(os.lstat(path).st_mode):
+        shutil.rmtree(path)
+    else:
+        os.unlink(path)

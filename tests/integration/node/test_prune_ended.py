@@ -20,6 +20,7 @@ from support.world import until
 from sotbus.comm.folder import Folder
 from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.mailbox.results import Result, ResultFolder
 from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.jobs.folder import JobFolder
@@ -149,6 +150,15 @@ def test_unread_mail_is_pruned_only_on_request_and_is_reported(past: Past) -> No
     assert past.instances.knows(U)
     assert past.prune(unread=True)[1] == [(U, 2, True, "")]
     assert past.files() == []
+
+
+def test_an_unsent_reply_of_a_service_counts_as_unread_mail(past: Past) -> None:
+    past.ended(U)
+    results = ResultFolder(past.folder, U)
+    results.write("1", Result("question", "asker", "u.vm", 0, "answer"))
+    assert past.prune() == ({}, [(U, 1, False, "")])
+    assert past.prune(unread=True)[1] == [(U, 1, True, "")]
+    assert not os.path.exists(results.path)
 
 
 def test_a_live_session_keeps_its_old_mailbox(past: Past) -> None:
