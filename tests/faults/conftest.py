@@ -1,4 +1,4 @@
-"""Mounts for the fault tests: a file system that fails on request, two that are soon full, and a loop disk."""
+"""Mounts for the fault tests: a file system that fails on request, some that are soon full, and a loop disk."""
 
 from __future__ import annotations
 
@@ -67,6 +67,14 @@ def small_tmpfs(tmp_path: Path) -> Iterator[Path]:
     """A tmpfs of 1 MiB."""
     require_root("to mount a tmpfs")
     with _mounted(tmp_path / "small-tmpfs", ["-t", "tmpfs", "-o", "size=1m", "tmpfs"]) as path:
+        yield path
+
+
+@pytest.fixture
+def box_tmpfs(tmp_path: Path) -> Iterator[Path]:
+    """A tmpfs with room for all the files of a node."""
+    require_root("to mount a tmpfs")
+    with _mounted(tmp_path / "box", ["-t", "tmpfs", "-o", "size=32m", "tmpfs"]) as path:
         yield path
 
 

@@ -8,12 +8,12 @@ import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 
 import psutil
 import pytest
+from support.bus.serving import serving
 from support.federation import Federation
-from support.paths import SUPPORT
 from support.setup_home import setup_home
 from support.world import WAIT_S, until
 
@@ -21,6 +21,8 @@ from sotbus import aio, sync
 from sotbus.bus import bus as native
 from sotbus.comm.mailbox.reader import count_unread_mail
 from sotbus.errors import Refused
+
+__all__ = ["serving"]
 
 pytestmark = pytest.mark.never_rerun
 
@@ -48,36 +50,6 @@ def open_at(environ, name):
 def client(sites):
     with open_at(sites["desk"].environ(), f"client-{uuid.uuid4().hex}") as bus:
         yield bus
-
-
-class Program:
-    """A running ``support/bus/service.py``. Its output is the requests that it has begun, and its log."""
-
-    def __init__(self, process, path):
-        self.process = process
-        self._path = path
-
-    def lines(self):
-        return self._path.read_text().splitlines()
-
-
-@pytest.fixture
-def serving(tmp_path):
-    @contextmanager
-    def serve(environ, variant, name="stage", launcher=()):
-        path = tmp_path / f"{name}.log"
-        command = [*launcher, sys.executable, "-u", SUPPORT / "bus" / "service.py", variant, name]
-        with path.open("w") as log, subprocess.Popen(command, env=environ, cwd=tmp_path, stdout=log, stderr=log) as run:
-            try:
-                program = Program(run, path)
-                until(program.lines)
-                yield program
-                run.send_signal(signal.SIGINT)
-                run.wait(WAIT_S)
-            finally:
-                run.kill()
-
-    return serve
 
 
 @pytest.mark.parametrize("host", ["desk", pytest.param("rig", marks=pytest.mark.slow)])

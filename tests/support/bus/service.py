@@ -1,9 +1,9 @@
 """A service in each variant of the API: ``service.py VARIANT NAME``. It prints each request that it begins.
 
 The requests are ``echo TEXT``, ``fail TEXT``, ``wait FILE``, and ``ADDRESS TEXT`` to have another service echo it.
-``segfault now``, ``parse OPTION`` and ``subtask OPTION`` end the process.
+``silent TEXT`` returns None. ``segfault now``, ``parse OPTION`` and ``subtask OPTION`` end the process.
 
-``$ON_TERM`` chooses a handler for SIGTERM: ``exit`` or ``cancel``. ``$WORKERS`` is 4 by default.
+``$ON_TERM`` chooses a handler for SIGTERM: ``exit`` or ``cancel``. ``$WORKERS`` is 4 by default. Its topic is ``rig``.
 """
 
 import argparse
@@ -36,7 +36,7 @@ def parse(request):
         ctypes.string_at(0)
     if verb == "parse":
         argparse.ArgumentParser().parse_args([text])
-    return verb, text
+    return verb, None if verb == "silent" else text
 
 
 async def parse_option(option):
@@ -71,11 +71,11 @@ async def serve_async(opening, sleep):
 
 async def serve_trio():
     if ON_TERM != "cancel":
-        await serve_async(sotbus.open_bus(NAME), trio.sleep)
+        await serve_async(sotbus.open_bus(NAME, expertise=["rig"]), trio.sleep)
         return
     with trio.open_signal_receiver(signal.SIGTERM) as signals:
         async with trio.open_nursery() as tasks:
-            tasks.start_soon(serve_async, sotbus.open_bus(NAME), trio.sleep)
+            tasks.start_soon(serve_async, sotbus.open_bus(NAME, expertise=["rig"]), trio.sleep)
             await anext(signals)
             tasks.cancel_scope.cancel()
 
@@ -84,7 +84,7 @@ async def serve_asyncio():
     if ON_TERM == "cancel":
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
     with suppress(asyncio.CancelledError):
-        await serve_async(sotbus.aio.open_bus(NAME), asyncio.sleep)
+        await serve_async(sotbus.aio.open_bus(NAME, expertise=["rig"]), asyncio.sleep)
 
 
 def serve_blocking():
@@ -94,7 +94,7 @@ def serve_blocking():
             time.sleep(0.01)
         return bus.ask(verb, f"echo {text}").text if "@" in verb else text
 
-    with sotbus.sync.open_bus(NAME) as bus:
+    with sotbus.sync.open_bus(NAME, expertise=["rig"]) as bus:
         print("ready")
         bus.serve(handle, WORKERS)
 
