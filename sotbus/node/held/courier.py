@@ -12,20 +12,24 @@ from __future__ import annotations
 
 import math
 import time
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
 
 from sotbus.address import Name, parse
+from sotbus.bus.service_reply import format_invalid, is_invalid
 from sotbus.errors import FilingFailed, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.node.filing.unread_limit import MailboxFull
 from sotbus.node.held import wording
 from sotbus.node.messages.held_table import NO_ATTEMPT, Attempt
+from sotbus.node.messages.lines import new_ulid
 from sotbus.node.messages.receipts import FILED
 from sotbus.node.send.admission import RateLimited
+from sotbus.node.send.held import HoldFull
 from sotbus.node.send.outages import is_unanswered
 from sotbus.node.send.remote import NO_ANSWER
 from sotbus.node.tasks import CRASH_RETRY_S, Step
@@ -247,8 +251,22 @@ class Courier:
             queue.blocked.add(record.address)
             progress.skipped.add(record.address)
             return
+        if is_invalid(error):
+            await self._send_error_instead(letter, error)
         reason = wording.UNKNOWN_RECIPIENT if error.code in NO_RECIPIENT else wording.REFUSED
         await self._returns.give_back(queue, [letter], reason, str(error))
+
+    async def _send_error_instead(self, letter: HeldLetter, refusal: SotbusError) -> None:
+        """Tell the asker that its node has refused the text of a service's reply. The service no longer has it."""
+        new, sent = _rebuild(letter)
+        if message.FROM_SERVICE not in new.fields or "error" in new.fields:
+            return
+        fields = {**new.fields, "error": True}
+        del fields["id"]
+        failure = replace(new, text=format_invalid(refusal), fields=fields, may_hold=True)
+        sent = sent._replace(message_id=new_ulid(time.time(), new.sender.node))
+        with suppress(HoldFull, Refused):
+            await self._held.send(failure, sent, is_repeat=False)
 
     async def _ask(self, letter: HeldLetter) -> bool | None:
         """Ask a message's node whether it has filed it. Return None if no answer came, and False for any other."""
