@@ -117,7 +117,7 @@ class Snapshot:
     ``sotbus ask`` has already printed, and the requests that a service has finished.
 
     At most one block of lines is in memory; the others are read from the file on demand. That is safe because lines
-    never change.
+    never change. A snapshot that was taken with ``one_block`` ends with that block, and ``has_more`` if lines follow.
     """
 
     def __init__(
@@ -134,6 +134,7 @@ class Snapshot:
         self.cursor: Cursor | None = None
         self.marks: Sequence[LineSpan] = ()
         self.inode = 0
+        self.has_more = False
         self._first = first
         self._file = file
         self.total = place.count + (first.count(b"\n") if lines is None else lines)
@@ -244,12 +245,19 @@ def _unfinished(error: OSError) -> SotbusError:
 
 
 def take_snapshot(
-    path: str, cursor: Cursor, hint: Hint | None = None, find_marks: Callable[[int], list[LineSpan]] = lambda _: []
+    path: str,
+    cursor: Cursor,
+    hint: Hint | None = None,
+    find_marks: Callable[[int], list[LineSpan]] = lambda _: [],
+    *,
+    one_block: bool = False,
 ) -> Snapshot:
     """Take a snapshot of the inbox at ``path``, using a single descriptor. A missing file has no lines.
 
     :param hint: see :func:`locate_cursor`.
     :param find_marks: returns the marked lines of the open inbox.
+    :param one_block: take only the first block of lines. Otherwise all are counted, so a reader that works through a
+        backlog in steps would read the whole rest for each step.
 
     *Errors*: OSError where the file is there and cannot be read.
     """
@@ -259,6 +267,20 @@ def take_snapshot(
         return Snapshot(Position(0, 0, cut_back=cursor.count == 1 and bool(cursor.hash)), b"")
     place = locate_cursor(file.fd, cursor, hint)
     marks = find_marks(file.fd)
+    status = os.fstat(file.fd)
+    if one_block:
+        end = end_of_last_line(file.fd, status.st_size)
+        seen = Snapshot(place, next(whole_lines_between(file.fd, place.at, end), b""))
+        seen.has_more = seen.end < end
+    else:
+        seen = _take_all(file, place, marks)
+    seen.inode = status.st_ino
+    seen.marks = marks
+    return seen
+
+
+def _take_all(file: _InboxDescriptor, place: Position, marks: Sequence[LineSpan]) -> Snapshot:
+    """Count the lines from ``place`` to the end of an inbox, and return their snapshot."""
     if marks and marks[-1].end > place.at:  # the lines up to there are counted already
         first = b""
         at = end = marks[-1].end
@@ -272,13 +294,10 @@ def take_snapshot(
         at += len(block)
     first = first[: first.rfind(b"\n") + 1]
     if end == place.at + len(first):
-        seen = Snapshot(place, first)
-    else:
-        seen = Snapshot(place, first, file, lines)
-        seen.end = end
-        seen.last_start, seen.last = line_before(file.fd, end)
-    seen.inode = os.fstat(file.fd).st_ino
-    seen.marks = marks
+        return Snapshot(place, first)
+    seen = Snapshot(place, first, file, lines)
+    seen.end = end
+    seen.last_start, seen.last = line_before(file.fd, end)
     return seen
 
 
@@ -306,17 +325,17 @@ class UnlockedMailbox:
     def __exit__(self, *_: object) -> None:
         self._marks.__exit__()
 
-    def unread(self) -> Snapshot:
-        """Take a snapshot of the lines after the cursor."""
+    def unread(self, *, one_block: bool = False) -> Snapshot:
+        """Take a snapshot of the lines after the cursor; see :func:`take_snapshot`."""
         hint = cursor.read_hint(self._folder, self._key)
-        seen = take_snapshot(self._folder.inbox(self._key), self.read_to, hint, self.find_marks)
+        seen = take_snapshot(self._folder.inbox(self._key), self.read_to, hint, self.find_marks, one_block=one_block)
         seen.cursor = self.read_to
         return seen
 
-    def after(self, line: Hint) -> Snapshot:
+    def after(self, line: Hint, *, one_block: bool = False) -> Snapshot:
         """Take a snapshot of the lines after an unread one. It begins elsewhere if that line has changed."""
         position = cursor.Cursor(line.count, line.hash, "")
-        return take_snapshot(self._folder.inbox(self._key), position, line, self.find_marks)
+        return take_snapshot(self._folder.inbox(self._key), position, line, self.find_marks, one_block=one_block)
 
     def locate(self, fd: int) -> Position:
         """Find the cursor's position in the open mailbox."""
@@ -422,11 +441,17 @@ def _unreadable(handle: str, error: OSError) -> FolderError:
 
 
 def look_at(
-    client: Context, handle: str, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None
+    client: Context,
+    handle: str,
+    warn: Callable[[str], None],
+    *,
+    waits: bool = True,
+    after: Hint | None = None,
+    one_block: bool = False,
 ) -> Snapshot:
     """Return a snapshot of a mailbox's unread lines, which are those after its read cursor.
 
-    See :class:`ReadLock` for ``warn``, ``waits`` and the errors.
+    See :class:`ReadLock` for ``warn``, ``waits`` and the errors, and :func:`take_snapshot` for ``one_block``.
 
     :param after: the location of an unread line. The snapshot then begins after that line, unless the line is gone or
         has been read meanwhile. Do not pass a snapshot taken with ``after`` to :func:`advance`.
@@ -437,10 +462,10 @@ def look_at(
         with UnlockedMailbox(folder, handle) as mailbox:
             before = mailbox.read_to
             if after is not None and not before.stamp and (before.count or 0) < after.count:
-                seen = mailbox.after(after)
+                seen = mailbox.after(after, one_block=one_block)
                 if seen.offset == after.count and not seen.cut_back:
                     return seen
-            seen = mailbox.unread()
+            seen = mailbox.unread(one_block=one_block)
     if seen.cut_back:
         client.notify(f"note: the last line read from @{handle}'s inbox was cut back; reading from the line before it")
     return seen
