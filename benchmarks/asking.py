@@ -19,7 +19,8 @@ from benchmarks.awaited import awaited_in_blocks
 from benchmarks.harness import RegressionLimit, at_most, in_blocks, ms, ratio, running, sized, until
 from benchmarks.node_place import NodePlace
 
-ROUNDS = sized(600, 2)
+ROUNDS = sized(280, 2)
+"""Number of questions, and of sends. Together they stay within the default rate limit."""
 COMMANDS = sized(30, 1)
 PYTHON_LIMIT = RegressionLimit(5.5)
 COMMAND_TARGET = 4.0
@@ -40,7 +41,6 @@ trio.run(main)
 def responder(base: Path) -> Iterator[tuple[NodePlace, list[int]]]:
     """Run a node and a program, ``echo``, that reads all its mail and replies to questions; yields their pids too."""
     place = NodePlace(base, "vm")
-    place.configure("vm")
     with place.running() as node, running([sys.executable, "-c", RESPONDER], base / "log", env=place.environ) as echo:
         until(lambda: "echo" in place.sotbus("recipients"), "the responder")
         yield place, [node, echo.pid]

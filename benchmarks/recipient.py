@@ -16,7 +16,10 @@ from benchmarks import brokers
 from benchmarks.crowd import crowd, report_status
 from benchmarks.harness import at_most, cpu_s, sized, until, until_idle
 from benchmarks.node_place import NodePlace, must, sending
-from benchmarks.round_trip import BASELINE, install_baseline
+from benchmarks.round_trip import install_baseline
+
+BASELINE = "a83383a"
+"""The release from whose CPU time ``NOTE_TARGET`` was set."""
 
 CLIENTS = 64
 BLOCKS = sized(8, 1)
@@ -80,7 +83,7 @@ def _is_noted(data: bytes) -> bool:
 def notes(base: Path) -> None:
     """Measure the node's CPU time for a send with its note, from 64 clients. The nodes take turns, block by block."""
     pythons = {THIS_TREE: sys.executable}
-    if python := install_baseline(base):
+    if python := install_baseline(BASELINE, base):
         pythons[BASELINE] = python
     with ExitStack() as stack:
         sides = {name: NotedSends(stack, NodePlace(base, name, python)) for name, python in pythons.items()}

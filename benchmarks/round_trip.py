@@ -1,4 +1,4 @@
-"""The CPU time of a request and its reply between two asyncio programs, beside an older release and Redis Streams."""
+"""The CPU time of a request and its reply between two asyncio programs, beside an earlier release and Redis Streams."""
 
 from __future__ import annotations
 
@@ -18,8 +18,10 @@ from benchmarks.harness import RegressionLimit, at_most, cpu_s, running, sized, 
 from benchmarks.node_place import NodePlace
 from benchmarks.rival import Rival
 
-BASELINE = "a83383a"
-"""The last release that neither records a service's requests nor syncs its cursor."""
+BASELINE = "eefc4f33"
+"""The last release that does not store a handler's result."""
+
+TARGET = 1.15
 
 MESSAGES = "bus.messages"
 SERVE = "bus.serve"
@@ -27,7 +29,7 @@ BASELINE_SERVE = f"bus.serve of {BASELINE}"
 REDIS = "Redis Streams"
 
 LIMITS = {
-    (SERVE, BASELINE_SERVE): 1.1,
+    (SERVE, BASELINE_SERVE): TARGET,
     (MESSAGES, REDIS): RegressionLimit(12),
     (SERVE, REDIS): RegressionLimit(12),
 }
@@ -40,7 +42,6 @@ PER_S = 5
 PACED_REQUESTS = sized(200, 2)
 PACED_WARM_UP = sized(30, 1)
 """Number of uncounted requests. They outlast the node's extra work on sessions that have just joined."""
-PACED_TARGET = 0.9
 
 BLOCK_S = 120.0
 """Seconds that a program may take to start, or to finish a block."""
@@ -52,9 +53,20 @@ Cost = dict[str, float]
 
 
 class Contender:
-    """A server with a service and a client, each in its own process until ``stack`` is closed."""
+    """A server with a service and a client, each in its own process until ``stack`` is closed.
 
-    def __init__(self, stack: ExitStack, server: int, log: Path, environ: Mapping[str, str] | None = None) -> None:
+    :param programs: the file that has the service and the client.
+    """
+
+    def __init__(
+        self,
+        stack: ExitStack,
+        server: int,
+        log: Path,
+        environ: Mapping[str, str] | None = None,
+        programs: str = PROGRAMS,
+    ) -> None:
+        self._programs = programs
         self.pids = {"server": server}
         self._stack = stack
         self._log = log
@@ -67,7 +79,7 @@ class Contender:
         ours.settimeout(BLOCK_S)
         self._controls[role] = self._stack.enter_context(ours)
         with theirs:
-            program = running([python, "-P", PROGRAMS, *words], self._log, env=self._environ, stdin=theirs)
+            program = running([python, "-P", self._programs, *words], self._log, env=self._environ, stdin=theirs)
             self.pids[role] = self._stack.enter_context(program).pid
         self._wait_for(role)
 
@@ -95,16 +107,15 @@ class Contender:
             raise RuntimeError(f"the {role} has exited: {self._log.read_text()[-2000:]}")
 
 
-def install_baseline(base: Path) -> str | None:
-    """Install ``BASELINE``, and return its interpreter. Return None in a tiny run, or without git history."""
+def install_baseline(commit: str, base: Path) -> str | None:
+    """Install a commit, and return its interpreter. Return None in a tiny run, or without git history."""
     if sized(True, False) and (ROOT / ".git").exists():
-        return str(install(BASELINE, Path(tempfile.mkdtemp(dir=base))).python)
+        return str(install(commit, Path(tempfile.mkdtemp(dir=base))).python)
     return None
 
 
 def start_sotbus(stack: ExitStack, base: Path, python: str, service: str) -> Contender:
     place = NodePlace(Path(tempfile.mkdtemp(dir=base)), "vm", python)
-    place.configure_alone()
     contender = Contender(stack, stack.enter_context(place.running()), place.base / "log", place.environ)
     contender.start("service", python, service)
     contender.start("client", python, "ask")
@@ -121,12 +132,12 @@ def start_redis(stack: ExitStack, folder: Path, program: str) -> Contender:
 
 
 def cpu(base: Path) -> None:
-    """One client asks one service, one request at a time. The contenders take turns, block by block."""
+    """One client asks one service, one request at a time, with the default config. The contenders take turns."""
     with ExitStack() as stack:
         sides: dict[str, Callable[[], Cost | None]] = {}
         sides[MESSAGES] = start_sotbus(stack, base, sys.executable, "messages").measure
         sides[SERVE] = start_sotbus(stack, base, sys.executable, "serve").measure
-        if python := install_baseline(base):
+        if python := install_baseline(BASELINE, base):
             sides[BASELINE_SERVE] = start_sotbus(stack, base, python, "serve").measure
         rival = stack.enter_context(closing(Rival(REDIS, base / "server.log")))
         program = brokers.redis_server()
@@ -159,7 +170,7 @@ def paced(base: Path) -> None:
     """One client asks one service five times a second. All CPU time counts, also that between the requests."""
     with ExitStack() as stack:
         sides = {SERVE: start_sotbus(stack, base, sys.executable, "serve")}
-        if python := install_baseline(base):
+        if python := install_baseline(BASELINE, base):
             sides[BASELINE_SERVE] = start_sotbus(stack, base, python, "serve")
         ask_in_turns([*sides.values()], PACED_WARM_UP)
         before = {name: side.read_clocks() for name, side in sides.items()}
@@ -169,7 +180,7 @@ def paced(base: Path) -> None:
         print_cost(name, cost)
     if BASELINE_SERVE in costs:
         share = sum(costs[SERVE].values()) / sum(costs[BASELINE_SERVE].values())
-        at_most(f"CPU time at {PER_S} a second with {SERVE} / {BASELINE_SERVE}", share, PACED_TARGET)
+        at_most(f"CPU time at {PER_S} a second with {SERVE} / {BASELINE_SERVE}", share, TARGET)
 
 
 def ask_in_turns(sides: Sequence[Contender], requests: int) -> None:

@@ -21,7 +21,8 @@ from support.world import until
 
 PROGRAMS = Path(__file__).with_name("service_programs.py")
 CLIENTS = [f"client{number}" for number in range(5)]
-CONFIG = "[limits]\nsender_per_min = 1000000\npeer_per_min = 1000000\n[mail]\nmax_unread = 50\n"
+CONFIG = "[limits]\npeer_per_min = 1000000\n[mail]\nmax_unread = 50\n"
+"""A link's own limit would allow only 100 questions a second."""
 
 PARTS = 5
 """Times and memory are reported for so many parts of the run."""
