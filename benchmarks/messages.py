@@ -16,6 +16,7 @@ from benchmarks.aging import Sender, unlimited_place
 from benchmarks.harness import RegressionLimit, at_most, in_blocks, ms, ratio, sized, timed, until_idle
 from benchmarks.node_place import NodePlace
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail
+from sotbus.node.messages.fates import Fates
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.messages import MessageQueries
 from sotbus.node.messages.mutes import MuteLists
@@ -75,7 +76,9 @@ def receipts(base: Path) -> None:
     rows = ((own, "instance", "u", number, 0, own, re, "v", "n", "", "2026", "", "", "") for number, own, re in named)
     with index._transaction() as database:
         database.executemany(f"INSERT INTO messages VALUES ({', '.join('?' * 14)})", rows)
-    messages = MessageQueries(Receipts(index, store, MuteLists(store, time.time), time.time, "n"))
+    messages = MessageQueries(
+        Receipts(index, store, MuteLists(store, time.time), time.time, "n"), Fates(index, lambda _: True)
+    )
     sender = claimed("v", "n")
     times = [timed(partial(messages.facts, sender, _id(1 + number * 997 % RECORDS))) for number in range(ROUNDS)]
     receipt = messages.facts(sender, _id(1))

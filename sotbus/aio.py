@@ -132,13 +132,15 @@ class Bus:
         text: str,
         wait_s: float = math.inf,
         *,
+        id: str | None = None,
         key: str | None = None,
         expires_s: float | None = None,
         hold: bool = True,
     ) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
         ask = Ask()
-        fetch = partial(self._bus._fetch_reply, ask, address, text, wait_s, key=key, expires_s=expires_s, hold=hold)
+        request = native.build_question(address, text, wait_s, id, key, expires_s)
+        fetch = partial(self._bus._fetch_reply, ask, request, hold)
         try:
             reply = await self._call(fetch)
         except BaseException:

@@ -110,12 +110,14 @@ class Bus:
         text: str,
         wait_s: float = math.inf,
         *,
+        id: str | None = None,
         key: str | None = None,
         expires_s: float | None = None,
         hold: bool = True,
     ) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
-        reply = self._call(partial(self._bus.ask, address, text, wait_s, key=key, expires_s=expires_s, hold=hold))
+        ask = partial(self._bus.ask, address, text, wait_s, id=id, key=key, expires_s=expires_s, hold=hold)
+        reply = self._call(ask)
         return None if reply is None else self._own(reply)
 
     def gather(

@@ -38,6 +38,7 @@ class Asks:
     def __init__(self) -> None:
         self._open: set[Ask] = set()
         self._returned: deque[str] = deque(maxlen=RETURNED_KEPT)
+        self._repeats: deque[tuple[str | None, str]] = deque(maxlen=RETURNED_KEPT)
         self._changed = trio.lowlevel.ParkingLot()
 
     def begin(self, ask: Ask) -> None:
@@ -51,10 +52,16 @@ class Asks:
             self._returned.appendleft(reply.id)
         self._changed.unpark_all()
 
-    def note_sent(self, ask: Ask, question_id: str) -> None:
-        """Record the ID that the node has given a call's only question."""
+    def note_sent(self, ask: Ask, question_id: str, chosen_id: str | None) -> None:
+        """Record the ID of a call's only question. It differs from the caller's choice if a key made it a repeat."""
+        if chosen_id not in (None, question_id):
+            self._repeats.appendleft((chosen_id, question_id))
         ask.question_ids.add(question_id)
         self.note_all_sent(ask)
+
+    def first_id(self, message_id: str) -> str:
+        """Return the ID of the question that a recent call with this ID has repeated, or else ``message_id``."""
+        return next((first for chosen, first in self._repeats if chosen == message_id), message_id)
 
     def note_all_sent(self, ask: Ask) -> None:
         ask.is_sending = False

@@ -18,6 +18,7 @@ from sotbus.comm.mailbox.blocks import Signature, read_signature
 from sotbus.comm.mailbox.cursor import Cursor, Hint
 from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
 from sotbus.comm.mailbox.state_folder import find_state_folder
+from sotbus.comm.mailbox.withdrawals import Withdrawals
 from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.session import service_mark
 from sotbus.comm.session.mail import own_mailboxes, read_claim
@@ -173,6 +174,7 @@ class MailboxReader:
         self.key = mailbox.key
         self.owner = owner
         self._mailbox = mailbox
+        self._withdrawals = Withdrawals(mailbox.client.folder, mailbox.key)
         self.queue: deque[Part] = deque()
         self.shown: Part | None = None
         self._has_advanced = False  # only the first move looks for the temp files of killed readers
@@ -192,8 +194,12 @@ class MailboxReader:
         *Errors*: NotJoined, InboxBusy, SotbusError.
         """
         seen = self.look()
-        found = (_message_in(line, self.key, was_shown) for line, was_shown in seen.flagged_lines())
-        return seen, [mail for mail in found if mail is not None]
+        found = []
+        for number, (line, was_shown) in enumerate(seen.flagged_lines(), start=seen.offset + 1):
+            mail = _message_in(line, self.key, was_shown)
+            if mail is not None and self._withdrawals.may_hand_out(mail.raw, number):
+                found.append(mail)
+        return seen, found
 
     def advance(self, seen: Snapshot) -> None:
         """Mark the mailbox lines in ``seen`` as read, by moving the stored read position past them.
@@ -215,6 +221,13 @@ class MailboxReader:
         *Errors*: as :meth:`read` and :meth:`advance`; the next step begins where this one failed.
         """
         self.confirm()
+        self._refill()
+        while self.queue and not self._withdrawals.may_hand_out(self.queue[0].message.raw, self.queue[0].seen.total):
+            self.advance(self.queue[0].seen)
+            self.queue.popleft()
+            self._refill()
+
+    def _refill(self) -> None:
         if self.queue:
             return
         self._check_owner()

@@ -44,7 +44,7 @@ from sotbus.bus.values import (
 )
 from sotbus.client.fan_out import gather_replies, send_copies
 from sotbus.client.kept import KeptConnections, ReplyWaits
-from sotbus.client.waiting import no_reply_note
+from sotbus.client.waiting import Awaited, no_reply_note
 from sotbus.comm.session import join as membership
 from sotbus.comm.session import register
 from sotbus.comm.session.anonymous import default_name
@@ -90,6 +90,8 @@ HEARTBEAT_S = 120.0
 
 This is well within the 600 s after which a handle counts as stale.
 """
+
+SHORTEST_WAIT_S = 0.001
 
 NOT_TRIO = "sotbus.open_bus needs trio; use sotbus.aio.open_bus with asyncio, or sotbus.sync.open_bus without either"
 
@@ -209,6 +211,22 @@ def _request(
         raise TypeError(f"quiet is {type(quiet).__name__}; expected bool; nothing was sent")
     expires_s, expect_s = _whole_seconds("expires_s", expires_s), _whole_seconds("expect_s", expect_s)
     return SendRequest(to, text, id, key, expires_s=expires_s, quiet=quiet, expect_s=expect_s)
+
+
+def build_question(
+    address: str, text: str, wait_s: float, id: str | None, key: str | None, expires_s: float | None
+) -> SendRequest:
+    """Validate the arguments of :meth:`Bus.ask` and build its request. *Errors*: TypeError, ValueError."""
+    _check_texts(address=address)
+    _check_wait(wait_s)
+    request = _request(address, text, id, key, expires_s, False, None)
+    request.wait_s = _question_s(wait_s)
+    return request
+
+
+def _question_s(wait_s: float) -> float:
+    """Convert the time of a wait for the node, to which 0 means that the message is no question."""
+    return float(min(max(wait_s, SHORTEST_WAIT_S), MAX_WHOLE_S))
 
 
 def _whole_seconds(name: str, length_s: float | None) -> int:
@@ -373,6 +391,7 @@ class Bus(Replier):
         text: str,
         wait_s: float = math.inf,
         *,
+        id: str | None = None,
         key: str | None = None,
         expires_s: float | None = None,
         hold: bool = True,
@@ -383,40 +402,41 @@ class Bus(Replier):
         ``unread`` false. The reply no longer wakes the session or counts as unread. If no link can carry a reply, this
         logs a warning and returns None at once.
 
-        :param key: as for :meth:`send`. A repeat sends nothing, and returns the reply to the first call's message.
-        :param expires_s: as for :meth:`send`; :meth:`serve` skips an expired request. Without it, the request may still
-            be carried out long after ``wait_s``.
+        A service does not begin the request after the wait has ended. After a timeout, :meth:`receipt` says whether it
+        ``will not run`` or ``may have begun``. A question to anybody else stays, and its reply arrives as mail.
+
+        :param id: the message's ID, for :meth:`receipt`. A repeat sends nothing.
+        :param key: as for :meth:`send`. A repeat returns the reply to the first call's message, or sends a new one if
+            that will not run.
+        :param expires_s: let a service begin the request for this many seconds instead, however long the wait is.
         :param hold: as for :meth:`send`. The wait goes on while the message is held.
 
         *Errors*: as :meth:`send`. An error during the wait says that the message was sent, and has ``outcome_unknown``.
         The exception is Refused with the code ``returned``, which says that a held message was returned.
-        *Cancellation*: a message that was sent stays sent, and its reply arrives in the mailbox.
+        *Cancellation*: ends the wait as a timeout does, which takes at most 5 s.
         """
         ask = Ask()
-        reply = await self._fetch_reply(ask, address, text, wait_s, key=key, expires_s=expires_s, hold=hold)
+        reply = await self._fetch_reply(ask, build_question(address, text, wait_s, id, key, expires_s), hold)
         if reply is None:
             return None
         await self._accept_reply(ask, reply)
         return replace(reply, bus=self)
 
-    async def _fetch_reply(
-        self, ask: Ask, address: str, text: str, wait_s: float, *, key: str | None, expires_s: float | None, hold: bool
-    ) -> Message | None:
+    async def _fetch_reply(self, ask: Ask, request: SendRequest, hold: bool) -> Message | None:
         """Send a question and wait for its reply. If there is one, the caller must accept it or end ``ask``."""
         self._check_open()
-        _check_texts(address=address, text=text, key="" if key is None else key)
-        _check_wait(wait_s)
-        request = SendRequest(address, text, key=key, expires_s=_whole_seconds("expires_s", expires_s))
-        request.wait_s = float(min(wait_s, MAX_WHOLE_S))
         reply = None
         self._asks.begin(ask)
         try:
             sent = await self._submit(request, hold)
-            self._asks.note_sent(ask, sent.id)
-            if note := no_reply_note(sent, is_anonymous=not self.handle):
+            self._asks.note_sent(ask, sent.id, request.id)
+            note = no_reply_note(sent, is_anonymous=not self.handle)
+            if note:
                 self._reading.notify(note)
-            elif line := await self._replies.first(sent.id, wait_s, sender=self._script):
-                reply = parse_message(line.encode(), "")
+            awaited = Awaited(sent.id, sender=self._script, expires_s=request.expires_s)
+            answer = await self._replies.first(awaited, 0 if note else request.wait_s)
+            if answer.line:
+                reply = parse_message(answer.line.encode(), "")
         finally:
             if reply is None:
                 self._asks.end(ask)
@@ -489,7 +509,7 @@ class Bus(Replier):
         """
         _check_wait(wait_s)
         options = _request("", text, None, key, expires_s, False, None)
-        options.wait_s = float(min(wait_s, MAX_WHOLE_S))
+        options.wait_s = _question_s(wait_s)
         request = self._request_for_many(topic, node, colleagues, options, hold)
         ts = stamp(self._reading.clock())
         outcomes: Outcomes = []
@@ -561,7 +581,7 @@ class Bus(Replier):
     async def receipt(self, message_id: str) -> MessageReceipt:
         """Return the state of a message that this session has sent or received. *Errors*: NeedsNode; Refused."""
         self._check_open()
-        found = await self._kept.call(MessageRequest(message_id, self._script))
+        found = await self._kept.call(MessageRequest(self._asks.first_id(message_id), self._script))
         facts = tuple((fact.state, fact.at, fact.by) for fact in found.facts)
         return MessageReceipt(found.id, found.state, found.address, facts)
 

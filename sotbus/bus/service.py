@@ -17,22 +17,24 @@ import os
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import trio
 
 from sotbus.bus.mail import find_oldest
 from sotbus.bus.service_exit import is_death
 from sotbus.bus.service_progress import Progress, Stretch, name_result
-from sotbus.bus.service_reader import NO_MESSAGE
+from sotbus.bus.service_reader import NO_MESSAGE, Ending
 from sotbus.bus.service_reply import Reply, check_reply, describe, format_failure, format_invalid, make_result
 from sotbus.bus.service_sender import AT_ONCE_S, ReplySender
 from sotbus.bus.values import kind_to_skip
+from sotbus.client.questions import NOT_RUN
 from sotbus.comm.session.mail import merged
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import quoted
-from sotbus.wire.message import is_question, to_valid_unicode
+from sotbus.wire.deadline import read_deadline
+from sotbus.wire.message import expiry, is_question, to_valid_unicode
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -47,12 +49,16 @@ if TYPE_CHECKING:
 
     Handler = Callable[[Message], Awaitable[str | None]]
 
+T = TypeVar("T")
+
 MAX_DEATHS = 3
 """Number of deaths at which a request must have been the only one running, before it is given up."""
 
 GIVEN_UP = f"error: the service died {MAX_DEATHS} times while it handled this request"
 
-INTERRUPTED = "error: the service stopped during this request, which expired before it could run again"
+INTERRUPTED = "error: the service stopped during this request, whose time ended before it could run again"
+
+FORGOTTEN = "error: the request's time has ended; it may have begun before the service's box restarted"
 
 DISK_RETRY_S = 1.0
 """Seconds between attempts to use a mailbox that is locked, or whose disk is full or does not respond."""
@@ -88,13 +94,18 @@ def log_exit(request: Message) -> None:
 
 
 class _Begun(NamedTuple):
-    """An unfinished request, and its place in its mailbox's progress. ``is_resumed``: an earlier run has begun it."""
+    """An unfinished request, and its place in its mailbox's progress.
+
+    :param is_resumed: an earlier run has begun it.
+    :param ending: set if its time had ended before its turn, so that it gets only an error reply.
+    """
 
     request: Message
     stretch: Stretch
     progress: Progress
     reader: ServiceReader
     is_resumed: bool = False
+    ending: Ending | None = None
 
 
 class Service:
@@ -253,13 +264,16 @@ class Service:
             progress.skip(part.seen)
             return
         await self._free_workers.acquire()
-        if message.expired:  # checked last, since it may expire while it waits for a worker
+        ending = None
+        if _has_lapsed(message):  # it must not be recorded, or the next run could take it for an interrupted one
+            ending = await self._check_time(message, reader, is_resumed=False)
+        if ending is not None and not _choose_error(message, ending):
             self._free_workers.release()
-            _log_skipped("an expired request", message)
+            _log_ended(message)
             progress.skip(part.seen)
             return
         stretch = progress.add(message, part.seen)
-        self._start_work(_Begun(message, stretch, progress, reader))
+        self._start_work(_Begun(message, stretch, progress, reader, ending=ending))
 
     def _start_work(self, begun: _Begun) -> trio.Event:
         """Give a request to a worker that the caller has acquired. Return an event that is set when it is finished."""
@@ -301,21 +315,34 @@ class Service:
             await _keep_trying(self._save)
 
     async def _handle(self, begun: _Begun) -> None:
-        """Run the handler unless the request is given up or has expired, and set the reply to send, if any."""
+        """Run the handler unless the request is given up or has ended, and set the reply to send, if any."""
         request = begun.request
         await trio.lowlevel.checkpoint_if_cancelled()
         if begun.stretch.step.deaths >= MAX_DEATHS:
             log.error("gave up %s, which has ended the service %d times", describe(request), MAX_DEATHS)
-            self._give_up(begun, GIVEN_UP, is_awaited=is_question(request.raw) and not request.expired)
+            has_ended = await self._check_time(request, begun.reader, is_resumed=True)
+            self._give_up(begun, GIVEN_UP, is_awaited=is_question(request.raw) and not has_ended)
             return
-        if begun.is_resumed and request.expired:
-            _log_skipped("an expired request", request)
+        ending = begun.ending
+        if ending is None:
+            begun.progress.set_running(begun.stretch, is_running=True)
+            await _keep_trying(self._save)
+            ending = await self._check_time(request, begun.reader, is_resumed=begun.is_resumed)
+        if ending is None:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            await self._call(begun)
+            return
+        _log_ended(request)
+        if ending is Ending.INTERRUPTED:
             self._give_up(begun, INTERRUPTED, is_awaited=False)
-            return
-        begun.progress.set_running(begun.stretch, is_running=True)
-        await _keep_trying(self._save)
-        await trio.lowlevel.checkpoint_if_cancelled()
-        await self._call(begun)
+        elif error := _choose_error(request, ending):
+            self._answer(begun, make_result(request, error, error=True))
+
+    async def _check_time(self, request: Message, reader: ServiceReader, *, is_resumed: bool) -> Ending | None:
+        if read_deadline(request.raw) is None and not request.expired:
+            return None
+        check = partial(reader.check_time, request, is_resumed=is_resumed)
+        return await _keep_trying(partial(self._disk.run, check))
 
     async def _call(self, begun: _Begun) -> None:
         request = begun.request
@@ -446,13 +473,12 @@ def _log_suspect(begun: _Begun) -> None:
     log.warning("the service died during %s (%s): %s", describe(request), count, quoted(request.text))
 
 
-async def _keep_trying(step: Callable[[], Awaitable[None]]) -> None:
+async def _keep_trying(step: Callable[[], Awaitable[T]]) -> T:
     """Repeat a step on the mailboxes until it succeeds, and log its first failure. *Errors*: NotJoined."""
     is_logged = False
     while True:
         try:
-            await step()
-            return
+            return await step()
         except NotJoined:
             raise
         except (SotbusError, OSError) as error:
@@ -460,6 +486,26 @@ async def _keep_trying(step: Callable[[], Awaitable[None]]) -> None:
                 log.warning("the service is waiting for its mailbox: %s", error)
             is_logged = True
         await trio.sleep(DISK_RETRY_S)
+
+
+def _has_lapsed(request: Message) -> bool:
+    """Guess without I/O whether a request's time has run out."""
+    deadline = read_deadline(request.raw)
+    return request.expired if deadline is None else deadline.left_s() <= 0
+
+
+def _choose_error(request: Message, ending: Ending) -> str:
+    """Return the reply to a request that has ended before this run began it, or ``""`` if nobody needs one."""
+    if not is_question(request.raw):
+        return ""
+    if ending is Ending.UNKNOWN:
+        return FORGOTTEN
+    is_awaited = bool(expiry(request.raw))  # without an expiry, the asker's wait has ended too
+    return NOT_RUN if is_awaited and ending is Ending.NOT_BEGUN else ""
+
+
+def _log_ended(request: Message) -> None:
+    _log_skipped("an expired request" if expiry(request.raw) else "a withdrawn question", request)
 
 
 def _log_skipped(kind: str, message: Message) -> None:

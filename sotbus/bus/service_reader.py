@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+from enum import Enum
 from typing import TYPE_CHECKING
 
 from sotbus.bus.blocking import MailboxReader, Part, parts
@@ -15,6 +16,7 @@ from sotbus.comm.mailbox import served
 from sotbus.comm.mailbox.blocks import blocks_between, line_before, read_signature
 from sotbus.comm.mailbox.reader import Position, Snapshot, UnlockedMailbox, locked_for_reading
 from sotbus.comm.mailbox.results import ResultFolder
+from sotbus.comm.mailbox.withdrawals import may_be_forgotten
 from sotbus.errors import NotJoined
 
 if TYPE_CHECKING:
@@ -26,6 +28,15 @@ if TYPE_CHECKING:
 
 NO_MESSAGE = Message(sender="", to="", repo="", text="", ts="", unread=False, raw={})
 """The stand-in for lines that hold no message. A service must account for every line, or its record has a gap."""
+
+
+class Ending(Enum):
+    """The state in which a service finds a request whose time has ended."""
+
+    SETTLED = "the node has already declared that it will not run"
+    NOT_BEGUN = "it has never begun"
+    INTERRUPTED = "an earlier run has begun it"
+    UNKNOWN = "the machine has restarted since it was filed"
 
 
 class ServiceReader(MailboxReader):
@@ -107,6 +118,22 @@ class ServiceReader(MailboxReader):
             self._last_queued = head.hint
         self.has_more = head.end < seen.end
         self._note_read(now, head)
+
+    def check_time(self, request: Message, *, is_resumed: bool) -> Ending | None:
+        """Return how a request has ended, or None. It may begin only if it was recorded as running before this call.
+
+        :param is_resumed: an earlier run may have begun it.
+        """
+        if not self._withdrawals.has_ended(request.raw):
+            return None
+        if request.id and self._withdrawals.is_not_run(request.raw):
+            return Ending.SETTLED
+        if is_resumed:
+            return Ending.INTERRUPTED
+        if may_be_forgotten(request.raw):
+            return Ending.UNKNOWN
+        self._withdrawals.skip(request.raw)
+        return Ending.NOT_BEGUN
 
     def save(self, steps: Sequence[served.Step], finished: Snapshot | None, replies: Collection[Reply]) -> None:
         """Record these steps, if there are any, and then move the cursor past what is ``finished``.

@@ -10,12 +10,14 @@ from sotbus.cli.conversations import format_lines, print_body, whole_text
 from sotbus.cli.send import Results, choose_sender, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
+from sotbus.client.questions import describe_fate
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError, TooLarge
 from sotbus.machine.pinned_code import pin_code
+from sotbus.text import duration
 from sotbus.times import MAX_WHOLE_S
-from sotbus.wire.message import shown_text
+from sotbus.wire.message import parse, shown_text
 from sotbus.wire.operations import MUTUAL_ASK
 from sotbus.wire.results import HELD
 
@@ -24,7 +26,16 @@ if TYPE_CHECKING:
     from argparse import Namespace
 
     from sotbus.comm.session.client import Client
-    from sotbus.wire.results import SendResult
+    from sotbus.wire.results import Receipt, SendResult
+
+
+class Unanswered(Refused):
+    """The end of a wait without a reply. ``state`` is that of the question's receipt."""
+
+    def __init__(self, text: str, code: str, receipt: Receipt | None) -> None:
+        super().__init__(text, code)
+        self.exit_status = EX_TRY_AGAIN
+        self.state = receipt.state if receipt else "unknown"
 
 
 class Notes:
@@ -65,13 +76,14 @@ def run_ask(given: Namespace) -> int:
         notes.flush()
         output.report(error)
         if given.json:
-            output.json_error(error, id=sent.id)
+            more = {"state": error.state} if isinstance(error, Unanswered) else {}
+            output.json_error(error, id=sent.id, **more)
         return error.exit_status
     if given.body:
         status = print_text(client, given, line)
         may_be_shortened = False
     else:
-        status = 0
+        status = reply_status(line)
         may_be_shortened = _print_message(client, given, line)
     output.flush()
     has_mailbox = given.sender is None
@@ -109,27 +121,41 @@ def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Not
 def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: float) -> str:
     """Return the first reply as a stored line, or ``""`` if it was pruned. *Errors*: SotbusError."""
     is_anonymous = given.sender is not None
-    if note := waiting.no_reply_note(sent, is_anonymous=is_anonymous):
-        raise _try_again(Refused(note, "no_reply"))
+    note = waiting.no_reply_note(sent, is_anonymous=is_anonymous)
     watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
     pin_code()
+    node = make_node_client(client)
+    awaited = waiting.Awaited(
+        sent.id, yields=is_agent(client, given), sender=given.sender, expires_s=given.expires or 0
+    )
     try:
-        line = waiting.reply_to(make_node_client(client), sent.id, wait_s, is_agent(client, given), given.sender)
+        answer = waiting.reply_to(node, awaited, 0 if note else wait_s)
+    except KeyboardInterrupt:
+        if fate := describe_fate(waiting.withdraw(node, awaited)):
+            output.err(output.shown(f"Stopped waiting for {given.targets[0]}. {fate}"))
+        raise
     except SotbusError as error:
         if error.code == MUTUAL_ASK:
-            _try_again(error)
+            error.exit_status = EX_TRY_AGAIN
         raise
-    if line is not None:
-        return line
-    if is_anonymous:
-        raise _try_again(Refused(f"no reply yet to {sent.id}; {waiting.LATER_IN_FEED}", "timeout"))
-    raise _try_again(Refused(f"no reply yet; run 'sotbus message {sent.id}' to check its status", "timeout"))
+    if answer.line is not None:
+        return answer.line
+    fate = describe_fate(answer.receipt)
+    if note:
+        raise Unanswered(f"{note}. {fate}" if fate else note, "no_reply", answer.receipt)
+    if fate:
+        why = f"No answer from {given.targets[0]} after {duration(wait_s)}. {fate}"
+    elif is_anonymous:
+        why = f"no reply yet to {sent.id}; {waiting.LATER_IN_FEED}"
+    else:
+        why = f"no reply yet; run 'sotbus message {sent.id}' to check its status"
+    raise Unanswered(why, "timeout", answer.receipt)
 
 
-def _try_again(error: SotbusError) -> SotbusError:
-    """Give an error the exit status which says that the question is delivered, but has no reply."""
-    error.exit_status = EX_TRY_AGAIN
-    return error
+def reply_status(line: str) -> int:
+    """Return the exit status for a reply, given as a stored line."""
+    fields = (parse(line.encode()) or {}).get("sotbus", {})
+    return EX_FAILED if fields.get("error") is True else 0
 
 
 def is_agent(client: Client, given: Namespace) -> bool:

@@ -774,7 +774,8 @@ def _recipients(parser: Parser) -> None:
 @command(EVERYDAY, "ask", "send a message and wait for the reply")
 def _ask(parser: Parser) -> None:
     parser.describe(
-        "Send a message, wait for the first reply, and print it. A reply that arrives after the timeout is delivered "
+        "Send a message, wait for the first reply, and print it. A service does not begin a request after its wait "
+        "has ended or was interrupted. A reply that arrives after the timeout is delivered "
         "as ordinary mail. In a coding agent's session, it also stops waiting if the recipient is waiting for that "
         "agent's reply; 'sotbus send --expect' does not wait at all. A script can ask without joining, and is then "
         "anonymous.\n\n"
@@ -783,11 +784,11 @@ def _ask(parser: Parser) -> None:
         "  sotbus ask --wait 10m guard 'may I deploy?'\n"
         "  sotbus ask --all --wait 5m 'which files are you changing?'\n"
         "  position=$(sotbus ask --body --wait 10s stage@rig where)\n\n"
-        "exit status: 0 every reply received, 1 failure, 75 no reply yet, or none can return",
+        "exit status: 0 every reply received, 1 failure or an error reply, 75 no reply in time, or none can return",
     )
     parser.add("--wait", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
     _add_message(parser, "TARGET", TARGET_HELP, "handle")
-    parser.flag("--body", "print only the reply's text; if it reports a failure, print it on standard error and exit 1")
+    parser.flag("--body", "print only the reply's text; if it reports a failure, print it on standard error")
     parser.add("--from", "ask anonymously under this name, without joining", dest="sender", metavar="NAME")
     parser.flag("--all", ALL_HELP)
     _add_audience(parser)

@@ -12,13 +12,14 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.config.nicknames import Nicknames
-from sotbus.errors import EX_TRY_AGAIN, Refused, TooLarge, UsageError
+from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, TooLarge, UsageError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.text import bounded
 from sotbus.times import local_stamp
 from sotbus.wire import message
 from sotbus.wire.message import shown_text, stamp
 from sotbus.wire.operations import AckRequest, MessageRequest
+from sotbus.wire.results import WILL_NOT_RUN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -64,8 +65,12 @@ def _print_message(client: Client, given: Namespace) -> int:
     if given.wait is not None:
         watchdog.stop()
         pin_code()
-        found = waiting.wait_for(make_node_client(client), given.id, given.wait, given.within or float("inf"))
-        status = 0 if found else EX_TRY_AGAIN
+        awaited = waiting.Awaited(given.id, is_asker=False)
+        found = waiting.wait_for(make_node_client(client), awaited, given.wait, given.within or float("inf"))
+        if found is None:
+            status = EX_TRY_AGAIN
+        elif found.state == WILL_NOT_RUN:
+            status = EX_FAILED
     found = found or make_node_client(client).call(MessageRequest(given.id))
     if given.json:
         output.out(json.dumps(found))

@@ -161,7 +161,7 @@ class Answers:
         self._given = given
         self._report = report
         self._printed_bytes = 0
-        self._silent: list[SendResult] = []
+        self._silent: list[tuple[SendResult, str]] = []
         self.seen: list[str] = []
         self.status = 0
 
@@ -178,15 +178,16 @@ class Answers:
         elif response.error is not None:
             self._print_no_reply(copy.sent, response.error)
         elif response.line is None:
-            self._silent.append(copy.sent)
+            self._silent.append((copy.sent, response.fate))
         else:
             self._print_reply(copy.sent, response.line)
 
     def finish(self) -> None:
         """Name the recipients that have not answered."""
-        for sent in sorted(self._silent, key=lambda sent: sent.to.address):
-            self._print_no_reply(sent, Refused(f"no reply yet to {sent.id}", "timeout"))
-        if self._silent and not self._given.json:
+        for sent, fate in sorted(self._silent, key=lambda silent: silent[0].to.address):
+            why = f"no reply to {sent.id}. {fate}" if fate else f"no reply yet to {sent.id}"
+            self._print_no_reply(sent, Refused(why, "timeout"))
+        if any(not fate for _, fate in self._silent) and not self._given.json:
             later = "a later reply will arrive as mail" if self._given.sender is None else LATER_IN_FEED
             output.err(f"hint: do not ask again; {later}")
 
@@ -200,6 +201,7 @@ class Answers:
                 return
             self.seen.append(line)
         else:
+            self.status = max(self.status, ask.reply_status(line))
             (text,) = format_lines([line], self._given, self._client) or [""]
             size = len(text.encode(errors="replace"))
             is_limited = ask.is_agent(self._client, self._given) and not self._given.json

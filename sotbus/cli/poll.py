@@ -95,6 +95,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
             "replaced; showing all of it. To free space, use 'sotbus prune' instead"
         )
 
+    _hide_ended_requests(boxes, snapshots)
     printer = _MailPrinter(client, given, room=_room_for_messages(client, boxes, given, warnings))
     page, remaining = printer.select_page(snapshots)
     printer.print_messages(page)
@@ -110,6 +111,15 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     finally:
         _touch(client, handle)
     return 0
+
+
+def _hide_ended_requests(boxes: Mailboxes, snapshots: list[Snapshot]) -> None:
+    """Keep a registered service from seeing the requests whose time has ended."""
+    for box, seen in zip(boxes, snapshots, strict=True):
+        if box.is_service and seen.has_lines:
+            from sotbus.comm.mailbox.withdrawals import Withdrawals  # slow to import
+
+            Withdrawals(box.client.folder, box.key).hide_ended(seen)
 
 
 def _wait_for_mail(client: Client, boxes: Mailboxes, wait_s: float, warnings: _Warnings) -> list[Snapshot] | None:

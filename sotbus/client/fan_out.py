@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.client.waiting import is_temporary, no_reply_note
+from sotbus.client.questions import describe_fate
+from sotbus.client.waiting import Awaited, is_temporary, no_reply_note
 from sotbus.errors import Refused, SotbusError
 from sotbus.wire.fan_out import CopiesRequest
 
@@ -79,11 +80,15 @@ def send_copies_blocking(
 
 
 class Response(NamedTuple):
-    """The end of the wait for one recipient: its reply as a stored line, an error, or neither if it was silent."""
+    """The end of the wait for one recipient: its reply as a stored line, an error, or neither if it was silent.
+
+    ``fate`` says what became of a silent recipient's question; see :func:`describe_fate`.
+    """
 
     copy: CopyResult
     line: str | None = None
     error: SotbusError | None = None
+    fate: str = ""
 
 
 async def gather_replies(
@@ -112,13 +117,19 @@ async def gather_replies(
     async def wait_for_reply(copy: CopyResult) -> Response:
         if copy.sent is None:
             return Response(copy, error=copy.refusal())
-        if note := no_reply_note(copy.sent, is_anonymous=sender is not None):
-            return Response(copy, error=Refused(note, NO_REPLY))
-        left_s = max(LAST_LOOK_S, end - trio.current_time())
+        awaited = Awaited(copy.sent.id, yields=yields, sender=sender, expires_s=request.message.get("expires_s", 0))
+        note = no_reply_note(copy.sent, is_anonymous=sender is not None)
+        left_s = 0 if note else max(LAST_LOOK_S, end - trio.current_time())
         try:
-            return Response(copy, await replies.first(copy.sent.id, left_s, yields, sender))
+            answer = await replies.first(awaited, left_s)
         except SotbusError as error:
             return Response(copy, error=error)
+        if answer.line is not None:
+            return Response(copy, answer.line)
+        fate = describe_fate(answer.receipt)
+        if note:
+            return Response(copy, error=Refused(f"{note}. {fate}" if fate else note, NO_REPLY))
+        return Response(copy, fate=fate)
 
     async def follow(copy: CopyResult) -> None:
         await take(await wait_for_reply(copy))

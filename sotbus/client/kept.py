@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 import weakref
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -20,16 +21,18 @@ from sotbus.client.connection import (
     is_stopping,
     wait_for,
 )
-from sotbus.client.waiting import LONG_POLL_S, AfterSend, first_reply, until_state
+from sotbus.client.waiting import AfterSend, Answer, conclude, until_state
 from sotbus.errors import Refused, SotbusError
-from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
+from sotbus.wire.operations import MUTUAL_ASK
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sotbus.client.connection import NodeConnection
     from sotbus.client.node import NodeClient
+    from sotbus.client.waiting import Awaited
     from sotbus.wire.fields import R, Request
+    from sotbus.wire.results import Receipt
 
     InThread = Callable[[Callable[[], Any]], Awaitable[Any]]
 
@@ -125,24 +128,26 @@ class ReplyWaits:
         self._spare: Multiplexer | None = None
         self._closed = False
 
-    async def first(
-        self, message_id: str, wait_s: float, yields: bool = False, sender: str | None = None
-    ) -> str | None:
-        """Wait for the first reply to a message, and return the reply as it is stored: one line of JSON.
+    async def first(self, awaited: Awaited, wait_s: float) -> Answer:
+        """Wait for the first reply to a question. This is the trio version of :func:`sotbus.client.waiting.reply_to`.
 
-        Return None after ``wait_s`` seconds. This is the trio version of :func:`sotbus.client.waiting.reply_to`.
+        *Cancellation*: withdraws the question, which takes at most 5 s.
         """
-        with AfterSend(message_id, is_anonymous=sender is not None):
-            return await self._first(message_id, wait_s, yields, sender)
+        with AfterSend(awaited.id, is_anonymous=awaited.sender is not None):
+            try:
+                return await self._first(awaited, wait_s)
+            except (trio.Cancelled, KeyboardInterrupt):
+                await self._withdraw(awaited)
+                raise
 
-    async def _first(self, message_id: str, wait_s: float, yields: bool, sender: str | None) -> str | None:
-        receipt, hold_s = None, min(LONG_POLL_S, wait_s)
+    async def _first(self, awaited: Awaited, wait_s: float) -> Answer:
+        receipt = None
         with trio.move_on_after(wait_s):
             try:
-                poll = FirstReplyRequest(message_id, hold_s, yields, sender)
-                found = await self._ask(poll, hold_s + RESPONSE_WAIT_S)
+                poll = awaited.long_poll(wait_s)
+                found = await self._ask(poll, poll.wait_s + RESPONSE_WAIT_S)
                 if found.line:
-                    return found.line
+                    return Answer(found.line)
             except SotbusError as error:  # a restarting node: poll the receipt instead
                 if error.code == MUTUAL_ASK:
                     raise
@@ -151,10 +156,18 @@ class ReplyWaits:
                 try:
                     return await self._ask(request, timeout_s)
                 except NoDaemonError:  # this starts the node again
-                    return await self._in_thread(partial(self._node.call, MessageRequest(message_id, sender)))
+                    return await self._in_thread(partial(self._node.call, awaited.receipt()))
 
-            receipt = await until_state(call, trio.sleep, message_id, "replied", wait_s, yields, sender)
-        return None if receipt is None else await self._in_thread(partial(first_reply, self._node, receipt, sender))
+            receipt = await until_state(call, trio.sleep, awaited, "replied", wait_s)
+        is_early = receipt is not None
+        receipt = receipt or await self._withdraw(awaited)
+        answer: Answer = await self._in_thread(partial(conclude, self._node, awaited, receipt, is_early=is_early))
+        return answer
+
+    async def _withdraw(self, awaited: Awaited) -> Receipt | None:
+        with trio.move_on_after(RESPONSE_WAIT_S, shield=True), suppress(SotbusError):
+            return await self._ask(awaited.receipt(withdraw=True), RESPONSE_WAIT_S)
+        return None
 
     def close(self) -> None:
         self._closed = True

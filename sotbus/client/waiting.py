@@ -5,10 +5,11 @@ from __future__ import annotations
 import time
 
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
+from sotbus.client.questions import build_not_run_reply
 from sotbus.errors import Busy, NeedsNode, Refused, SotbusError
 from sotbus.wire import message
 from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
-from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
+from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED, WILL_NOT_RUN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,6 +44,52 @@ LATER_IN_FEED = "'sotbus human feed' will show a later reply"
 def is_temporary(error: SotbusError) -> bool:
     """Return whether a query failed only because the node was down, stopped or slow, so that a wait should go on."""
     return error.code in (NeedsNode.code, Busy.code) or error.outcome_unknown or type(error) is NoResponse
+
+
+class Awaited:
+    """A sent message, and who waits for it.
+
+    :param yields: see :class:`FirstReplyRequest`, also for ``sender`` and ``is_asker``.
+    :param expires_s: the seconds from now after which it has expired, or 0. Its receipt is checked then.
+    """
+
+    def __init__(
+        self,
+        message_id: str,
+        *,
+        yields: bool = False,
+        sender: str | None = None,
+        is_asker: bool = True,
+        expires_s: float = 0,
+    ) -> None:
+        self.id = message_id
+        self.sender = sender
+        self._yields = yields
+        self._is_asker = is_asker
+        self._expires_at = time.monotonic() + expires_s
+
+    def long_poll(self, wait_s: float) -> FirstReplyRequest:
+        """Build the next request for the first reply, which lasts at most ``wait_s`` seconds."""
+        hold_s = min(LONG_POLL_S, wait_s)
+        left_s = self._expires_at - time.monotonic()
+        if left_s > 0:
+            hold_s = min(hold_s, left_s)
+        return FirstReplyRequest(self.id, hold_s, self._yields, self.sender, self._is_asker)
+
+    def receipt(self, *, withdraw: bool = False) -> MessageRequest:
+        return MessageRequest(self.id, self.sender, withdraw)
+
+
+class Answer:
+    """The end of an asker's wait.
+
+    :param line: the first reply as it is stored; ``""`` if it was pruned, and None if there is none.
+    :param receipt: without a reply, the question's receipt after its withdrawal, unless that has failed.
+    """
+
+    def __init__(self, line: str | None, receipt: Receipt | None = None) -> None:
+        self.line = line
+        self.receipt = receipt
 
 
 class AfterSend:
@@ -86,32 +133,29 @@ def no_reply_note(sent: SendResult, *, is_anonymous: bool = False) -> str:
 async def until_state(
     call: Callable[[Request[Any], float], Awaitable[Any]],
     sleep: Callable[[float], Awaitable[None]],
-    message_id: str,
+    awaited: Awaited,
     state: str,
     wait_s: float,
-    yields: bool = False,
-    sender: str | None = None,
 ) -> Receipt | None:
     """Wait until a message reaches ``state`` and return its receipt, or None after ``wait_s``. Survives node restarts.
 
-    :param yields: see :class:`FirstReplyRequest`.
-    :param sender: see :class:`FirstReplyRequest`.
+    The receipt of a request that will not run is returned too.
 
     *Errors*: Refused, with the code ``returned`` if the message was held and then returned.
     """
-    end, wanted = time.monotonic() + wait_s, STATES[STATES.index(state) :]
+    end, wanted = time.monotonic() + wait_s, (*STATES[STATES.index(state) :], WILL_NOT_RUN)
     is_first = True  # check the receipt first: a pruned reply would never end the long poll
     while True:
         began = time.monotonic()
-        if state == "replied" and not is_first and (hold_s := min(LONG_POLL_S, end - began)) > 0:
-            poll = FirstReplyRequest(message_id, hold_s, yields, sender)
+        if state == "replied" and not is_first and end > began:
+            poll = awaited.long_poll(end - began)
             try:
-                await call(poll, hold_s + RESPONSE_WAIT_S)
+                await call(poll, poll.wait_s + RESPONSE_WAIT_S)
             except SotbusError as error:  # the long poll is only a wait; the receipt below decides
                 if error.code == MUTUAL_ASK:
                     raise
         try:
-            receipt: Receipt = await call(MessageRequest(message_id, sender), RESPONSE_WAIT_S)
+            receipt: Receipt = await call(awaited.receipt(), RESPONSE_WAIT_S)
         except SotbusError as error:
             if not is_temporary(error):
                 raise
@@ -119,7 +163,7 @@ async def until_state(
             if any(fact.state in wanted for fact in receipt.facts):
                 return receipt
             if receipt.state == RETURNED:
-                raise _describe_return(message_id, receipt.facts[0])
+                raise _describe_return(awaited.id, receipt.facts[0])
         if time.monotonic() >= end:
             return None
         if not is_first:
@@ -132,9 +176,7 @@ def _describe_return(message_id: str, fact: Fact) -> Refused:
     return Refused(text, RETURNED, outcome_unknown=fact.reason == OUTCOME_UNKNOWN)
 
 
-def wait_for(
-    node: NodeClient, message_id: str, state: str, wait_s: float, yields: bool = False, sender: str | None = None
-) -> Receipt | None:
+def wait_for(node: NodeClient, awaited: Awaited, state: str, wait_s: float) -> Receipt | None:
     """Run :func:`until_state` with blocking calls, so that a command need not import an event loop."""
 
     async def call(request: Request[R], timeout_s: float) -> R:
@@ -144,34 +186,54 @@ def wait_for(
         time.sleep(length_s)
 
     try:
-        until_state(call, sleep, message_id, state, wait_s, yields, sender).send(None)
+        until_state(call, sleep, awaited, state, wait_s).send(None)
     except StopIteration as done:  # nothing suspends, so the first step runs to the end
         receipt: Receipt | None = done.value
     return receipt
 
 
-def reply_to(
-    node: NodeClient, message_id: str, wait_s: float, yields: bool = False, sender: str | None = None
-) -> str | None:
-    """Wait for the first reply to a message that was just sent. Return its stored line, or None after ``wait_s``.
-
-    :param yields: see :class:`FirstReplyRequest`.
-    :param sender: see :class:`FirstReplyRequest`.
+def reply_to(node: NodeClient, awaited: Awaited, wait_s: float) -> Answer:
+    """Wait for the first reply to a question that was just sent, and withdraw the question after ``wait_s`` seconds.
 
     *Errors*: NeedsNode, Refused; see :class:`AfterSend`.
     """
-    end, hold_s = time.monotonic() + wait_s, min(LONG_POLL_S, wait_s)
+    end = time.monotonic() + wait_s
+    poll = awaited.long_poll(wait_s)
     try:
-        if line := node.call(FirstReplyRequest(message_id, hold_s, yields, sender), hold_s + RESPONSE_WAIT_S).line:
-            return line
+        if line := node.call(poll, poll.wait_s + RESPONSE_WAIT_S).line:
+            return Answer(line)
     except SotbusError as error:  # a restarting node: poll the receipt instead
         if error.code == MUTUAL_ASK:
             raise
-    with AfterSend(message_id, is_anonymous=sender is not None):
-        receipt = wait_for(node, message_id, "replied", end - time.monotonic(), yields, sender)
-        if receipt is None:
-            return None
-        return first_reply(node, receipt, sender)
+    with AfterSend(awaited.id, is_anonymous=awaited.sender is not None):
+        left_s = end - time.monotonic()
+        receipt = wait_for(node, awaited, "replied", left_s) if left_s > 0 else None
+        is_early = time.monotonic() < end
+        return conclude(node, awaited, receipt or withdraw(node, awaited), is_early=is_early)
+
+
+def withdraw(node: NodeClient, awaited: Awaited) -> Receipt | None:
+    """Withdraw a question, and return its receipt; or None if the node cannot be asked."""
+    try:
+        return node.call(awaited.receipt(withdraw=True))
+    except SotbusError:
+        return None
+
+
+def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_early: bool) -> Answer:
+    """Turn a question's last receipt into the end of its wait. This blocks. *Errors*: NeedsNode, Refused.
+
+    :param is_early: the asker would have waited longer.
+    """
+    if receipt is None:
+        return Answer(None)
+    if receipt.state == "replied":
+        return Answer(first_reply(node, receipt, awaited.sender))
+    if receipt.state == RETURNED:
+        raise _describe_return(awaited.id, receipt.facts[0])
+    if receipt.state == WILL_NOT_RUN and is_early:
+        return Answer(build_not_run_reply(receipt))
+    return Answer(None, receipt)
 
 
 def first_reply(node: NodeClient, receipt: Receipt, sender: str | None = None) -> str:

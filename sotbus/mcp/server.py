@@ -17,7 +17,8 @@ from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
 from sotbus.client.kept import ReplyWaits
-from sotbus.client.waiting import no_reply_note
+from sotbus.client.questions import describe_fate
+from sotbus.client.waiting import Awaited, no_reply_note
 from sotbus.comm.session.foreground import Foreground
 from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.register import register_session, sync
@@ -26,7 +27,7 @@ from sotbus.machine import harnesses
 from sotbus.machine.processes import ancestry, environ_at_start
 from sotbus.mcp.mail import escaped
 from sotbus.mcp.resource import MailResource
-from sotbus.mcp.tools import TOOLS, Call, Tool, answered
+from sotbus.mcp.tools import TOOLS, Call, Tool, answered, unanswered
 from sotbus.package import __version__
 from sotbus.text import quoted
 from sotbus.wire.message import parse, shown
@@ -139,15 +140,17 @@ class McpServer:
 
     async def _await_reply(self, call: Call, sent: dict[str, Any]) -> dict[str, Any]:
         """Wait for the reply to the message that the ``ask`` tool has sent, and return the tool's result."""
-        if note := no_reply_note(SendResult(**sent)):
-            return {**sent, "reply": None, "note": note}
+        note = no_reply_note(SendResult(**sent))
         foreground = Foreground(call.client)
+        awaited = Awaited(sent["id"], yields=True, expires_s=call.given.get("expires_s", 0))
         try:
             with closing(ReplyWaits(call.node, self._run)) as replies:
-                line = await replies.first(sent["id"], call.wait_s, yields=True)
+                answer = await replies.first(awaited, 0 if note else call.wait_s)
         except SotbusError as error:  # not an error result, because the message was sent
             return {**sent, "reply": None, "note": f"{error}; {error.hint}"}
-        return await self._run(partial(answered, call, sent, line, foreground))
+        if answer.line is None:
+            return unanswered(sent, note, describe_fate(answer.receipt))
+        return await self._run(partial(answered, call, sent, answer.line, foreground))
 
     async def _run(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)

@@ -149,14 +149,24 @@ def _ask(call: Call) -> SendResult:
     return call.send()
 
 
-def answered(call: Call, sent: dict[str, Any], line: str | None, foreground: Foreground) -> dict[str, Any]:
-    """Build the result of the ``ask`` tool once it has finished waiting for a reply.
+def unanswered(sent: dict[str, Any], no_way_back: str, fate: str) -> dict[str, Any]:
+    """Build the result of the ``ask`` tool if no reply came.
+
+    :param no_way_back: see :func:`no_reply_note`.
+    :param fate: see :func:`describe_fate`.
+    """
+    note = no_way_back or "no reply yet; a later reply will arrive in your inbox"
+    if fate:
+        note = f"{no_way_back or 'No answer from the recipient'}. {fate}"
+    return {**sent, "reply": None, "note": note}
+
+
+def answered(call: Call, sent: dict[str, Any], line: str, foreground: Foreground) -> dict[str, Any]:
+    """Build the result of the ``ask`` tool.
 
     :param sent: the result of sending the question.
-    :param line: the first reply as a stored line of JSON, or None if none came.
+    :param line: the first reply as a stored line of JSON.
     """
-    if line is None:
-        return {**sent, "reply": None, "note": "no reply yet; a later reply will arrive in your inbox"}
     if foreground.is_same_turn():  # otherwise the reply stays unread, and wakes the agent
         call.on_written.append(lambda: pass_over(call.client, line, call.child))
     return mail.with_reply(call.client, sent, line)

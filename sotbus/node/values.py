@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -19,7 +18,8 @@ from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT, for_p
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
 from sotbus.times import MAX_WHOLE_S
-from sotbus.wire.message import ASK, FROM_SERVICE, TO_NAME, stamp
+from sotbus.wire.deadline import LONGEST_S, UNTIL, Moment
+from sotbus.wire.message import ASK, FROM_SERVICE, TO_NAME, expiry_after
 from sotbus.wire.results import HELD, Addressed, RecipientNote, SendResult
 
 if TYPE_CHECKING:
@@ -412,7 +412,7 @@ class Outgoing:
         """Build an outgoing message from a send request on ``agent.sock`` or HTTP. This node vouches for the sender."""
         fields = cls.fields_of(sender, replied_to)
         if request.expires_s:
-            fields["exp"] = stamp(time.time() + request.expires_s)
+            fields["exp"] = expiry_after(request.expires_s)
         if request.quiet:
             fields["quiet"] = True
         if request.error:
@@ -421,6 +421,9 @@ class Outgoing:
             fields[ASK] = True
         if replied_to and sender.is_service:
             fields[FROM_SERVICE] = True
+        lasts_s = min(request.expires_s or request.wait_s, LONGEST_S)
+        if lasts_s and not request.re:
+            fields[UNTIL] = Moment.now().plus(lasts_s).fields()
         to = f"re:{request.re}" if request.re else request.to
         new = cls(sender, to, request.text, fields, deadline, request.id, request.key, replied_to)
         new.may_hold = request.hold

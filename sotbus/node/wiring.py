@@ -21,6 +21,7 @@ from sotbus.node.failed_turns import FailedTurns
 from sotbus.node.filing.writer import FolderWriter
 from sotbus.node.following import Forwarder
 from sotbus.node.handlers.agents import AgentService
+from sotbus.node.handlers.asked import AskedQuestions
 from sotbus.node.handlers.authentication import Authenticator, Callers
 from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.dismissals import DismissalService
@@ -44,12 +45,14 @@ from sotbus.node.handlers.sessions import SessionService
 from sotbus.node.handlers.table import Handlers
 from sotbus.node.held.courier import Courier
 from sotbus.node.held.returns import Returns
+from sotbus.node.messages.fates import Fates
 from sotbus.node.messages.messages import MessageQueries
 from sotbus.node.notify.mail import MailAlerts
 from sotbus.node.notify.notifications import Notifications
 from sotbus.node.notify.switch import NotifierSwitch
 from sotbus.node.pauses import Pauses
 from sotbus.node.send.admission import Admission, Rates
+from sotbus.node.send.deadlines import Deadlines
 from sotbus.node.send.deliveries import Deliveries
 from sotbus.node.send.held import HeldMail
 from sotbus.node.send.pipeline import Counters, Pipeline, Waiters
@@ -170,6 +173,7 @@ class Parts:
             self.supervision.stalls.run,
             self.notes.run,
             self.handlers.fan_out.run,
+            self.handlers.asked.run,
             self.supervision.notifications.run,
             self.state.jobs.local.run,
             self.state.jobs.scheduled.run,
@@ -280,6 +284,7 @@ def _build_pipeline(
         router=router,
         admission=admission,
         deliveries=deliveries,
+        deadlines=Deadlines(router, writers[HANDLE].target.folder),
         held=held,
         find_heir=state.sessions.successors.heir,
         is_awaited=waiters.is_awaited,
@@ -584,7 +589,9 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
     router = bus.router
     clients = state.receipts.index.clients
     auth = _build_authenticator(state, bus)
-    messages = MessageQueries(state.receipts)
+    messages = MessageQueries(state.receipts, Fates(state.receipts.index, bus.pipeline.deadlines.sees_record))
+    asked = AskedQuestions(pipeline=bus.pipeline, messages=messages, processes=state.sessions.instances.processes)
+    bus.pipeline.will_not_run = asked.will_not_run
     listed = _build_session_list(state, bus)
     roster = Roster(router=router, clients=clients, sessions=listed)
     overview, boxes = _build_overview(state, bus, supervision.stalls, listed)
@@ -602,10 +609,12 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         notes=notes,
         moved=moved,
         hints=hints,
+        asked=asked,
     )
     inbox = InboxService(auth=auth, person=state.sessions.recipients.person, client=clients[SERVICE])
     return Handlers(
         agents=agents,
+        asked=asked,
         peers=PeerService(
             pipeline=bus.pipeline,
             messages=messages,

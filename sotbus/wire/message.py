@@ -276,6 +276,16 @@ def is_question(value: Mapping[str, Any]) -> bool:
 FROM_SERVICE = "from_service"
 """The field of a service's reply. Each node on its way refunds the question to the asker's rate limit."""
 
+
+def _until(given: object) -> dict[str, object]:
+    from sotbus.wire.deadline import Moment  # slow, and few commands need it
+
+    moment = Moment.read(given)
+    if moment is None:
+        raise BadRequest(f"'sotbus.until' is not a valid deadline: {quoted(given)}; nothing was filed")
+    return moment.fields()
+
+
 OTHER_USER = "other_user"
 """The field of plain mail, which has no origin, that names the node of another user from which it came."""
 
@@ -308,6 +318,7 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "error": _is_true,
     ASK: _is_true,
     FROM_SERVICE: _is_true,
+    "until": _until,
     "notice": _notice,
     "same_user": _is_true,
     NOTIFIED: _is_true,
@@ -345,8 +356,16 @@ def check_fields(given: object) -> dict[str, Any]:
             raise BadRequest(
                 f"'sotbus.{TIME_LEFT}' must be a number of seconds, not {quoted(left_s)}; nothing was filed"
             )
-        fields["exp"] = stamp(min(max(round(time.time() + left_s), 0), LAST_S))
+        fields["exp"] = expiry_after(left_s)
     return fields
+
+
+def expiry_after(length_s: float) -> str:
+    """Return the time stamp at which a message expires after some seconds. It is rounded up, so it is never early."""
+    from sotbus.times import LAST_S
+
+    whole_s = -(-(time.time() + length_s) // 1)
+    return stamp(min(max(whole_s, 0), LAST_S))
 
 
 def with_time_left(fields: Mapping[str, Any]) -> Mapping[str, Any]:

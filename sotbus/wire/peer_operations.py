@@ -107,11 +107,12 @@ class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
     """A request to another node for a message's delivery state, on behalf of its sender.
 
     ``sotbus["id"]`` is the message's ID. With ``recipient``, the receipt also says what the recipient is doing, if the
-    requesting node may list recipients.
+    requesting node may list recipients. With ``withdraw``, a service must no longer begin the message.
     """
 
     sotbus: dict[str, "Any"]
     recipient: bool = False
+    withdraw: bool = False
 
 
 class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=False):

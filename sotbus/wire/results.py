@@ -18,6 +18,8 @@ HELD, RETURNED = "held", "returned"
 ``HELD`` is also the outcome of a send. ``RETURNED`` is also the kind of a notice, and an error code.
 """
 
+WILL_NOT_RUN, MAY_HAVE_BEGUN = "will not run", "may have begun"
+"""The states of an unanswered request whose time has ended. The first is certain."""
 
 OUTCOME_UNKNOWN = "outcome unknown"
 """The one reason for a return after which the message may have been filed."""
@@ -72,6 +74,7 @@ class Hello(Result):
 
     ``allow`` is missing if the link cannot be used for mail to addresses. ``time`` is the Unix time on the
     responding node's clock. ``all_boxes`` says whether the responding node has linked all boxes with the caller.
+    ``clock`` is the present :class:`~sotbus.wire.deadline.Moment`, by which the caller converts deadlines.
     """
 
     role: str = ""
@@ -81,6 +84,7 @@ class Hello(Result):
     allow: list[str] | None = None
     time: float | None = None
     all_boxes: bool | None = None
+    clock: dict[str, "Any"] | None = None
 
 
 class PeerStatus(Result):
@@ -508,7 +512,10 @@ class Resolved(Result):
 
 
 class Fact(Result):
-    """An entry of a receipt. ``by`` is for people. ``reason`` tells programs why it is ``returned`` or ``unknown``."""
+    """An entry of a receipt. ``by`` is for people. ``reason`` tells programs why it is ``returned`` or ``unknown``.
+
+    For a question that is ``held`` beyond its wait, ``reason`` is the state that it has if its recipient is a service.
+    """
 
     state: str
     at: str

@@ -79,6 +79,7 @@ class SendRequest(Request[SendResult], op="send", is_mail=True):
     :param hold: let the message wait on this node if its node is unreachable and the peers file allows that.
     :param error: mark a reply as the report of a failure.
     :param wait_s: the caller will wait this many seconds for the first reply, which a full mailbox then accepts.
+        A service does not begin the message after that time, unless ``expires_s`` gives another.
     """
 
     to: str

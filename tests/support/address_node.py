@@ -26,6 +26,7 @@ from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.peers.links import Links
 from sotbus.node.send.admission import Admission, Rates
+from sotbus.node.send.deadlines import Deadlines
 from sotbus.node.send.deliveries import Deliveries
 from sotbus.node.send.pipeline import Pipeline
 from sotbus.node.send.repeats import Repeats
@@ -98,11 +99,13 @@ class AddressNode:
     def build_pipeline(self, links: Links, mailboxes: dict[str, FolderWriter]) -> Pipeline:
         """Build a send pipeline. The caller must run the writers of the ``mailboxes``."""
         no_folder = SimpleNamespace(target=SimpleNamespace(folder=SimpleNamespace(root="")))
+        router = Router(self.view, links, self.recipients, lambda _handle: False)
         pipeline = Pipeline(
             Repeats(self.store, no_folder, self.receipts.is_taken),
-            Router(self.view, links, self.recipients, lambda _handle: False),
+            router,
             Admission(self.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic)),
             Deliveries("u.vm", links, {**mailboxes, "handle": no_folder}, self.receipts, self.hand_over),
+            Deadlines(router, no_folder.target.folder),
         )
         pipeline.subscribe(filed=self.receipts.filed)
         return pipeline

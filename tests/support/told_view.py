@@ -14,6 +14,7 @@ from sotbus.node.handlers.peers import PeerService
 from sotbus.node.handlers.table import NodeService
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.peers.links import Links
+from sotbus.node.send.deadlines import Deadlines
 from sotbus.node.send.deliveries import Deliveries
 from sotbus.node.send.pipeline import Counters, Pipeline
 from sotbus.node.send.repeats import Repeats
@@ -77,7 +78,9 @@ def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lamb
     links.offer_s = view.client.settings.inbox_lock_wait_s + 1
     router = Router(view, links, RECIPIENTS, sees_alive)
     deliveries = Deliveries("u.vm", links, {"handle": writer}, SimpleNamespace(crossings=None), None)
-    pipeline = Pipeline(Repeats(None, writer, None), router, SimpleNamespace(mutes=MuteLists(None, None)), deliveries)
+    admission = SimpleNamespace(mutes=MuteLists(None, None))
+    deadlines = Deadlines(router, view.client.folder)
+    pipeline = Pipeline(Repeats(None, writer, None), router, admission, deliveries, deadlines)
     pipeline.subscribe(failed=Counters(warn).failed)
     return pipeline
 

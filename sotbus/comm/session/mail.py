@@ -128,9 +128,12 @@ class Mailbox:
 
         ``key`` alone is not unique, because a service and a handle can have the same name.
         """
-        return (
-            f"service/{self.key}" if self.owner is None and self.client.folder.root.endswith("/service") else self.key
-        )
+        return f"service/{self.key}" if self.is_service else self.key
+
+    @property
+    def is_service(self) -> bool:
+        """Whether this is the mailbox of a registered service."""
+        return self.owner is None and self.client.folder.root.endswith("/service")
 
     def read(self, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None) -> Snapshot:
         """Return the unread lines, or an empty snapshot if the session no longer owns the mailbox.

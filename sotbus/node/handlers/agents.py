@@ -12,15 +12,13 @@ import trio
 from sotbus.address import AtHandle, parse
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.handlers.authentication import NoSession, Unattested
-from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.lines import ULID
-from sotbus.node.messages.messages import MessageQueries, decode_line, unknown
+from sotbus.node.messages.messages import MessageQueries, decode_line
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import is_probe
 from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
 from sotbus.node.send.reply_path import why_no_reply
-from sotbus.node.store.store import FILED, NOT_FILED
 from sotbus.node.values import ANONYMOUS, GRACE_S, HTTP, Outgoing, hung, in_thread
 from sotbus.resolve.errors import Gone, NotFound, Unavailable
 from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
@@ -33,6 +31,7 @@ if TYPE_CHECKING:
 
     from sotbus.node.expect.asks import OpenAsks
     from sotbus.node.expect.expectations import Expectations
+    from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.handlers.moved import MovedService
     from sotbus.node.handlers.name_hints import NameHints
@@ -71,7 +70,9 @@ class AgentService:
         notes: RecipientNotes,
         moved: MovedService,
         hints: NameHints,
+        asked: AskedQuestions,
     ) -> None:
+        self._asked = asked
         self._hints = hints
         self._moved = moved
         self._auth = auth
@@ -101,7 +102,10 @@ class AgentService:
                 if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
-            return await self.submit(new, request.expect_s)
+            result = await self.submit(new, request.expect_s)
+            if request.wait_s:
+                self._asked.watch(new.sender, result.id, caller.process)
+            return result
         raise hung(bound_s)
 
     async def submit(self, new: Outgoing, expect_s: int) -> results.SendResult:
@@ -206,23 +210,8 @@ class AgentService:
         sender = await self._asker(caller, request.sender, bound_s)
         if request.sender is None:
             sender = await self._auth.with_mailboxes(sender, caller, bound_s)
-        request, deadline = (
-            request.replace(id=await self._canonical(request.id, bound_s)),
-            trio.current_time() + bound_s,
-        )
-
-        def work() -> Crossing | results.Receipt | None:
-            return self._messages.sent_away(sender, request.id) or self._messages.facts(sender, request.id)
-
-        found = await in_thread(work, bound_s, self._searching)
-        if isinstance(found, Crossing):
-            return await self._pipeline.deliveries.remote.receipt(found, deadline)
-        if found is None:  # the message is still being written, went to another node, or was never filed
-            if (sent := await self._pipeline.repeats.by_id(request.id)) is None:
-                raise unknown(request.id)
-            state = {FILED: "filed", NOT_FILED: "not filed"}.get(await self._pipeline.repeats.state(sent), "unknown")
-            return results.Receipt(id=request.id, state=state, address=sent.address, facts=[])
-        return found
+        message_id = await self._canonical(request.id, bound_s)
+        return await self._asked.receipt(sender, message_id, trio.current_time() + bound_s, withdraw=request.withdraw)
 
     async def replies(self, request: ops.RepliesRequest, caller: Caller, bound_s: float) -> results.Replies:
         """Return the replies to one of the caller's messages, oldest first. With ``wait_s``, wait for one."""
@@ -257,12 +246,20 @@ class AgentService:
             line = None if question.is_open else await in_thread(search, bound_s, self._searching)
             if line is None and request.yields:
                 asker = partial(self._auth.with_mailboxes, sender, caller, bound_s)
-                await self._asks.check_not_mutual(message_id, asker)
+                try:
+                    await self._asks.check_not_mutual(message_id, asker)
+                except SotbusError:  # the asker is told that its question stands
+                    self._asked.forget(message_id)
+                    raise
             return line
 
+        if request.is_asker:  # again, in case this node has restarted
+            self._asked.watch(sender, message_id, caller.process)
         topic, wait_s, disconnected = (REPLY, request.id), request.wait_s, caller.disconnected
         with self._asks.waits.waiting(sender, message_id), self._polling(sender, message_id, wait_s):
             line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, disconnected)
+        if line is not None:
+            self._asked.forget(message_id)
         return results.FirstReply(line=line or "")
 
     async def _asker(self, caller: Caller, script_name: str | None, bound_s: float) -> Sender:

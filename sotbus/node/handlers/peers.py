@@ -30,6 +30,7 @@ from sotbus.resolve.errors import Gone, NotFound
 from sotbus.resolve.local import HANDLE, REMOTE
 from sotbus.text import bounded
 from sotbus.wire import results
+from sotbus.wire.deadline import UNTIL
 from sotbus.wire.listing import Filter
 from sotbus.wire.message import ASK, FROM_SERVICE, HELD_FOR, MANY, NOTIFIED, TOPIC, check_fields, check_sender, stamp
 
@@ -57,6 +58,22 @@ if TYPE_CHECKING:
 
 THREADS = 4
 """Maximum number of threads that look up messages for peers. Local agents have a separate limit."""
+
+KEPT_FIELDS = (
+    "exp",
+    UNTIL,
+    "quiet",
+    "error",
+    "notice",
+    "same_user",
+    ASK,
+    FROM_SERVICE,
+    HELD_FOR,
+    NOTIFIED,
+    MANY,
+    TOPIC,
+)
+"""The fields of a peer's message that are filed or passed on as they are."""
 
 
 class PeerService:
@@ -139,8 +156,7 @@ class PeerService:
                 )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            kept = ("exp", "quiet", "error", "notice", "same_user", ASK, FROM_SERVICE, HELD_FOR, NOTIFIED, MANY, TOPIC)
-            options = {key: given[key] for key in kept if key in given}
+            options = {key: given[key] for key in KEPT_FIELDS if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only, all_boxes=all_boxes)
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
@@ -217,7 +233,9 @@ class PeerService:
         passed_on = await in_thread(partial(self._receipts.crossings.on_link, given["id"]), bound_s, self._threads)
         with_recipient = request.recipient and peer.may(LIST)
         if passed_on is not None and passed_on.via == peer.name and sender.has_sent(passed_on.indexed()):
-            receipt = await self._remote.receipt(passed_on, deadline - GRACE_S, with_recipient=with_recipient)
+            receipt = await self._remote.receipt(
+                passed_on, deadline - GRACE_S, with_recipient=with_recipient, withdraw=request.withdraw
+            )
             if receipt.recipient is not None and not peer.same_user:
                 receipt["recipient"] = await self._asks.filter_for_peer(receipt.recipient, peer, bound_s)
             return receipt
@@ -228,12 +246,14 @@ class PeerService:
                 sender.node == peer.name or peer.may(RELAYED) or (entry is not None and entry.via == peer.name)
             )
             is_own = entry is None or sender.has_sent(entry)  # do not reveal that another sender's message exists
-            return self._messages.facts(sender, given["id"]) if is_from_peer and is_own else None
+            if not (is_from_peer and is_own):
+                return None
+            return self._messages.facts(sender, given["id"], withdraw=request.withdraw)
 
         if (found := await in_thread(work, bound_s, self._threads)) is None:
             raise unknown(given["id"])
         for fact in found.facts:
-            if fact.state not in (ACKED, EXPIRED, MUTED):
+            if fact.state not in (ACKED, EXPIRED, MUTED, results.WILL_NOT_RUN, results.MAY_HAVE_BEGUN):
                 fact["by"] = f"on {self._node}"
         if with_recipient:
             with suppress(SotbusError):  # the receipt is still worth having

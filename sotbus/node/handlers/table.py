@@ -50,6 +50,7 @@ from sotbus.wire import history, results, subcodes
 from sotbus.wire import operations as ops
 from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire.boxes import BoxesRequest, Needs, NeedsRequest, PeerBox, PeerSpokeBoxes
+from sotbus.wire.deadline import Moment
 from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
 from sotbus.wire.fields import Request
 from sotbus.wire.message import OTHER_USER
@@ -58,6 +59,7 @@ from sotbus.wire.response import refusal_payload
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.dismissals import DismissalService
     from sotbus.node.handlers.fan_out import FanOutService
     from sotbus.node.handlers.held import HeldService
@@ -96,6 +98,7 @@ class Handlers:
     """The objects that handle the operations on addresses, which :class:`NodeService` passes on."""
 
     agents: AgentService
+    asked: AskedQuestions
     sessions: SessionService
     peers: PeerService
     jobs: JobService
@@ -210,7 +213,7 @@ class NodeService:
         self.links.called[caller.name] = request.role
         self.pipeline.router.nodes.spokes.note_greeting(caller.name)
         await trio.lowlevel.checkpoint()
-        hello = results.Hello(role=peer.role, version=__version__, time=time.time())
+        hello = results.Hello(role=peer.role, version=__version__, time=time.time(), clock=Moment.now().fields())
         if peer.allow is not None:
             hello.update(node=self.name, caller=peer.name, allow=[*peer.allow], all_boxes=peer.all_boxes)
         return hello

@@ -8,17 +8,21 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.node.messages.crossings import Crossing, record_statement
 from sotbus.node.standstill import elapsed_s
 from sotbus.node.store.database import StoreError
+from sotbus.wire import message
+from sotbus.wire.compact_json import encode_json
+from sotbus.wire.deadline import UNTIL
 
 if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Collection
 
     from sotbus.node.store.store import Store
+    from sotbus.wire.deadline import Moment
 
 
 class Attempt(NamedTuple):
@@ -144,6 +148,15 @@ class HeldTable:
     def forget_attempt(self, record: HeldRecord) -> None:
         """Record that no attempt has filed a message. No I/O: until the next commit, a crash leaves that unknown."""
         self._store.defer(_SET_ATTEMPT, (*NO_ATTEMPT, record.number))
+
+    def set_deadline(self, link_id: str, until: Moment) -> None:
+        """Replace the end of the wait of a held question. An expiry stays. *Durability*: synced when this returns."""
+        for letter in self.find(link_id):
+            value: Any = message.parse(letter.line)
+            if UNTIL in value["sotbus"] and not message.expiry(value):
+                value["sotbus"][UNTIL] = until.fields()
+                line = encode_json(value).encode()
+                self._store.commit("UPDATE crossings SET line = ? WHERE link_id = ?", (line, link_id))
 
     def delivered(self, letter: HeldLetter) -> None:
         """Remove a delivered message. No I/O: until the next commit, a crash leaves its outcome unknown.

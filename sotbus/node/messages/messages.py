@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from sotbus.bus.values import Message as Reply
     from sotbus.node.messages.crossings import Crossing
+    from sotbus.node.messages.fates import Fates
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.values import Indexed, Sender
 
@@ -42,8 +43,9 @@ class MessageQueries:
     *Errors* of all methods: NotFound; StoreError; Refused with ``not_recipient`` for somebody else's message.
     """
 
-    def __init__(self, receipts: Receipts) -> None:
+    def __init__(self, receipts: Receipts, fates: Fates) -> None:
         self.receipts = receipts
+        self._fates = fates
         self._index = receipts.index
         self._crossings = receipts.crossings
 
@@ -126,8 +128,11 @@ class MessageQueries:
         self.receipts.ack([entry.message_id for entry in found], note)
         return found
 
-    def facts(self, sender: Sender, message_id: str) -> Receipt | None:
-        """Build a message's delivery receipt, or return None if this node does not have the message."""
+    def facts(self, sender: Sender, message_id: str, *, withdraw: bool = False) -> Receipt | None:
+        """Build a message's delivery receipt, or return None if this node does not have the message.
+
+        :param withdraw: see :meth:`Fates.judge`. Only the message's sender can withdraw it.
+        """
         recent = self.receipts.recent.get(message_id)
         entry = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else sender.mailboxes)
         if entry is None and recent is not None and sender.may_see(recent):  # its mailbox is locked, or on another box
@@ -142,6 +147,7 @@ class MessageQueries:
             raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
         entry = self._index.first_of(entry)
         facts = self.receipts.of(entry)
+        facts += self._fates.judge(entry, facts, withdraw=withdraw and sender.has_sent(entry))
         return Receipt(
             id=message_id, state=message_state(facts), address=f"{entry.mailbox}@{self.receipts.node}", facts=facts
         )

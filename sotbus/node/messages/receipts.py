@@ -20,7 +20,7 @@ from sotbus.node.messages.passed import PassedTable, Passing
 from sotbus.node.values import CLAIMED, Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire import message
-from sotbus.wire.results import HELD, RETURNED, Fact
+from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, RETURNED, WILL_NOT_RUN, Fact
 
 if TYPE_CHECKING:
     import sqlite3
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 FILED, SHOWN, ACKED, REPLIED = "filed", "shown", "acked", "replied"
 HANDED_OVER, EXPIRED, MUTED, UNKNOWN = "handed over", "expired unread", "muted", "unknown"
-STATES = frozenset({FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, UNKNOWN})
+STATES = frozenset({FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, UNKNOWN, WILL_NOT_RUN, MAY_HAVE_BEGUN})
 
 MAX_KEPT = 100
 """Maximum number of replies per thread that are kept in the store because their recipient has no mailbox."""
@@ -290,10 +290,11 @@ def _why_kept(entry: Indexed) -> str:
 def message_state(facts: list[Fact]) -> str:
     """Choose the one state that summarizes a delivery receipt's entries.
 
-    The recipient's actions (replied, acknowledged, shown) rank above other events, such as expiry.
+    The recipient's actions (replied, acknowledged, shown) rank above other events, such as expiry. A service also
+    reads the requests that it skips, so a verdict on one ranks above ``shown``.
     """
     states = [fact.state for fact in facts]
-    for state in (REPLIED, ACKED, SHOWN, RETURNED, HELD, EXPIRED, UNKNOWN):
+    for state in (REPLIED, ACKED, WILL_NOT_RUN, MAY_HAVE_BEGUN, SHOWN, RETURNED, HELD, EXPIRED, UNKNOWN):
         if state in states:
             return state
     return HANDED_OVER if HANDED_OVER in states else FILED

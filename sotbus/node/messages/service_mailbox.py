@@ -9,6 +9,7 @@ from sotbus.bus.values import as_data
 from sotbus.comm.mailbox import cursor, reader
 from sotbus.comm.mailbox.cursor import Cursor, cksum
 from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
+from sotbus.comm.mailbox.withdrawals import Withdrawals
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.wire import message
@@ -53,11 +54,14 @@ class ServiceMailbox:
             self._advance(seen)
         found: list[Message] = []
         size, now = 0, message.stamp(self._client.clock())
+        withdrawals = Withdrawals(folder, self._key)
         for part in parts(seen, self._key):
             notice = {"notice": fields} if (fields := part.message.notice) else {}
             size += len(part.message.text) + len(repr(fields) if fields else "")
             if found and (len(found) == AT_MOST or size > AT_MOST_BYTES):
                 return Messages(messages=found, more=True)
+            if not withdrawals.may_hand_out(part.message.raw, part.seen.total):
+                continue
             data = {"position": f"{part.seen.total}.{cksum(part.seen.last)}", **as_data(part.message, now)}
             origin = part.message.raw.get("sotbus", {}).get("origin")
             found.append(Message.read(data | {"origin": origin} | notice))

@@ -12,10 +12,12 @@ from sotbus.comm.settings import HUB, LINKED, Settings
 from sotbus.config.peers import RELAYED, clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.log import Rate
+from sotbus.node.peers.clocks import PeerClocks
 from sotbus.node.peers.daemons import Daemons, LinkedDaemon
 from sotbus.node.peers.greetings import Greetings
 from sotbus.node.peers.known_spokes import KnownSpokes
 from sotbus.node.process import drop_tracebacks
+from sotbus.node.standstill import elapsed_s
 from sotbus.node.values import FILE_S
 from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
@@ -95,6 +97,7 @@ class Links:
     - ``in_view``: the peers on which names without ``@node`` are looked up.
     - ``colleagues``: by user, the hubs with which this node has linked all boxes.
     - ``hellos``: each peer's last response to ``hello``, unchecked.
+    - ``clocks``: the peers' clocks, as those responses gave them.
     - ``known_spokes``: on a spoke, its hub's last list of the other spokes.
     - ``awaits_peers``: whether peers appear by themselves, as the hosts of a login pool do.
     """
@@ -116,6 +119,7 @@ class Links:
         self.hub: str | None = None
         self.awaits_peers = False
         self.up: dict[str, dict[str, float]] = {}
+        self.clocks = PeerClocks()
         self.hellos: dict[str, Mapping[str, object]] = {}
         self.known_spokes = KnownSpokes()
         self.called: dict[str, str] = {}
@@ -207,6 +211,7 @@ class Links:
 
         *Errors*: see :meth:`ask`.
         """
+        asked_at = elapsed_s()
         response = await self.ask(node, HelloRequest(self.role(node)), bound_s)
         if response.ok and isinstance(role := response.payload.get("role"), str):
             self.called[node] = role
@@ -214,6 +219,7 @@ class Links:
             self.greetings.note(self.peers[node], response)
             if response.ok:
                 self.hellos[node] = response.payload
+                self.clocks.note(node, response.payload.get("clock"), asked_at)
         return response
 
     async def check_greeting(self, node: str, bound_s: float) -> None:
@@ -276,7 +282,9 @@ class Links:
         if node in self.daemons.known and node not in self.peers:
             raise NotSentError(f"{node} is not a sotbus node, and reports nothing about the mail that it has filed")
         destination = Destination(node, mail.to if mail is not None else "")
-        if operation.op != HelloRequest.op and self.greetings.is_due(node) and self.can_greet(node):
+        payload = operation.payload()
+        needs_greeting = self.greetings.is_due(node) or self.clocks.is_due(node, payload.get("sotbus", {}))
+        if operation.op != HelloRequest.op and needs_greeting and self.can_greet(node):
             await self.check_greeting(node, bound_s)
             bound_s = max(0.0, deadline - trio.current_time())
         up = self.up.get(node, ())
@@ -286,7 +294,7 @@ class Links:
             try:
                 if hasattr(delivery, "ask"):
                     if delivery.reaches(destination):
-                        return await _ask(delivery, node, operation, bound_s)
+                        return await self._ask_through(delivery, node, operation.op, payload, bound_s)
                 elif mail is not None and delivery.reaches(destination):
                     return await _deliver(delivery, node, mail, bound_s)
             except SotbusError as error:
@@ -300,6 +308,18 @@ class Links:
             raise failures.pop(0)
         why = "".join(f": {fault.text}" for fault in self._faults.current(subject=node) if "reaches" in fault.method)
         raise NotSentError(f"no link to {node}{why}; nothing was sent")
+
+    async def _ask_through(
+        self, delivery: Any, node: str, op: str, payload: dict[str, Any], bound_s: float
+    ) -> Response:
+        """Send a request through a plugin that has ``ask``, in a form that does not depend on two clocks agreeing.
+
+        A refusal in the response names the node that raised it.
+        """
+        if "sotbus" in payload:
+            fields = self.clocks.convert(node, payload["sotbus"])
+            payload = {**payload, "sotbus": with_time_left(fields)}
+        return read_response(await delivery.ask(node, op, payload, bound_s), node)
 
     def can_greet(self, node: str) -> bool:
         """Return whether a node is a peer whose link carries a ``hello``. Some plugins carry only mail for handles."""
@@ -317,20 +337,6 @@ def read_result(node: str, operation: Request[R], response: Response) -> R:
         return operation.result.read(response.payload)
     except ValueError as error:
         raise OutcomeUnknownError(f"{node} sent an invalid response ({error}); the outcome is unknown") from None
-
-
-async def _ask(delivery: Any, node: str, operation: Request[Any], bound_s: float) -> Response:
-    """Send a request through a plugin that has ``ask``. A refusal in the response names the node that raised it."""
-    payload = await delivery.ask(node, operation.op, _payload(operation), bound_s)
-    return read_response(payload, node)
-
-
-def _payload(operation: Request[Any]) -> dict[str, Any]:
-    """Return a request's payload for a link, in a form that does not depend on the two clocks agreeing."""
-    payload = operation.payload()
-    if "sotbus" in payload:
-        payload["sotbus"] = with_time_left(payload["sotbus"])
-    return payload
 
 
 def _refusal(node: str, response: Response) -> Refused:

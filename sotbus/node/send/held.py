@@ -25,6 +25,7 @@ from sotbus.plugin.protocols import NotSentError
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import counted
 from sotbus.wire import subcodes
+from sotbus.wire.deadline import UNTIL, Moment
 from sotbus.wire.message import HELD_FOR
 from sotbus.wire.results import RETURNED, HeldSummary, LinkStatus, PeerStatus
 
@@ -64,7 +65,7 @@ class HeldQueue:
     :param why: the last reason for which a message could not be delivered.
     :param changed: set when it is worth trying again.
     :param lock: held while a message is being sent or returned, so that it has only one end.
-    :param returns: the number of messages that were returned. Messages that were read before it rose may be gone.
+    :param returns: the number of messages that were returned or changed. Those read before it rose may be outdated.
     """
 
     peer: str
@@ -179,6 +180,9 @@ class HeldMail:
             link_id = id_on_links(sent.message_id, new.sender.node)
             state, earlier = await run_in_thread(partial(self._look_up, link_id), self._threads)
             if isinstance(state, HeldRecord):
+                until = Moment.read(new.fields.get(UNTIL))
+                if earlier is not None and until is not None:  # its asker waits again
+                    await self.set_deadline(earlier, until, new.deadline)
                 return sent._replace(mailbox="", waits=f"it is already held; {self._promise(sent.node)}")
             if isinstance(state, ReturnRecord):
                 raise Refused(f"this message was returned ({state.reason}): {state.detail}", RETURNED)
@@ -211,6 +215,22 @@ class HeldMail:
             if failure.outcome_unknown:
                 raise failure from error
             raise
+
+    async def set_deadline(self, crossing: Crossing, until: Moment, deadline: float) -> None:
+        """Change when a question's wait ends, if it is held. An attempt in progress is awaited until ``deadline``.
+
+        *Durability*: synced when this returns.
+        *Errors*: StoreError.
+        """
+        queue = None if crossing.filed else self._queue(crossing.peer, crossing.node)
+        if queue is None:
+            return
+        with trio.CancelScope(shield=True):
+            await run_in_thread(partial(self._table.set_deadline, crossing.link_id, until), self._threads)
+        queue.returns += 1
+        with trio.move_on_at(deadline):
+            async with queue.lock:
+                pass
 
     async def _forward_held(self, new: Outgoing, sent: Dispatch) -> Dispatch:
         """Forward a message that its sender's node holds. Only this node can tell why it still waits."""

@@ -30,6 +30,7 @@ from sotbus.node.values import CLAIMED, Dispatch
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound
 from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT
 from sotbus.text import bounded
+from sotbus.wire.deadline import UNTIL
 from sotbus.wire.message import HELD_FOR, check_text
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
     from sotbus.node.messages.crossings import Crossing
     from sotbus.node.send.admission import Admission
+    from sotbus.node.send.deadlines import Deadlines
     from sotbus.node.send.deliveries import Deliveries
     from sotbus.node.send.held import HeldMail
     from sotbus.node.send.repeats import Repeats
@@ -186,15 +188,18 @@ class Pipeline:
     :param held: holds mail for unreachable nodes. Without it, such mail fails.
     :param find_heir: see :meth:`Successors.heir`. The heir gets a reply that cannot be queued for the asker.
     :param is_awaited: see :meth:`Waiters.is_awaited`.
+    :param will_not_run: see :meth:`AskedQuestions.will_not_run`. The key of such a message is free again.
     """
 
     repeats: Repeats
     router: Router
     admission: Admission
     deliveries: Deliveries
+    deadlines: Deadlines
     held: HeldMail | None = None
     find_heir: Callable[[str], tuple[str, str] | None] = lambda _: None
     is_awaited: Callable[[Outgoing], bool] = lambda _: False
+    will_not_run: Callable[[Outgoing, Dispatch], Awaitable[bool]] | None = None
     announcer: Announcer | None = None
     questions: Questions = field(default_factory=Questions)
     awaited: AwaitedReplies = field(default_factory=AwaitedReplies)
@@ -240,10 +245,7 @@ class Pipeline:
                 sent = await self._send_new(new, new.id, None)
             else:
                 async with self.repeats.claim(once, new.deadline) as earlier:
-                    if earlier is not None and await self.repeats.state(earlier) != NOT_FILED:
-                        sent = await self._repeat(new, earlier)
-                    else:
-                        sent = await self._send_new(new, earlier.message_id if earlier else new.id, once)
+                    sent = await self._send_once(new, once, earlier)
         except (SotbusError, trio.Cancelled) as error:
             failure = error if isinstance(error, SotbusError) else Refused(CANCELLED, "cancelled", outcome_unknown=True)
             for listener in self.on_failed:
@@ -273,6 +275,18 @@ class Pipeline:
         if self.announcer:
             sent = await self.announcer.sent(new, sent)
         return sent
+
+    async def _send_once(self, new: Outgoing, once: IdempotencyKey, earlier: Dispatch | None) -> Dispatch:
+        """Send a message that has a key or an ID, given the destination of its earlier attempt, if any."""
+        if earlier is None:
+            return await self._send_new(new, new.id, once)
+        if await self.repeats.state(earlier) == NOT_FILED:
+            return await self._send_new(new, earlier.message_id, once)
+        is_found_by_key = earlier.message_id != new.id
+        if is_found_by_key and UNTIL in new.fields and self.will_not_run and await self.will_not_run(new, earlier):
+            await self.repeats.forget(once, earlier)
+            return await self._send_new(new, new.id, once)
+        return await self._repeat(new, earlier)
 
     async def _send_new(self, new: Outgoing, message_id: str | None, once: IdempotencyKey | None) -> Dispatch:
         if new.sender.kind == CLAIMED:  # sot-comm has no limits, and its lines get no ID
@@ -364,7 +378,13 @@ class Pipeline:
                 listener(sent)
         if new.replied_to is not None:
             return self._file_reply(new, sent, new.replied_to)
+        if UNTIL in new.fields and sent.node == HERE:
+            return self._file_with_deadline(new, sent)
         return self.deliveries.deliver(new, sent, choose_quota(self.router, new, sent))
+
+    async def _file_with_deadline(self, new: Outgoing, sent: Dispatch) -> Dispatch:
+        new = await self.deadlines.complete(new, sent)
+        return await self.deliveries.deliver(new, sent, choose_quota(self.router, new, sent))
 
     def _name_recipient(self, sent: Dispatch) -> Dispatch:
         """Add the name that people know, if it is not the name of the recipient's mailbox."""

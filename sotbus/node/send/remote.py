@@ -28,10 +28,11 @@ from sotbus.resolve.local import ANY_BOX, HANDLE, INSTANCE
 from sotbus.resolve.nodes import may_select
 from sotbus.runtime.threads import run_in_thread
 from sotbus.wire import message
+from sotbus.wire.deadline import read_deadline
 from sotbus.wire.operations import FileRequest
 from sotbus.wire.peer_operations import LEFT_TO_OTHER, NOT_LIVE, PeerAck, PeerMessage, PeerSend
 from sotbus.wire.response import NOT_HERE
-from sotbus.wire.results import HELD, RETURNED, Fact, Receipt
+from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, RETURNED, WILL_NOT_RUN, Fact, Receipt
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
@@ -65,6 +66,9 @@ MAX_FACTS = 8
 
 MAX_WAITS = 200
 """Maximum length of another node's reason why a message is queued or gets no reply, in characters."""
+
+LAPSED = {WILL_NOT_RUN: "a service will not run it", MAY_HAVE_BEGUN: "a service may have begun it"}
+"""The words for a held question whose wait has ended. Only its own node knows whether its recipient is a service."""
 
 
 class Offered:
@@ -379,7 +383,9 @@ class Remote:
             self._redact(error, via=via, peer=peer)
             raise
 
-    async def ask_receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
+    async def ask_receipt(
+        self, crossing: Crossing, deadline: float, *, with_recipient: bool = False, withdraw: bool = False
+    ) -> Receipt:
         """Ask the node that a message went to for its receipt, and return that unchecked.
 
         If that peer cannot confirm that the message was filed, the entry ``unknown`` has a ``reason``.
@@ -387,7 +393,7 @@ class Remote:
         if (peer := _peer_of(crossing)) == ANY_BOX:
             raise Unavailable("no box confirmed delivery")
         origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
-        request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient)
+        request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient, withdraw)
         try:
             receipt = await self._links.call(peer, request, deadline - trio.current_time())
         except SotbusError as error:
@@ -399,18 +405,23 @@ class Remote:
                 fact["reason"] = REFUSED  # a hub that got no answer has said so
         return receipt
 
-    async def receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
+    async def receipt(
+        self, crossing: Crossing, deadline: float, *, with_recipient: bool = False, withdraw: bool = False
+    ) -> Receipt:
         """Build the delivery receipt of a message that was sent to another node.
 
         It combines that node's report with the acknowledgement and replies that this node has received.
 
         :param with_recipient: also ask what the recipient is doing.
+        :param withdraw: first have that node end the time in which a service may begin the message.
         """
         recipient, address, peer = None, crossing.address, _peer_of(crossing)
         if not crossing.filed and (held := await run_in_thread(partial(self._held_receipt, crossing), self._threads)):
-            return held
+            may_be_filed = held.facts[0].reason == MAY_HAVE_BEGUN
+            if not (withdraw and may_be_filed):
+                return held
         try:
-            far = await self.ask_receipt(crossing, deadline, with_recipient=with_recipient)
+            far = await self.ask_receipt(crossing, deadline, with_recipient=with_recipient, withdraw=withdraw)
             facts = [_checked(fact) for fact in far.facts[:MAX_FACTS] if fact.state in STATES]
             recipient = far.recipient if with_recipient else None
             with suppress(BadRequest):
@@ -435,6 +446,9 @@ class Remote:
         if isinstance(state, HeldRecord):
             by = f"on this node, until {state.node} takes it or {message.stamp(state.until)}"
             fact = Fact(state=HELD, at=message.stamp(state.at), by=by)
+            if self._has_lapsed(crossing):
+                fact["reason"] = WILL_NOT_RUN if state.attempt is None else MAY_HAVE_BEGUN
+                fact["by"] = f"{by}; {LAPSED[fact.reason]}"
         elif isinstance(state, ReturnRecord):
             by = f"{state.reason}: {state.detail}"
             fact = Fact(state=RETURNED, at=message.stamp(state.at), by=by, reason=state.reason)
@@ -442,6 +456,11 @@ class Remote:
             return None
         facts = [fact, *self._receipts.responses(crossing.indexed(), fresh=True)]  # an unanswered attempt may be filed
         return Receipt(id=crossing.message_id, state=message_state(facts), address=crossing.address, facts=facts)
+
+    def _has_lapsed(self, crossing: Crossing) -> bool:
+        """Check whether the time has ended in which a service may begin a held message. This blocks."""
+        deadline = read_deadline(message.parse(self._crossings.line_of(crossing)) or {})
+        return deadline is not None and deadline.left_s() <= 0
 
 
 def _peer_of(crossing: Crossing) -> str:

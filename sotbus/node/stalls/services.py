@@ -15,6 +15,7 @@ from sotbus.bus.values import kind_to_skip, parse_message
 from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox import served, shown_replies
 from sotbus.comm.mailbox.reader import UnlockedMailbox
+from sotbus.comm.mailbox.withdrawals import Withdrawals, marks_folder
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import Mailbox
@@ -56,11 +57,11 @@ class _Found(NamedTuple):
 
 
 class _Request(NamedTuple):
-    """An unfinished request. ``expires`` is a time stamp, or ``""`` if it never does."""
+    """An unfinished request. It may begin until ``ends_at``, in seconds since the epoch."""
 
     token: str
     filed_at: float
-    expires: str
+    ends_at: float
     is_running: bool
 
 
@@ -184,9 +185,11 @@ def _follow(watched: _Watched, service: _Found, now: float) -> None:
     is_due = watched.is_stalled or not 0 <= now - watched.read_at < RECHECK_S
     folder = service.box.client.folder
     progress_files = folder.cursor(service.box.key), served.record_path(folder, service.box.key)
-    version = [file_version(path) for path in (service.box.path, *progress_files)]
+    version = [
+        file_version(path) for path in (service.box.path, marks_folder(folder, service.box.key), *progress_files)
+    ]
     if is_due and version != watched.version:
-        lines_done, watched.requests = _read_requests(service.box)
+        lines_done, watched.requests = _read_requests(service.box, now)
         if lines_done != watched.lines_done:
             watched.restarts = []
         watched.lines_done = lines_done
@@ -212,20 +215,22 @@ def _modified_at(path: str) -> float:
         return 0.0
 
 
-def _read_requests(box: Mailbox) -> tuple[int, list[_Request]]:
+def _read_requests(box: Mailbox, now: float) -> tuple[int, list[_Request]]:
     """Return the number of a mailbox's lines that are read or finished, and its unfinished requests."""
     running: Sequence[shown_replies.LineSpan] = ()
     with UnlockedMailbox(box.client.folder, box.key) as mailbox:
         seen = mailbox.unread()
         with suppress(FileNotFoundError), open(open_regular(box.path), "rb") as file:
             running = mailbox.find_running(file.fileno())
+    withdrawals = Withdrawals(box.client.folder, box.key)
     requests = []
     for number, (line, is_done) in enumerate(seen.flagged_lines(), start=seen.offset + 1):
         mail = None if is_done else parse_message(line, box.key)
         if mail is not None and not kind_to_skip(mail):
             is_running = any(span.before < number <= span.last for span in running)
             token = make_token(line, is_move=False)
-            requests.append(_Request(token, filed_at(mail.ts), message.expiry(mail.raw), is_running))
+            ends_at = now + withdrawals.left_s(mail.raw)
+            requests.append(_Request(token, filed_at(mail.ts), ends_at, is_running))
     lines_done = seen.offset + sum(span.last - span.before for span in seen.marks)
     return lines_done, requests
 
@@ -236,8 +241,7 @@ def _judge(service: _Found, watched: _Watched, holders: Mapping[str, float], now
     :param holders: the other nodes that hold mail for it, and since when that is known.
     """
     run = service.run
-    stamp = message.stamp(now)
-    unexpired = [request for request in watched.requests if not request.expires or request.expires > stamp]
+    unexpired = [request for request in watched.requests if request.ends_at > now]
     waiting = [request for request in unexpired if not (run.is_up and request.is_running)]
     if run.is_up:
         holders = {}

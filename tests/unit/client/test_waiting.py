@@ -38,8 +38,8 @@ class FailingNode(NodeClient):
 def reply_to(request, monkeypatch):
     monkeypatch.setattr(waiting, "POLL_S", 0)
     if request.param == "blocking":
-        return lambda node: waiting.reply_to(node, "m1", 60)
-    return lambda node: trio.run(ReplyWaits(node, trio.to_thread.run_sync).first, "m1", 60)
+        return lambda node: waiting.reply_to(node, waiting.Awaited("m1"), 60).line
+    return lambda node: trio.run(ReplyWaits(node, trio.to_thread.run_sync).first, waiting.Awaited("m1"), 60).line
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,42 @@
+"""The end of a question that got no reply in time, in words. The command line, MCP and Python share it."""
+
+from __future__ import annotations
+
+from sotbus.wire import message
+from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, WILL_NOT_RUN
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.wire.results import Receipt
+
+NOT_RUN = "error: the request ended before the service began it, and will not run"
+
+VERDICTS = {
+    WILL_NOT_RUN: "It had not begun the request, and will not run it.",
+    MAY_HAVE_BEGUN: "It may have begun the request; if not, it will not run it.",
+}
+
+STILL_HELD = "Its box is unreachable, so the question is held. A service will not run it; anybody else gets it later."
+
+UNASKED = "If it is a service, it may have begun the request; that could not be checked."
+
+
+def describe_fate(receipt: Receipt | None) -> str:
+    """Say what became of a withdrawn question. Return ``""`` if it still stands, as one to an agent does.
+
+    :param receipt: the result of the withdrawal, or None if that has failed.
+    """
+    if receipt is None or receipt.state == "unknown":
+        return UNASKED
+    if receipt.state != HELD:
+        return VERDICTS.get(receipt.state, "")
+    reason = receipt.facts[0].reason
+    if reason == WILL_NOT_RUN:
+        return STILL_HELD
+    return UNASKED if reason == MAY_HAVE_BEGUN else ""
+
+
+def build_not_run_reply(receipt: Receipt) -> str:
+    """Build the error reply, as a stored line, for a question that has ended while its asker still waits."""
+    fields = {"re": receipt.id, "error": True}
+    return message.encode(receipt.address, "", "daemon", NOT_RUN, message.stamp(), more=fields)[:-1].decode()

@@ -1,0 +1,114 @@
+"""The sender's side of a question: its receipt from whichever node has it, and its withdrawal.
+
+An asker withdraws its question itself. The node does so for one whose process has died.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+import trio
+
+from sotbus.errors import SotbusError
+from sotbus.node.messages.crossings import Crossing
+from sotbus.node.messages.messages import unknown
+from sotbus.node.store.store import FILED, NOT_FILED
+from sotbus.node.values import FEDERATED_S, in_thread
+from sotbus.wire import results
+from sotbus.wire.deadline import Moment
+
+if TYPE_CHECKING:
+    from sotbus.machine.process_watch import CallingProcess, Processes
+    from sotbus.node.messages.messages import MessageQueries
+    from sotbus.node.send.pipeline import Pipeline
+    from sotbus.node.values import Dispatch, Outgoing, Sender
+
+LOOK_S = 0.2
+"""Seconds between two checks of the askers' processes, while any question is open."""
+
+MAX_WATCHED = 10_000
+"""Number of open questions whose askers are watched. The oldest is left to its deadline."""
+
+THREADS = 4
+
+
+class _Asker(NamedTuple):
+    sender: Sender
+    pid: int
+    start: str
+
+
+class AskedQuestions:
+    """The receipts of sent messages, and the questions whose askers wait. Trio thread only."""
+
+    def __init__(self, pipeline: Pipeline, messages: MessageQueries, processes: Processes) -> None:
+        self._pipeline = pipeline
+        self._messages = messages
+        self._processes = processes
+        self._askers: dict[str, _Asker] = {}
+        self._added = trio.lowlevel.ParkingLot()
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def receipt(
+        self, sender: Sender, message_id: str, deadline: float, *, withdraw: bool = False
+    ) -> results.Receipt:
+        """Return the receipt of a message that ``sender`` has sent or received. *Errors*: SotbusError.
+
+        :param withdraw: first end the time in which a service may begin it.
+        """
+
+        def look_up() -> Crossing | results.Receipt | None:
+            sent_away = self._messages.sent_away(sender, message_id)
+            return sent_away or self._messages.facts(sender, message_id, withdraw=withdraw)
+
+        if withdraw:
+            self.forget(message_id)
+        found = await in_thread(look_up, deadline - trio.current_time(), self._threads)
+        if isinstance(found, Crossing):
+            if withdraw and self._pipeline.held is not None:
+                await self._pipeline.held.set_deadline(found, Moment.now(), deadline)
+            return await self._pipeline.deliveries.remote.receipt(found, deadline, withdraw=withdraw)
+        if found is not None:
+            return found
+        sent = await self._pipeline.repeats.by_id(message_id)  # it is being written, or was never filed
+        if sent is None:
+            raise unknown(message_id)
+        state = {FILED: "filed", NOT_FILED: "not filed"}.get(await self._pipeline.repeats.state(sent), "unknown")
+        return results.Receipt(id=message_id, state=state, address=sent.address, facts=[])
+
+    async def will_not_run(self, new: Outgoing, earlier: Dispatch) -> bool:
+        """Check whether it is certain that the earlier attempt of a retried message will never run."""
+        with suppress(SotbusError):
+            receipt = await self.receipt(new.sender, earlier.message_id, new.deadline)
+            return receipt.state == results.WILL_NOT_RUN
+        return False
+
+    def watch(self, sender: Sender, message_id: str, process: CallingProcess | None) -> None:
+        """Withdraw a question if the process that waits for its reply dies."""
+        if process is None or not process.pid:
+            return
+        self._askers[message_id] = _Asker(sender, process.pid, process.start)
+        if len(self._askers) > MAX_WATCHED:
+            del self._askers[next(iter(self._askers))]
+        self._added.unpark_all()
+
+    def forget(self, message_id: str) -> None:
+        """Stop watching a question's asker."""
+        self._askers.pop(message_id, None)
+
+    async def run(self) -> None:
+        """Withdraw the questions of dead askers, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                if not self._askers:
+                    await self._added.park()
+                await trio.sleep(LOOK_S)
+                for message_id, asker in list(self._askers.items()):
+                    if not self._processes.is_alive(asker.pid, asker.start):
+                        del self._askers[message_id]
+                        nursery.start_soon(self._withdraw, asker.sender, message_id)
+
+    async def _withdraw(self, sender: Sender, message_id: str) -> None:
+        with suppress(SotbusError):  # its deadline remains
+            await self.receipt(sender, message_id, trio.current_time() + FEDERATED_S, withdraw=True)

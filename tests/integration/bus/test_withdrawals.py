@@ -1,0 +1,278 @@
+"""A question to a service ends with its asker's wait: on one box, through a hub, and with clocks that differ."""
+
+import asyncio
+import json
+import signal
+import subprocess
+import sys
+import threading
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from support.federation import NFS4, Federation
+from support.paths import SUPPORT
+from support.world import WAIT_S, until
+
+from sotbus import aio, sync
+from sotbus.comm.mailbox.withdrawals import Withdrawals
+
+pytestmark = pytest.mark.never_rerun
+
+SHORT_S = 0.3
+
+ASK = ("ask", "--from", "cron")  # or the command would act for a bus of this process
+
+
+@pytest.fixture(scope="module")
+def sites(tmp_path_factory):
+    with ExitStack() as stack:
+        federation = Federation(tmp_path_factory.mktemp("withdrawals"), stack)
+        desk, hub, rig = (federation.site(f"ann.{host}") for host in ("desk", "hub", "rig"))
+        hub.more_environ = {"TEST_CLOCK_AHEAD_S": "-7200", "TEST_COLD": "1"}
+        federation.star(hub, desk, rig)
+        federation.start()
+        yield {"desk": desk, "hub": hub, "rig": rig}
+
+
+@contextmanager
+def at(site):
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr("os.environ", site.environ())
+        yield
+
+
+class Stage:
+    """A service in this process. ``hold`` lasts until ``gate`` is set."""
+
+    def __init__(self, site):
+        self.site = site
+        self.name = f"stage-{uuid.uuid4().hex[:8]}"
+        self.address = f"{self.name}@{site.host}"
+        self.begun = []
+        self.gate = threading.Event()
+
+    def handle(self, request):
+        self.begun.append(request.text)
+        if request.text == "hold":
+            self.gate.wait(WAIT_S)
+        return f"did {request.text}"
+
+    def open(self):
+        with at(self.site):
+            return sync.open_bus(self.name)
+
+    @contextmanager
+    def serving(self, client):
+        self.gate.clear()
+        with ThreadPoolExecutor(1) as thread, self.open() as bus:
+            thread.submit(bus.serve, self.handle)
+            try:
+                assert client.ask(self.address, "ping", WAIT_S).text == "did ping"
+                yield
+            finally:
+                self.gate.set()
+
+    def after_restart(self, client):
+        """Serve what has been waiting, and return all that has begun."""
+        with self.serving(client):
+            return [text for text in self.begun if text != "ping"]
+
+
+def open_client(site):
+    with at(site):
+        return sync.open_bus(f"client-{uuid.uuid4().hex[:8]}")
+
+
+@pytest.fixture
+def client(sites):
+    with open_client(sites["desk"]) as bus:
+        yield bus
+
+
+@pytest.fixture(params=["desk", "rig"])
+def stage(request, sites, client):
+    """A service that is down, on the asker's box or behind the hub."""
+    made = Stage(sites[request.param])
+    made.after_restart(client)
+    return made
+
+
+def new_id():
+    return uuid.uuid4().hex
+
+
+def is_filed(stage, text):
+    return text in [line["msg"] for line in stage.site.lines(stage.name)]
+
+
+@contextmanager
+def asking(site, *words):
+    command = [sys.executable, SUPPORT / "sotbus_command.py", *ASK, *words]
+    with subprocess.Popen(command, env=site.environ(), cwd=site.base, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.quick
+def test_a_question_that_timed_out_never_runs(sites, client, stage):
+    done = sites["desk"].command(*ASK, "--body", "--wait", f"{SHORT_S}s", stage.address, "move 40")
+    assert done.returncode == 75
+    verdict = f"No answer from {stage.address} after 0.3s. It had not begun the request, and will not run it."
+    assert verdict in done.stderr
+    assert stage.after_restart(client) == []
+
+
+def test_the_key_of_a_question_that_will_not_run_is_free(client, stage):
+    first = new_id()
+    assert client.ask(stage.address, "move 3", SHORT_S, id=first, key="k") is None
+    assert client.receipt(first).state == "will not run"
+    with stage.serving(client):
+        replies = [client.ask(stage.address, "move 3", WAIT_S, key="k") for _ in range(2)]
+    assert [reply.text for reply in replies] == ["did move 3"] * 2
+    assert stage.begun.count("move 3") == 1
+    assert client.receipt(first).state == "will not run"
+
+
+def test_a_running_question_may_have_begun_and_a_retry_gets_its_reply(sites, client, stage):
+    running, retry, waiting = new_id(), new_id(), new_id()
+    with stage.serving(client), ThreadPoolExecutor() as threads:
+        first = threads.submit(client.ask, stage.address, "hold", WAIT_S, id=running, key="k")
+        until(lambda: "hold" in stage.begun)
+        assert client.ask(stage.address, "hold", SHORT_S, id=retry, key="k") is None
+        assert client.ask(stage.address, "move 3", SHORT_S, id=waiting) is None
+        states = [client.receipt(asked).state for asked in (running, retry, waiting)]
+        assert states == ["may have begun", "may have begun", "will not run"]
+        stage.gate.set()
+        assert first.result().text == client.ask(stage.address, "hold", WAIT_S, key="k").text == "did hold"
+    assert stage.after_restart(client) == ["hold"]
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_an_interrupted_command_withdraws_its_question(sites, client, stage, number):
+    with asking(sites["desk"], stage.address, "move 40") as process:
+        until(lambda: is_filed(stage, "move 40"))
+        process.send_signal(number)
+        process.wait(WAIT_S)
+    until(lambda: list(stage.site.home.glob(f"state/*{stage.name}/*.not-run")))
+    assert stage.after_restart(client) == []
+
+
+def test_a_cancelled_ask_withdraws_its_question(sites, client, stage):
+    asked = new_id()
+
+    async def cancel():
+        async with aio.open_bus(f"client-{new_id()}") as bus:
+            task = asyncio.create_task(bus.ask(stage.address, "move 40", id=asked))
+            await asyncio.to_thread(until, lambda: is_filed(stage, "move 40"))
+            task.cancel()
+
+    with at(sites["desk"]):
+        asyncio.run(cancel())
+    assert stage.after_restart(client) == []
+
+
+def test_an_expiry_overrides_the_wait_and_a_send_waits(client, stage):
+    assert client.ask(stage.address, "move 1", SHORT_S, expires_s=600) is None
+    client.send(stage.address, "move 2")
+    assert stage.after_restart(client) == ["move 1", "move 2"]
+
+
+def test_a_question_that_expires_behind_a_long_one_gets_an_error(sites, client, stage):
+    with stage.serving(client):
+        client.send(stage.address, "hold")
+        until(lambda: "hold" in stage.begun)
+        done = sites["desk"].command(*ASK, "--json", "--expires", "1s", stage.address, "move 40")
+        assert done.returncode == 1
+        assert json.loads(done.stdout)["sotbus"]["error"] is True
+    assert stage.after_restart(client) == ["hold"]
+
+
+def test_the_service_answers_an_expired_question_that_nobody_has_asked_about(client, stage):
+    sent = client.send(stage.address, "move 40", expires_s=1, expect_s=600)
+    line = stage.site.lines(stage.name)[-1]
+    until(lambda: Withdrawals(stage.site.folder, stage.name).has_ended(line))
+    assert stage.after_restart(client) == []
+    (reply,) = [mail for mail in client.messages(wait_s=0) if mail.re == sent.id]
+    assert reply.error
+
+
+def test_a_program_that_polls_a_service_sees_no_withdrawn_question(client, stage):
+    taken = new_id()
+    assert client.ask(stage.address, "move 40", SHORT_S) is None
+    with stage.open() as bus, ThreadPoolExecutor() as threads:
+        first = threads.submit(client.ask, stage.address, "move 1", WAIT_S, id=taken, key="k")
+        mail = bus.messages(WAIT_S)
+        request = next(mail)
+        assert request.text == "move 1"
+        assert client.ask(stage.address, "move 1", SHORT_S, key="k") is None
+        assert client.receipt(taken).state == "may have begun"
+        request.reply("done")
+        assert first.result().text == "done"
+
+
+def test_a_registered_service_polls_no_withdrawn_question_but_an_agent_does(sites, client):
+    rig = sites["rig"]
+    script, agent = rig.service("guard"), rig.agent("reviewer")
+    agent.ok("service", "register", "review")
+    asked = {name: new_id() for name in ("guard", "review", "reviewer")}
+    for name, message_id in asked.items():
+        assert client.ask(f"{name}@rig", f"for {name}", SHORT_S, id=message_id) is None
+    assert [client.receipt(message_id).state for message_id in asked.values()] == ["will not run", "filed", "filed"]
+    client.send("guard@rig", "later")
+    assert [line["msg"] for line in script.mail()] == ["later"]
+    assert sorted(line["msg"] for line in agent.mail()) == ["for review", "for reviewer"]
+
+
+@pytest.mark.parametrize("options", [(), ("--json",), ("--body",)])
+def test_an_error_reply_fails_the_command(sites, client, options):
+    stage = Stage(sites["desk"])
+    with stage.open() as bus, ThreadPoolExecutor(1) as thread:
+        thread.submit(bus.serve, lambda _: 1 / 0)
+        assert client.ask(stage.address, "fail", WAIT_S).error
+        assert sites["desk"].command(*ASK, *options, stage.address, "fail").returncode == 1
+        bus.close()
+
+
+@pytest.mark.slow
+def test_a_held_question_runs_only_if_its_asker_waits_again(federation):
+    desk, rig = federation.site("ann.desk"), federation.site("ann.rig")
+    federation.link(desk, rig, same_user=True)
+    federation.start()
+    stage, asked = Stage(rig), new_id()
+    with open_client(desk) as client, stage.serving(client), ThreadPoolExecutor() as threads:
+        rig.process.end()
+        desk.until_links(up=False)
+        with asking(desk, stage.address, "move 40") as process:
+            until(lambda: "move 40" in desk.command("held").stdout)
+            process.send_signal(signal.SIGINT)
+            assert "A service will not run it" in process.communicate(timeout=WAIT_S)[1]
+        assert client.ask(stage.address, "move 3", SHORT_S, id=asked, key="k") is None
+        assert "will not run" in str(client.receipt(asked).facts)
+        retry = threads.submit(client.ask, stage.address, "move 3", WAIT_S, key="k")
+        until(lambda: "will not run" not in str(client.receipt(asked).facts))
+        rig.start()
+        assert retry.result().text == "did move 3"
+    assert stage.begun == ["ping", "move 3"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ahead_s", [-300, 300])
+def test_hosts_of_one_folder_go_by_its_clock(federation, ahead_s):
+    desk, rig = federation.site("ann.desk"), federation.site("ann.rig")
+    desk.more_environ = {"TEST_CLOCK_AHEAD_S": str(ahead_s), "TEST_COLD": "1", "TEST_BOOT_ID": new_id()}
+    federation.star(desk, rig, role="guest")
+    federation.share_folder(desk, {desk: NFS4, rig: NFS4})
+    federation.start()
+    stage = Stage(rig)
+    stage.address = f"@{stage.name}"
+    with open_client(rig) as client:
+        with stage.serving(client):
+            assert desk.command(*ASK, "--body", "--wait", "60s", stage.address, "move 1").stdout == "did move 1\n"
+        assert desk.command("send", "--from", "cron", "--expires", "1s", stage.address, "move 40").returncode == 0
+        line = rig.lines(stage.name)[-1]
+        until(lambda: Withdrawals(rig.folder, stage.name).has_ended(line))
+        assert stage.after_restart(client) == ["move 1"]
