@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.comm.mailbox.server_lock import ServerLock, lock_path
+from sotbus.comm.session import service_stop
 from sotbus.errors import NoThread
 from sotbus.runtime.daemon_thread import start_daemon_thread
 from sotbus.runtime.threads import DISK_S, run_in_thread
@@ -110,6 +111,7 @@ class Server:
         self.has_ended = False
         self._client = client
         self._name = boxes[0].key
+        self._registered = [box for box in boxes if box.is_service]
         self._make_service = make_service
         self._announce = announce
         self._service: Service | None = None
@@ -191,6 +193,9 @@ class Server:
                 return
             for path, key in self.paths.items():
                 taken.callback(ServerLock(path, key, self._client.box).release)
+            for box in self._registered:
+                service_stop.clear(box.client.folder, box.key)
+                taken.callback(service_stop.record, box)
             self._locks = taken.pop_all()
 
     def _unlock(self) -> None:

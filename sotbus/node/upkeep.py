@@ -45,6 +45,7 @@ class Upkeep:
         self._state.reconciler.run()
         self._state.endings.update()
         self._state.renames.update()
+        self._state.sessions.services.read_stops()
 
     async def run(self) -> None:
         """Do the sessions' periodic upkeep until cancelled. *Errors*: SotbusError.

@@ -64,10 +64,18 @@ class RegisteredSession:
 
 @dataclass(frozen=True)
 class ServiceStatus:
-    """A service. ``up`` is true while its process runs, or while it has a token for access over HTTP."""
+    """A service. ``up`` is true while its process runs and has not stopped serving, or while it has a token for HTTP.
+
+    :param is_stopped: true if it is down only because its program has stopped serving. It still accepts mail then.
+    """
 
     name: str
     up: bool
+    is_stopped: bool = False
+
+    @property
+    def is_live(self) -> bool:
+        return self.up or self.is_stopped
 
 
 class Claim(NamedTuple):

@@ -95,7 +95,7 @@ def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
         return found
     found = live(directory.labels.get(wanted.text, ()), wanted.text)
     if (service := directory.services.get(wanted.text.lower())) is not None:
-        found.append(Claim(SERVICE, Name(service.name), node, service.up))
+        found.append(Claim(SERVICE, Name(service.name), node, service.is_live))
     if (handle := directory.handles.get(wanted.text)) is not None:
         is_parked = handle.dead is not None and is_resumable(handle.dead, directory)
         found.append(handle._replace(parked=True) if is_parked else handle)

@@ -144,7 +144,7 @@ class RecipientStates:
         if self._recipients.services.is_inbox(name):
             return RecipientState(id=name, state=PERSON)
         service = self._recipients.services.get(name)
-        if service is None or not service.up:
+        if service is None or not service.is_live:
             return _gone(name, ENDED)
         return RecipientState(id=name, state=RUNNING)
 

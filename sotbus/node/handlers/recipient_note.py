@@ -12,7 +12,7 @@ import trio
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.recipient_note import NOT_RUNNING, describe, judge_holder
 from sotbus.comm.session.record import WORKING
-from sotbus.comm.session.status import UNWAKEABLE, Status, judge
+from sotbus.comm.session.status import UNWAKEABLE, ServiceRun, Status, judge, judge_service
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.peers import public
@@ -150,8 +150,7 @@ class RecipientNotes:
 
     async def _local(self, sent: Dispatch, agents: Mapping[str, Any]) -> _Recipient | None:
         if sent.kind == SERVICE:
-            is_inbox = self._router.recipients.person.has_received(sent)
-            return _Recipient(sent.address.partition("@")[0], Status(INBOX if is_inbox else UP))
+            return _Recipient(sent.address.partition("@")[0], self._judge_registered(sent))
         if sent.kind == SUBAGENT:
             parent, _, agent_id = sent.mailbox.partition("/")
             session = self._session(parent)
@@ -174,6 +173,15 @@ class RecipientNotes:
         if not (session.harness or self._instances.is_live(session)):
             return _Recipient(name, Status(NOT_RUNNING))
         return await self._describe(name, session, agents)
+
+    def _judge_registered(self, sent: Dispatch) -> Status:
+        recipients = self._router.recipients
+        if recipients.person.has_received(sent):
+            return Status(INBOX)
+        service = recipients.services.get(sent.mailbox)
+        if service is not None and not service.up:
+            return judge_service(ServiceRun(is_up=False), time.time())
+        return Status(UP)
 
     def _session(self, instance: str) -> RegisteredSession | None:
         """Return the session with this ID, preferably one that runs."""

@@ -274,7 +274,7 @@ class LocalRecipients:
             registered = self.services.registered(service.name)
             if registered is not None:
                 row = _listed(SERVICE, f"{service.name}@{self.node}", "", waits=False, since=registered.since)
-                row["live"] = service.up
+                row["live"] = service.is_live
                 if not self.services.is_inbox(service.name):
                     row["state"] = service_state(is_up=service.up)
                 rows.append(row)

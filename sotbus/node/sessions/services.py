@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.address import MAX_SERVICE, is_service
 from sotbus.comm.folder import replace_file
-from sotbus.comm.session import mail
+from sotbus.comm.mailbox.state_folder import StateMail
+from sotbus.comm.session import mail, service_stop
 from sotbus.errors import BadRequest, Conflict
 from sotbus.files import read_whole
 from sotbus.machine.processes import ProcessId
@@ -56,7 +57,8 @@ class ServiceRegistration:
 class ServiceTable(Mapping[str, ServiceStatus]):
     """The services, keyed by lower-case name.
 
-    A service is ``up`` while its process runs, which is checked on each access. A service with a token is always up.
+    A service is ``up`` while its process runs, which is checked on each access, unless :meth:`read_stops` has found
+    that it has stopped serving. A service with a token is always up.
 
     Thread-safe; changes are serialized and block on the disk.
 
@@ -74,6 +76,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         self._clock = clock
         self._mutex = threading.Lock()
         self._registered: dict[str, ServiceRegistration] = {}
+        self._stopped: dict[str, ProcessId | None] = {}
         self._inbox = ""
         self.version = 0  # rises after each change
 
@@ -153,6 +156,8 @@ class ServiceTable(Mapping[str, ServiceStatus]):
             backup = json.dumps([holder.name, *holder.process, holder.since, holder.token.hex()])
             text = f"{holder.process.pid} {holder.process.start} {secrets.token_hex(8)}\n{backup}\n"
         self._replace_claim(name, text)
+        service_stop.clear(StateMail(self._state, "service"), name.lower())
+        self._stopped.pop(name.lower(), None)
 
     def _replace_claim(self, name: str, text: str) -> None:
         path = mail.claim_path(self._state, name)
@@ -168,13 +173,23 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         self._registered[service.name.lower()] = service
         self.version += 1
 
+    def read_stops(self) -> None:
+        """Find out which services' programs have stopped serving. This blocks."""
+        folder = StateMail(self._state, "service")
+        held = [key for key, service in tuple(self._registered.items()) if service.process != NO_PROCESS]
+        self._stopped = {key: service_stop.read(folder, key) for key in held}
+
     def listed(self) -> list[ServiceStatus]:
         """Return all services. This is safe while another thread releases one."""
         return [self._service(service) for service in tuple(self._registered.values())]
 
     def _service(self, service: ServiceRegistration) -> ServiceStatus:
         is_always_up = bool(service.token) or self.is_inbox(service.name)
-        return ServiceStatus(service.name, is_always_up or self._processes.runs(service.process))
+        is_live = is_always_up or self._processes.runs(service.process)
+        program = self._stopped.get(service.name.lower())
+        if is_live and program is not None and self._processes.runs(program):
+            return ServiceStatus(service.name, up=False, is_stopped=True)
+        return ServiceStatus(service.name, up=is_live)
 
     def registered(self, name: str) -> ServiceRegistration | None:
         """Return the registration of a name, ignoring case, or None."""

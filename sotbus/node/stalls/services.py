@@ -161,7 +161,7 @@ class ServiceStalls:
             registration = services.registered(service.name)
             if registration is None or services.is_inbox(service.name):
                 continue
-            if not (service.up and registration.process in agents):
+            if not (service.is_live and registration.process in agents):
                 box = Mailbox(self._clients[SERVICE], service.name.lower())
                 yield _Found(service.name, box, ServiceRun(is_up=service.up), registration.process)
 
