@@ -402,10 +402,12 @@ class MailRequest(Request[results.Messages], op="mail"):
     :param after: the mailbox position of the last message that the caller has received. Mail up to that position is
         marked as read, and later mail is returned. If ``after`` is empty, all unread mail is selected.
     :param peek: do not mark anything as read.
+    :param streamed: the mail up to ``after`` was written to an event stream, and so no longer counts as waiting.
     """
 
     after: str = ""
     peek: bool = False
+    streamed: bool = False
 
 
 class InboxRequest(Request[results.InboxPage], op="inbox"):

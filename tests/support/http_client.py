@@ -119,12 +119,12 @@ class HttpClient:
         found: dict[str, Any] = DOCUMENT["components"]["schemas"][named] if named else schema
         return found
 
-    def events(self, after: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
+    def events(self, after: str = "", query: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
         """The events of the stream, each with its ID, until this is closed."""
         with self.connect() as sock:
             last = f"Last-Event-ID: {after}\r\n" if after else ""
             token = f"Authorization: Bearer {self.token}\r\n"
-            sock.sendall(f"GET /v1/events HTTP/1.1\r\nHost: localhost\r\n{token}{last}\r\n".encode())
+            sock.sendall(f"GET /v1/events{query} HTTP/1.1\r\nHost: localhost\r\n{token}{last}\r\n".encode())
             with sock.makefile("rb") as file:
                 assert b" 200 " in file.readline()
                 event = ""

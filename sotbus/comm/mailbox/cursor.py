@@ -176,8 +176,13 @@ def hint_path(folder: Folder, handle: str) -> str:
 
 def read_hint(folder: Folder, handle: str) -> Hint | None:
     """Return the cached byte offset of a mailbox's cursor, or None if it is missing, unreadable or malformed."""
+    return load_hint(hint_path(folder, handle))
+
+
+def load_hint(path: str) -> Hint | None:
+    """Read a line's location from a file. Return None if the file is missing, unreadable or malformed."""
     try:
-        words = read_start(hint_path(folder, handle)).decode("ascii").split(" ")
+        words = read_start(path).decode("ascii").split(" ")
         inode, count, start, end = (int(word) for word in words[:4])
         return Hint(inode, count, start, end, words[4])
     except (OSError, ValueError, IndexError):
@@ -189,7 +194,11 @@ def write_hint(folder: Folder, handle: str, hint: Hint) -> None:
 
     Errors are ignored: without the file, the next poll counts lines from the start.
     """
-    path = hint_path(folder, handle)
+    save_hint(folder, hint_path(folder, handle), hint)
+
+
+def save_hint(folder: Folder, path: str, hint: Hint) -> None:
+    """Write a line's location to a file in ``folder.state``, without a sync. Errors are ignored."""
     text = f"{hint.inode} {hint.count} {hint.start} {hint.end} {hint.hash}"
     try:
         if not os.path.isdir(folder.state):

@@ -1,7 +1,8 @@
 """The limit on a mailbox's unread mail, so that mail for an absent session cannot fill the disk.
 
 It applies to the mailboxes of session IDs and services, and to other users' mail in a handle's inbox. Requests that a
-service has finished use no room, nor do replies that ``ask`` has returned. One that it is waiting for needs none.
+service has finished use no room, nor do events that were streamed, or replies that ``ask`` has returned. A reply that
+it is waiting for needs none.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.folder import open_regular, refresh_folder
+from sotbus.comm.mailbox import streamed
 from sotbus.comm.mailbox.blocks import line_before, newlines_between
 from sotbus.comm.mailbox.cursor import Hint, cksum
 from sotbus.comm.mailbox.reader import UnlockedMailbox
@@ -130,7 +132,7 @@ def _count_unread(folder: Folder, key: str, end: int, counted: Hint | None) -> _
     refresh_folder(folder.state)
     with UnlockedMailbox(folder, key) as mailbox, open(open_regular(folder.inbox(key)), "rb", buffering=0) as file:
         fd = file.fileno()
-        marks = mailbox.find_marks(fd)
+        marks = streamed.find_settled(folder, key, mailbox, fd)
         place = mailbox.locate(fd)
         known = [(place.at, place.count)]  # offsets, each with the number of lines before it
         if marks:

@@ -286,7 +286,7 @@ class AgentService:
         if sender.kind != SERVICE:
             raise Unattested("only a service can read its mail this way")
         mailbox = ServiceMailbox(self._receipts.index.clients[SERVICE], str(sender.recipient).lower())
-        work = partial(mailbox.read, request.after, peek=request.peek)
+        work = partial(mailbox.read, request.after, peek=request.peek, is_streamed=request.streamed)
         return await in_thread(work, bound_s, self._searching)
 
     async def ack(self, request: ops.AckRequest, caller: Caller, bound_s: float) -> results.Acknowledged:

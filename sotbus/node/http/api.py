@@ -202,12 +202,15 @@ class Api:
     async def _events(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:
         """Stream a service's mail as server-sent events.
 
-        The first page is fetched before the response starts, so that a failure can still set the HTTP status.
-        The header ``X-Accel-Buffering`` keeps nginx from holding events back.
+        Only the position that the client presents is marked as read, since it may die before it handles what was
+        written to it. The first page is fetched before the response starts, so that a failure can still set the HTTP
+        status. The header ``X-Accel-Buffering`` keeps nginx from holding events back.
         """
         where, after = _mailbox(sender), request.headers.get("last-event-id", "")
         arrival = self._shared.waiters.next(*where)
         page = await self._ask(sender, MailRequest.op, {**given, "after": after})
+        will_confirm = given.get("peek", False)
+        following = {"peek": True, "streamed": not will_confirm}
 
         async def stream() -> AsyncIterator[bytes]:
             nonlocal after, arrival, page
@@ -228,7 +231,7 @@ class Api:
                 arrival = self._shared.waiters.next(*where)
                 try:
                     self._guard.check(request)  # the token may have been replaced
-                    page = await self._ask(sender, MailRequest.op, {**given, "after": after})
+                    page = await self._ask(sender, MailRequest.op, {**following, "after": after})
                 except SotbusError:
                     return  # the client reconnects, and gets the error then
 

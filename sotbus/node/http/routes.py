@@ -97,9 +97,13 @@ INBOX = PublishedOperation(
 EVENT_STREAM = PublishedOperation(
     "events",
     "Stream new messages as server-sent events, in the same format as the inbox. An event's id is the message's "
-    "position; send it in Last-Event-ID to resume after that message.",
+    "position. Messages stay unread until you confirm them, or reconnect with a position in Last-Event-ID.",
     MailRequest.op,
-    {"confirm": Argument("keep messages unread until you confirm them at /v1/inbox/confirm", FLAG, field="peek")},
+    {
+        "confirm": Argument(
+            "only /v1/inbox/confirm marks messages as read, and until then they count as waiting", FLAG, field="peek"
+        )
+    },
     (),
     _OWN_MESSAGE,
 )

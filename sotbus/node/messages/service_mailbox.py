@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.blocking import parts
 from sotbus.bus.values import as_data
-from sotbus.comm.mailbox import cursor, reader
-from sotbus.comm.mailbox.cursor import Cursor, cksum
+from sotbus.comm.mailbox import cursor, reader, streamed
+from sotbus.comm.mailbox.cursor import Cursor, Hint, cksum
 from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
 from sotbus.comm.mailbox.withdrawals import Withdrawals
 from sotbus.errors import BadRequest
@@ -33,25 +33,28 @@ class ServiceMailbox:
         self._client = client
         self._key = key
 
-    def read(self, after: str, *, peek: bool = False) -> Messages:
+    def read(self, after: str, *, peek: bool = False, is_streamed: bool = False) -> Messages:
         """Return the next page of messages, each with its ``position``.
 
         :param after: the position of the last message that the service received. The cursor advances to it, but never
             moves back. With ``""``, reading starts at the cursor, which does not move.
         :param peek: do not move the cursor.
+        :param is_streamed: record that the messages up to ``after`` were written to an event stream.
 
         *Errors*: BadRequest if ``after`` is not a position in this mailbox; InboxBusy; SotbusError.
         """
         folder = self._client.folder
         with reader.locked_for_reading(self._client, self._key, self._client.notify):
             begin = _parsed(after) if after else cursor.read(folder.cursor(self._key))
-            seen = take_snapshot(folder.inbox(self._key), begin, cursor.read_hint(folder, self._key))
+            seen = take_snapshot(folder.inbox(self._key), begin, self._nearest_hint(begin))
             if after and seen.cut_back:  # the position stays valid if its message was pruned
                 seen = take_snapshot(folder.inbox(self._key), Cursor(begin.count, cksum(b""), ""))
             if after and (seen.cut_back or seen.offset != begin.count):
                 raise _unknown(after)
         if after and seen.offset and not peek:
-            self._advance(seen)
+            reader.advance(self._client, self._key, _line_before(seen))
+        if after and seen.offset and is_streamed:
+            self._record_streamed(_line_before(seen).hint)
         found: list[Message] = []
         size, now = 0, message.stamp(self._client.clock())
         withdrawals = Withdrawals(folder, self._key)
@@ -67,15 +70,26 @@ class ServiceMailbox:
             found.append(Message.read(data | {"origin": origin} | notice))
         return Messages(messages=found, more=False)
 
-    def _advance(self, seen: Snapshot) -> None:
-        """Mark as read all lines of the mailbox that precede the first line of the snapshot ``seen``.
+    def _nearest_hint(self, begin: Cursor) -> Hint | None:
+        """Return the last known line up to ``begin``, to count lines from. A stream can be far past the cursor."""
+        folder = self._client.folder
+        hints = [cursor.read_hint(folder, self._key), streamed.read(folder, self._key)]
+        usable = [hint for hint in hints if hint is not None and hint.count <= (begin.count or 0)]
+        return max(usable, key=lambda hint: hint.count, default=None)
 
-        This moves the mailbox's cursor (read position). The snapshot's own lines stay unread.
-        """
-        last = seen.before
-        place = Snapshot(Position(seen.offset - 1, seen.start - len(last) - 1), last + b"\n")
-        place.inode = seen.inode
-        reader.advance(self._client, self._key, place)
+    def _record_streamed(self, line: Hint) -> None:
+        """Record the last streamed line, unless another stream has gone further."""
+        earlier = streamed.read(self._client.folder, self._key)
+        if earlier is None or earlier.count < line.count:
+            streamed.record(self._client.folder, self._key, line)
+
+
+def _line_before(seen: Snapshot) -> Snapshot:
+    """Return a snapshot of the one line that precedes ``seen``."""
+    last = seen.before
+    line = Snapshot(Position(seen.offset - 1, seen.start - len(last) - 1), last + b"\n")
+    line.inode = seen.inode
+    return line
 
 
 def _parsed(position: str) -> Cursor:

@@ -13,7 +13,7 @@ import trio
 
 from sotbus.bus.values import kind_to_skip, parse_message
 from sotbus.comm.folder import open_regular
-from sotbus.comm.mailbox import served, shown_replies
+from sotbus.comm.mailbox import served, shown_replies, streamed
 from sotbus.comm.mailbox.reader import UnlockedMailbox
 from sotbus.comm.mailbox.withdrawals import Withdrawals, marks_folder
 from sotbus.comm.registry.entry import Entry
@@ -184,10 +184,9 @@ def _follow(watched: _Watched, service: _Found, now: float) -> None:
         _note_restart(watched.restarts, now)
     is_due = watched.is_stalled or not 0 <= now - watched.read_at < RECHECK_S
     folder = service.box.client.folder
-    progress_files = folder.cursor(service.box.key), served.record_path(folder, service.box.key)
-    version = [
-        file_version(path) for path in (service.box.path, marks_folder(folder, service.box.key), *progress_files)
-    ]
+    key = service.box.key
+    progress_files = folder.cursor(key), served.record_path(folder, key), streamed.position_path(folder, key)
+    version = [file_version(path) for path in (service.box.path, marks_folder(folder, key), *progress_files)]
     if is_due and version != watched.version:
         lines_done, watched.requests = _read_requests(service.box, now)
         if lines_done != watched.lines_done:
@@ -222,6 +221,7 @@ def _read_requests(box: Mailbox, now: float) -> tuple[int, list[_Request]]:
         seen = mailbox.unread()
         with suppress(FileNotFoundError), open(open_regular(box.path), "rb") as file:
             running = mailbox.find_running(file.fileno())
+            seen.marks = streamed.find_settled(box.client.folder, box.key, mailbox, file.fileno())
     withdrawals = Withdrawals(box.client.folder, box.key)
     requests = []
     for number, (line, is_done) in enumerate(seen.flagged_lines(), start=seen.offset + 1):

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -288,6 +289,40 @@ def test_an_event_stream_resumes_without_gaps_or_repeats(nodes: NodeWorld) -> No
     last.close()  # type: ignore[attr-defined]
     place.send(name, "6")
     assert texts(guard.get(f"/v1/inbox?after={seen[-1][0]}")) == ["6"]
+
+
+@pytest.mark.quick
+def test_events_stay_unread_until_the_client_presents_a_position(place: Place) -> None:
+    name, guard = place.service()
+    for text in "abc":
+        place.send(name, text)
+    with closing(guard.events()) as stream:
+        first, second, _ = (next(stream)[0] for _ in "abc")
+        place.send(name, "d")
+        assert next(stream)[1]["text"] == "d"  # so the node has gone on from the first three
+    assert texts(guard.get("/v1/inbox")) == list("abcd")
+    with closing(guard.events()) as stream:
+        assert [next(stream)[1]["text"] for _ in "abcd"] == list("abcd")
+    with closing(guard.events(first)) as stream:
+        assert next(stream)[1]["text"] == "b"
+    assert texts(guard.get("/v1/inbox")) == list("bcd")
+    guard.post("/v1/inbox/confirm", {"position": second})
+    assert texts(guard.get("/v1/inbox")) == list("cd")
+
+
+@pytest.mark.parametrize(("query", "room"), [("", 50), ("?confirm=true", 20)])
+def test_streamed_events_use_no_room_unless_the_client_will_confirm_them(place: Place, query: str, room: int) -> None:
+    name, guard = place.service()
+    _, sender = place.service()
+    with closing(guard.events(query=query)) as stream:
+        for number in range(room):
+            assert sender.post("/v1/messages", {"to": name, "text": str(number)}).status == 202
+            assert next(stream)[1]["text"] == str(number)
+        one_more = sender.post("/v1/messages", {"to": name, "text": "more"})
+    assert one_more.status == (507 if query else 202)
+    if not query:
+        statuses = [sender.post("/v1/messages", {"to": name, "text": "unseen"}).status for _ in range(23)]
+        assert (statuses[15], statuses[-1]) == (202, 507)
 
 
 def test_a_name_that_a_token_holds_is_released_before_a_process_takes_it(place: Place) -> None:

@@ -91,7 +91,6 @@ def test_events_pass_a_bare_proxy_pass(place, proxied):
         for text in "ab":
             place.send(place.name, text)
             assert next(events)["text"] == text
-        until(lambda: texts(proxied.get("/v1/inbox")) == [])
 
 
 def test_with_confirm_only_a_confirmation_moves_the_cursor(place, proxied):

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import time
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -12,9 +13,10 @@ from support.stall_night import HOUR, MINUTE, Night
 
 from sotbus.comm.mailbox import reader, served
 from sotbus.comm.mailbox.cursor import cksum
-from sotbus.comm.session import node_presence
+from sotbus.comm.session import node_presence, service_stop
 from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers.dismissals import DismissalService
+from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.resolve.errors import ServiceDown
 from sotbus.wire import message
 from sotbus.wire.operations import DismissRequest
@@ -139,6 +141,32 @@ async def test_a_dismissal_outlasts_a_restart_until_a_new_request_waits(night, s
     assert (await night.wait(15 * MINUTE), await needs(night)) == ([], [])
     stage.mail()
     assert await night.wait(12 * MINUTE) == [(NAME, "down")]
+
+
+@both_kinds
+async def test_requests_for_a_program_that_has_stopped_serving_are_reported(night, stage, mock_clock):
+    if stage.kind == "handle":
+        stage.amend(service_ended=message.stamp())
+    else:
+        services = night.parts.state.sessions.services
+        note = Path(service_stop.note_path(stage.client.folder, "stage"))
+        note.write_text(json.dumps(services.registered("stage").process))
+        services.read_stops()
+    stage.mail()
+    assert await night.wait(12 * MINUTE) == [(NAME, "down")]
+
+
+@pytest.mark.parametrize("stage", ["service"], indirect=True)
+async def test_events_that_were_streamed_are_no_stall(night, stage, mock_clock):
+    stage.mail()
+    stage.mail()
+    position = f"2.{cksum(stage.lines[-1])}"
+    ServiceMailbox(stage.client, "stage").read(position, peek=True, is_streamed=True)
+    stage.kill()
+    assert await night.wait(12 * MINUTE) == []
+    stage.mail()
+    assert await night.wait(12 * MINUTE) == [(NAME, "down")]
+    assert "Waiting: 1 request." in night.reports()[0][0]
 
 
 async def test_a_service_that_is_down_is_not_reported_for_mail_that_needs_no_work(night, stage, mock_clock):

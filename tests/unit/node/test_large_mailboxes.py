@@ -5,6 +5,7 @@ import os
 import pytest
 
 from sotbus.comm.mailbox import blocks, reader
+from sotbus.comm.mailbox.cursor import cksum
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.wire import message
@@ -42,3 +43,12 @@ def test_a_page_of_a_backlog_is_taken_from_the_first_block(client, monkeypatch):
     page, size = bytes_read(monkeypatch, lambda: ServiceMailbox(client, "b").read(""))
     assert page.more
     assert size <= len(LINE) * COUNT + 2 * blocks.BLOCK_BYTES  # one pass counts the lines
+
+
+def test_a_stream_that_is_far_past_the_cursor_does_not_count_from_there(client, monkeypatch):
+    mailbox = ServiceMailbox(client, "b")
+    last_hash = cksum(LINE[:-1])
+    mailbox.read(f"{COUNT - 2}.{last_hash}", peek=True, is_streamed=True)
+    page, size = bytes_read(monkeypatch, lambda: mailbox.read(f"{COUNT - 1}.{last_hash}", peek=True, is_streamed=True))
+    assert len(page.messages) == 1
+    assert size < 20 * len(LINE)
