@@ -44,7 +44,7 @@ class Dispatcher:
     async def ask(self, worker: str, text: str) -> Message | None:
         """Return the worker's reply, or None if it is unreachable, goes down or takes too long."""
         self.load[worker] += 1
-        asking = asyncio.create_task(self.bus.ask(worker, text, WAIT_S, expires_s=WAIT_S, hold=False))
+        asking = asyncio.create_task(self.bus.ask(worker, text, WAIT_S, hold=False))
         try:
             while True:
                 await asyncio.wait([asking], timeout=CHECK_S)

@@ -1,14 +1,13 @@
-"""A client of the stage. Run it as: python client.py ADDRESS POSITION."""
+"""A client of the stage. Run it as: python client.py ADDRESS DISTANCE."""
 
 import asyncio
-import os
 import sys
 
 from sotbus.aio import Bus, open_bus
 
 
-async def move(bus: Bus, address: str, position: str) -> float:
-    reply = await bus.ask(address, f"move {position}", wait_s=10, expires_s=10)
+async def move(bus: Bus, address: str, distance: str) -> float:
+    reply = await bus.ask(address, f"move {distance}", wait_s=10)
     if reply is None:
         raise TimeoutError(f"{address} did not answer")
     if reply.error:
@@ -16,9 +15,9 @@ async def move(bus: Bus, address: str, position: str) -> float:
     return float(reply.text)
 
 
-async def main(address: str, position: str) -> None:
-    async with open_bus(f"client-{os.getpid()}") as bus:
-        print(await move(bus, address, position))
+async def main(address: str, distance: str) -> None:
+    async with open_bus() as bus:
+        print(await move(bus, address, distance))
 
 
 if __name__ == "__main__":

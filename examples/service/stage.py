@@ -1,4 +1,4 @@
-"""A service that moves a stage, and says where it is."""
+"""A service that moves a stage by a distance, and says where it is."""
 
 import asyncio
 import logging
@@ -9,18 +9,18 @@ from sotbus.aio import Message, open_bus
 
 class Stage:
     def __init__(self) -> None:
-        self.position = 0.0
+        self.position = 0.0  # a real instrument keeps this across a restart
 
     async def handle(self, request: Message) -> str:
         match request.text.split():
-            case ["move", target]:  # an absolute position, so that a repeat does no harm
-                position = float(target)
-                await asyncio.sleep(0.1)  # drive the instrument here
-                self.position = position
+            case ["move", text]:
+                distance = float(text)
+                await asyncio.sleep(0.01)  # drive the instrument here
+                self.position += distance
             case ["where"]:
                 pass
             case _:
-                raise ValueError("expected 'move POSITION' or 'where'")
+                raise ValueError("expected 'move DISTANCE' or 'where'")
         return f"{self.position:g}"
 
 

@@ -19,7 +19,7 @@ def isolated() -> Iterator[None]:
 
 def test_the_stage_moves_after_a_bad_request() -> None:
     async def scenario() -> None:
-        async with asyncio.TaskGroup() as tasks, open_bus("stage") as service, open_bus("test") as bus:
+        async with asyncio.TaskGroup() as tasks, open_bus("stage") as service, open_bus() as bus:
             tasks.create_task(service.serve(Stage().handle))  # it returns when its bus is closed
             with pytest.raises(RuntimeError, match="error: ValueError"):
                 await move(bus, "stage@rig", "far")
