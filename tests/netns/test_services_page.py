@@ -33,7 +33,8 @@ EXTENDED_DISPATCH = f"""\
 def install_recipe(shell, folder):
     """Install the page's files and its unit. ``folder`` is a scratch folder of the test."""
     for name in write_files((ROOT / "docs/services.md").read_text(), folder):
-        shell.write(f"stage/{name}", (folder / name).read_text().replace(DISPATCH, EXTENDED_DISPATCH))
+        code = (folder / name).read_text().replace(DISPATCH, EXTENDED_DISPATCH)
+        shell.write(f"stage/{name}", code.replace("self.position +=", "self.position ="))  # each reply names its move
     (unit,) = code_blocks(page_section("services.md", "Keep it running"), "ini")
     shell.write(".config/systemd/user/stage.service", unit)
     shell.run(f"cd ~/stage && ln -s {shlex.quote(sys.prefix)} .venv && touch begun && grep -q ctypes stage.py")
