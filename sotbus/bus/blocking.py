@@ -228,17 +228,19 @@ class MailboxReader:
             self._refill()
 
     def _refill(self) -> None:
-        if self.queue:
-            return
-        self._check_owner()
-        now = read_signature(self._mailbox.path)
-        if self._is_unchanged(now) and self._mailbox.is_ours():
-            return
-        seen = self._mailbox.read(self.client.notify)
-        self.queue = deque(parts(seen, self.key, again=True))
-        if not self.queue:
-            self.advance(seen)  # skip lines that hold no displayable message
-        self._note_read(now, seen)
+        """Queue the next block that has any messages, unless some are still queued."""
+        while not self.queue:
+            self._check_owner()
+            now = read_signature(self._mailbox.path)
+            if self._is_unchanged(now) and self._mailbox.is_ours():
+                return
+            seen = self._mailbox.read(self.client.notify, one_block=True)
+            self.queue = deque(parts(seen, self.key, again=True))
+            if not self.queue:
+                self.advance(seen)  # skip lines that hold no displayable message
+            self._note_read(now, seen)
+            if not seen.has_more:
+                return
 
     def _is_unchanged(self, now: Signature | None) -> bool:
         """Check whether the mailbox, whose file has this signature, certainly has nothing new."""

@@ -108,16 +108,14 @@ class ServiceReader(MailboxReader):
         now = read_signature(self._mailbox.path)
         if self._is_unchanged(now):
             return
-        seen = self._mailbox.read(self.client.notify, after=self._last_queued)
+        seen = self._mailbox.read(self.client.notify, after=self._last_queued, one_block=True)
         if seen.cursor is not None and seen.cursor.stamp:
             self.advance(seen.head([]))  # convert the legacy cursor, with which ``after`` is ignored
-        first_block = next(seen.blocks(), b"")
-        head = seen.head(first_block.split(b"\n")[:-1])
-        if head.has_lines:
-            self.queue.extend(list(parts(head, self.key, again=True)) or [Part(NO_MESSAGE, head)])
-            self._last_queued = head.hint
-        self.has_more = head.end < seen.end
-        self._note_read(now, head)
+        if seen.has_lines:
+            self.queue.extend(list(parts(seen, self.key, again=True)) or [Part(NO_MESSAGE, seen)])
+            self._last_queued = seen.hint
+        self.has_more = seen.has_more
+        self._note_read(now, seen)
 
     def check_time(self, request: Message, *, is_resumed: bool) -> Ending | None:
         """Return how a request has ended, or None. It may begin only if it was recorded as running before this call.

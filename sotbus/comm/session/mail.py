@@ -135,14 +135,16 @@ class Mailbox:
         """Whether this is the mailbox of a registered service."""
         return self.owner is None and self.client.folder.root.endswith("/service")
 
-    def read(self, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None) -> Snapshot:
+    def read(
+        self, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None, one_block: bool = False
+    ) -> Snapshot:
         """Return the unread lines, or an empty snapshot if the session no longer owns the mailbox.
 
         See :func:`sotbus.comm.mailbox.reader.look_at` for the parameters and errors.
         """
         if not self.is_ours():
             return Snapshot(Position(0, 0), b"")
-        return reader.look_at(self.client, self.key, warn, waits=waits, after=after)
+        return reader.look_at(self.client, self.key, warn, waits=waits, after=after, one_block=one_block)
 
 
 class Mailboxes(list[Mailbox]):
