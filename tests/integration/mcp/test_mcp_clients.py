@@ -118,6 +118,16 @@ def test_a_long_reply_to_ask_comes_whole(client):
     assert client.call("inbox")["messages"] == []
 
 
+def test_a_question_that_timed_out_is_kept_from_a_service_that_reads_over_http(client):
+    name, service = client.place.service()
+    asked = client.call("ask", to=name, text="move 40", wait="1s")
+    assert asked["reply"] is None
+    assert "will not run it" in asked["note"]
+    assert client.call("message", id=asked["id"])["state"] == "will not run"
+    client.call("send", to=name, text="later")
+    assert [message["text"] for message in service.get("/v1/inbox").body["messages"]] == ["later"]
+
+
 def test_the_tools_that_send_text_declare_an_open_world(client):
     tools = client.request("tools/list")["result"]["tools"]
     is_open = {tool["name"] for tool in tools if tool["annotations"]["openWorldHint"]}

@@ -1,95 +1,74 @@
-"""One task that watches many deadlines: whose wait ends when, and what is left."""
+"""Deadlines and expiry times: across a link, after a reboot, and late in a second."""
 
-from __future__ import annotations
-
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import time
 
 import pytest
-import trio
-import trio.testing
 
-from sotbus.node.filing.batch import Deadlines, Wait
-
-
-@asynccontextmanager
-async def watched() -> AsyncIterator[tuple[Deadlines, trio.Nursery]]:
-    deadlines = Deadlines()
-    async with trio.open_nursery() as nursery:
-        await nursery.start(deadlines.run)
-        yield deadlines, nursery
-        nursery.cancel_scope.cancel()
+from sotbus.comm.folder import Folder
+from sotbus.comm.mailbox.withdrawals import Withdrawals
+from sotbus.errors import BadRequest
+from sotbus.machine import system
+from sotbus.node.peers import clocks
+from sotbus.wire import message
+from sotbus.wire.deadline import UNTIL, Moment
 
 
-async def wait_until(deadlines: Deadlines, at: float) -> None:
-    wait = Wait(at)
-    deadlines.add(wait)
-    try:
-        await wait.over()
-    finally:
-        deadlines.discard(wait)
+@pytest.fixture
+def uptime(monkeypatch):
+    now = [1000.0]
+    monkeypatch.setattr(system, "elapsed_s", lambda: now[0])
+    monkeypatch.setattr(clocks, "elapsed_s", lambda: now[0])
+    return now
 
 
-async def test_each_wait_ends_at_its_own_deadline_in_any_order(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
-    ended: list[tuple[float, float]] = []
-    async with watched() as (deadlines, _):
-        began = trio.current_time()
-
-        async def wait(seconds: float) -> None:
-            await wait_until(deadlines, began + seconds)
-            ended.append((seconds, round(trio.current_time() - began, 6)))
-
-        async with trio.open_nursery() as waiters:
-            for seconds in (5, 1, 9, 1, 0, -1, 3):
-                waiters.start_soon(wait, seconds)
-            await trio.sleep(2)
-            waiters.start_soon(wait, 2.5)
-        assert sorted(ended) == [(-1, 0), (0, 0), (1, 1), (1, 1), (2.5, 2.5), (3, 3), (5, 5), (9, 9)]
-        assert not deadlines._watched
+def in_s(length_s):
+    return {UNTIL: Moment.now().plus(length_s).fields()}
 
 
-async def test_a_wait_that_ends_early_leaves_no_deadline_behind(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
-    async with watched() as (deadlines, nursery):
-        nursery.start_soon(wait_until, deadlines, trio.current_time() + 10)
-        await trio.sleep(1)
-        (wait,) = deadlines._watched
-        wait.passed()
-        wait.passed()  # the result and the deadline may come in one pass
-        await trio.testing.wait_all_tasks_blocked()
-        assert not deadlines._watched
-        later = trio.current_time() + 20  # the task still sleeps until the first one's deadline
-        with trio.fail_after(20.5):
-            await wait_until(deadlines, later)
-        assert trio.current_time() >= later
+def test_a_converted_deadline_is_early_by_the_delay_of_the_reading_and_never_late(uptime):
+    peers = clocks.PeerClocks()
+    uptime[0] += 2  # the peer read its clocks when we asked, and its response took 2 s
+    peers.note("rig", {"boot": "theirs", "up": 50, "at": 7000}, asked_at=1000)
+    uptime[0] += 10
+    assert peers.convert("rig", in_s(30))[UNTIL] == {"boot": "theirs", "up": 90, "at": 7040}
 
 
-async def test_a_wait_that_is_cancelled_does_not_wake_its_task_later(autojump_clock: trio.testing.MockClock) -> None:
-    wait = Wait(trio.current_time() + 10)
-    with trio.move_on_after(1):
-        await wait.over()
-    wait.passed()
-    began = trio.current_time()
-    await trio.sleep(5)
-    assert trio.current_time() - began == 5
+@pytest.mark.parametrize(
+    ("age_s", "fields_s", "is_due"), [(1, 30, False), (61, 30, True), (1, 3, True), (1, -3, False), (61, None, False)]
+)
+def test_a_reading_is_renewed_if_it_is_old_or_would_cost_much_of_a_short_wait(uptime, age_s, fields_s, is_due):
+    peers = clocks.PeerClocks()
+    peers.note("rig", {"boot": "theirs", "up": 50, "at": 7000}, asked_at=uptime[0] - 2)
+    uptime[0] += age_s
+    assert peers.is_due("rig", {} if fields_s is None else in_s(fields_s)) == is_due
 
 
-@pytest.mark.parametrize("late", [False, True])
-async def test_a_wait_begun_before_the_deadline_task_starts_still_times_out(
-    autojump_clock: trio.testing.MockClock, late: bool
-) -> None:
-    deadlines = Deadlines()
-    async with trio.open_nursery() as nursery:
-        began = trio.current_time()
+def test_setting_the_date_does_not_move_a_deadline(monkeypatch):
+    deadline = Moment.now().plus(600)
+    monkeypatch.setattr(time, "time", lambda: deadline.at + 3600)
+    assert 0 < deadline.left_s() <= 600
 
-        async def wait() -> None:
-            await wait_until(deadlines, began + 3)
-            nursery.cancel_scope.cancel()
 
-        nursery.start_soon(wait)
-        await trio.sleep(4 if late else 1)
-        nursery.start_soon(deadlines.run)
-    assert trio.current_time() - began == (4 if late else 3)
+@pytest.mark.parametrize("until", [5, {"boot": "b", "up": True, "at": 1}, {"boot": "b", "up": 1, "at": 1e300}, {}])
+def test_an_invalid_deadline_is_refused(until):
+    with pytest.raises(BadRequest):
+        message.check_fields({UNTIL: until})
+
+
+@pytest.mark.parametrize("now", [1000.0, 1000.01, 1000.49, 1000.99])
+def test_an_expiry_is_never_early(monkeypatch, now):
+    monkeypatch.setattr(time, "time", lambda: now)
+    here = {"exp": message.expiry_after(1)}
+    beyond_a_link = message.check_fields({**here, message.TIME_LEFT: 1})
+    for fields in (here, beyond_a_link):
+        assert not message.is_expired({"sotbus": fields}, message.stamp(now + 0.999))
+        assert message.is_expired({"sotbus": fields}, message.stamp(now + 2))
+
+
+@pytest.mark.parametrize(("has_rebooted", "is_certain"), [(False, True), (True, False)])
+def test_a_request_from_before_a_reboot_may_have_begun(tmp_path, uptime, has_rebooted, is_certain):
+    until = Moment.now().fields() | ({"boot": "earlier"} if has_rebooted else {})
+    request = {"ts": message.stamp(time.time() - 2 * uptime[0]), "sotbus": {"id": "m1", UNTIL: until}}
+    withdrawals = Withdrawals(Folder(str(tmp_path)), "stage")
+    assert withdrawals.settle(request, 1) == is_certain
+    assert withdrawals.has_ended(request)
