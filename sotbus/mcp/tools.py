@@ -18,6 +18,7 @@ from sotbus.errors import BadRequest, Refused
 from sotbus.machine import system
 from sotbus.mcp import mail
 from sotbus.wire.fan_out import CopyResult, SendManyRequest
+from sotbus.wire.message import check_text
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest, TrackRequest
 from sotbus.wire.results import Addressed, SendResult
 from sotbus.wire.surface import FLAG, OPERATIONS, SENT, Argument, json_schema
@@ -68,6 +69,7 @@ class Call:
 
     def send(self) -> SendResult:
         """Send the message in the call's arguments. *Errors*: SotbusError."""
+        check_text(self.given["text"], self.client.settings.max_text_bytes)  # the node would accept an empty reply
         to = self.given.get("to", "")
         is_plain = not self.wait_s and self.given.keys() == {"to", "text"} and to.startswith("@")
         if is_plain and (not system.may_run_node() or Relay.chosen(self.client, to[1:], self.client.entries())):

@@ -240,7 +240,8 @@ class Pipeline:
             new = self.announcer.mark(new, new.assigned_id)
         sent: Dispatch | None = None
         try:
-            check_text(new.text, self.router.view.client.settings.max_text_bytes)
+            if new.text or new.replied_to is None:  # a reply may be empty, as when a handler has nothing to say
+                check_text(new.text, self.router.view.client.settings.max_text_bytes)
             if (once := IdempotencyKey.of(new)) is None:
                 sent = await self._send_new(new, new.id, None)
             else:
