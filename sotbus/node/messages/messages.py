@@ -11,7 +11,7 @@ from sotbus.bus.values import as_data, parse_message
 from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import filed_at
-from sotbus.errors import Refused
+from sotbus.errors import FolderError, Refused
 from sotbus.node.messages.lines import canonical_id
 from sotbus.node.messages.receipts import FILED, SHOWN, message_state
 from sotbus.resolve.errors import NotFound
@@ -75,10 +75,16 @@ class MessageQueries:
         return self.receipts.recent.get(message_id) or self._index.find(message_id)
 
     def find_for_handle(self, handle: str, message_id: str) -> Indexed | None:
-        """Find a message in a handle's inbox, whichever box filed it."""
+        """Find a message in a handle's inbox, whichever box filed it.
+
+        *Errors*: FolderError if that cannot be told, as on a full disk. A reply must not be refused for good then.
+        """
+        is_current = True
         if message_id not in self.receipts.recent and is_handle(handle):
-            self._index.update_mailbox(HANDLE, handle)
+            is_current = self._index.update_mailbox(HANDLE, handle)
         entry = self.receipts.recent.get(message_id) or self._index.known(message_id)
+        if entry is None and not is_current:
+            raise FolderError(f"the inbox of @{handle} cannot be indexed; nothing was done")
         return entry if entry is not None and (entry.kind, entry.mailbox) == (HANDLE, handle) else None
 
     def sent_away(self, sender: Sender, message_id: str) -> Crossing | None:
