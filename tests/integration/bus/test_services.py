@@ -282,7 +282,7 @@ def test_the_reply_to_an_asyncio_ask_that_is_cancelled_at_the_last_moment_is_unr
     assert asyncio.run(main()).unread
 
 
-def test_a_service_outlasts_its_node_but_leaves_its_requests_once_it_loses_the_name(sites, client, serving, tmp_path):
+def test_a_service_outlasts_its_node_but_ends_once_it_loses_the_name(sites, client, serving, tmp_path):
     desk = sites["desk"]
     launcher = [*desk.node_program, "service", "run", "pump", "--"]
     with serving(desk.environ(), "blocking", "old", [*launcher, "sh", "-c", '"$@"; true', "sh"]) as old:
@@ -305,7 +305,8 @@ def test_a_service_outlasts_its_node_but_leaves_its_requests_once_it_loses_the_n
         until(lambda: any("sotbus service release pump" in line for line in by_hand.lines()))
     with serving(desk.environ(), "blocking", "pump", launcher) as new:
         until(lambda: client.receipt(sent.id).state == "replied")
-    assert "wait gate" in new.lines()
+        assert client.ask("pump@desk", "echo next", WAIT_S).text == "next"
+    assert "wait gate" not in new.lines()  # its result was stored
 
 
 def test_plain_calls_wait_for_node_restart(tmp_path):

@@ -33,6 +33,7 @@ def serve(federation):
             process = stack.enter_context(subprocess.Popen(command, **options))
             stack.callback(process.kill)
             until(lambda: entry(site).get("pid") == process.pid and entry(site).get("service"))
+            until(lambda: not entry(site).get("service_ended"))
             return process
 
         yield start
