@@ -85,7 +85,7 @@ def test_every_interface_on_both_boxes_agrees_whether_it_is_up(federation, serve
             assert [(row["state"], row["live"]) for row in listed(site)] == [(state, live)]
             assert in_top(site) == [state]
             [line] = [line for line in site.command("recipients").stdout.splitlines() if "stage" in line]
-            assert line.split()[2:] == [state, "(service)"]
+            assert line.split()[2:] == [state, "(service,", "topics:", "rig)"]
         assert rig.command("service").stdout.split() == ["stage", state]
         assert {row["state"] for row in http.get("/v1/recipients?name=stage").body["recipients"]} == {state}
         assert {row["state"] for row in use(client, ("list", {"name": "stage"}))[0]["recipients"]} == {state}
