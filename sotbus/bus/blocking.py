@@ -21,7 +21,7 @@ from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.mailbox.withdrawals import Withdrawals
 from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.session import service_mark
-from sotbus.comm.session.mail import own_mailboxes, read_claim
+from sotbus.comm.session.mail import mailboxes, own_mailboxes, read_claim
 from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.relay import Relay
 from sotbus.comm.session.subagent_mail import child_mailboxes
@@ -339,6 +339,17 @@ def pass_over(client: Client, line: str, child: str = "") -> None:
     box = mark_shown(child_mailboxes(client, child) if child else own_mailboxes(client), reply)
     if box is not None:
         reader.advance(box.client, box.key, box.read(client.notify).shown_head())
+
+
+def pass_over_returned(client: Client, handle: str) -> None:
+    """Mark the replies that ``ask`` has returned to a program's earlier runs as read, up to its first unread mail.
+
+    This run is then not shown them, and a prune can remove them. Errors are ignored: they would only be shown again.
+    """
+    with suppress(SotbusError, OSError):
+        for box in mailboxes(client, handle):
+            if is_there(shown_replies.marks_path(box.client.folder, box.key)):
+                reader.advance(box.client, box.key, box.read(client.notify).shown_head())
 
 
 class Follower:

@@ -23,7 +23,14 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.bus.asks import Ask, Asks
-from sotbus.bus.blocking import HandleSender, MailboxReader, mark_shown, update_presence, warn_if_outranked
+from sotbus.bus.blocking import (
+    HandleSender,
+    MailboxReader,
+    mark_shown,
+    pass_over_returned,
+    update_presence,
+    warn_if_outranked,
+)
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker, not_joined
 from sotbus.bus.server import Server, is_served_here
@@ -52,6 +59,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import NO_HANDLE
 from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
 from sotbus.comm.session.outbox import touch
+from sotbus.comm.session.record import own_record_path
 from sotbus.comm.session.selection import select
 from sotbus.errors import BadRequest, FolderError, MountHung, NotJoined, SotbusError
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
@@ -249,8 +257,11 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
         asked = partial(register.held_by_row, client)
         if isinstance(expertise, str):
             expertise = register.parse_expertise(expertise)
+        is_new_run = not os.path.exists(own_record_path(client))
         handle = membership.join(client, name=join, expertise=expertise, ask=asked).handle
         register.register(client, handle)
+        if is_new_run:  # otherwise another bus of this process may be reading
+            pass_over_returned(client, handle)
         return handle
     agents = client.registry.agents()
     try:

@@ -198,6 +198,12 @@ def test_a_second_bus_in_one_process_keeps_the_id_after_the_first_is_closed(desk
     assert (id_of(desk, "notebook"), len(handled)) == (before, 2)
 
 
+def test_a_run_is_not_shown_the_replies_that_ask_returned_to_earlier_ones(desk):
+    with stage(desk):
+        run(desk, "scan", MOVE.format(host="desk"))
+    assert run(desk, "scan", POLL.format(wait_s=0)) == "[]"
+
+
 def test_an_ended_program_leaves_only_its_mail_and_a_prune_removes_that(desk):
     with stage(desk):
         run(desk, "client_1", MOVE.format(host="desk"))

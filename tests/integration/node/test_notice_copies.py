@@ -3,6 +3,7 @@
 import os
 import subprocess
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +11,7 @@ import trio
 from support.address_node import AddressNode
 from support.agents import U, V
 
+from sotbus.address import PROGRAM_MARK
 from sotbus.comm.mailbox import reader
 from sotbus.config.peers import Peer
 from sotbus.machine.box import Box
@@ -88,6 +90,16 @@ def test_a_notice_is_copied_once_after_waiting_for_a_parked_or_paused_session(no
         "copy_for_name": "api",
     }
     assert [line["msg"] for line in node.mail("instance", V)] == ["parked"]
+
+
+def test_only_a_failed_job_of_a_parked_program_is_copied(node):
+    program = U[:13] + PROGRAM_MARK + U[19:]
+    node.instances.park(node.register(program, label="scan"))
+    for outcome in ("succeeded", "failed"):
+        fields = {"kind": "job", "outcome": outcome}
+        node.store.change(partial(node.notices.add, recipient=program, text=outcome, fields=fields))
+    send(node)
+    assert copied(node, OVERDUE_S) == ["Copy of a notice for scan, which is not running:\nfailed"]
 
 
 def test_a_refused_notice_is_copied_soon_and_one_that_is_retried_after_ten_minutes(node):
