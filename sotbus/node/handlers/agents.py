@@ -25,6 +25,7 @@ from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTa
 from sotbus.wire import results
 from sotbus.wire.history import WholeId
 from sotbus.wire.listing import Filter
+from sotbus.wire.message import ASK
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -179,7 +180,10 @@ class AgentService:
 
             replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
             sender = _as_addressed(sender, replied_to)
-        return Outgoing.of_send(request, sender, deadline, replied_to)
+        new = Outgoing.of_send(request, sender, deadline, replied_to)
+        if caller.kind == HTTP and request.expires_s:  # HTTP has no other way to say that its client will wait
+            new.fields = {**new.fields, ASK: True}
+        return new
 
     async def resolve(self, request: ops.ResolveRequest, caller: Caller, bound_s: float) -> results.Resolved:
         """Resolve an address and report each step, without sending anything."""
