@@ -33,8 +33,8 @@ BUDGET, UNWAKEABLE, UNREAD, SILENT = SPENT, "unwakeable", "unread", "silent"
 STARTING, UNJOINED = "starting", "unjoined"
 """The state of a spawned agent that has not joined, and its obstacle once that is overdue."""
 
-DYING, STUCK = "dying", "stuck"
-SERVICE_OBSTACLES = (DOWN, DYING, STUCK)
+DYING, STUCK, UNSENT = "dying", "stuck", "unsent"
+SERVICE_OBSTACLES = (DOWN, DYING, STUCK, UNSENT)
 """The obstacles of a service. Its state is ``UP`` or ``DOWN``."""
 
 RUNNING = "running"
@@ -86,6 +86,9 @@ DOWN_S = 600.0
 STUCK_S = 3600.0
 """Seconds for which requests may wait for a running service that finishes none."""
 
+UNSENT_S = 60.0
+"""Seconds for which a running service may fail to send any of its waiting replies. A node restarts sooner."""
+
 DYING_RUNS = 3
 """Number of restarts without a finished request, over nearly ``DOWN_S``, from which a service keeps dying."""
 
@@ -126,6 +129,7 @@ PRESENT_S = 60.0
 
 _MAIL = "mail that would wake it is unread"
 _REQUEST = "a request waits"
+_WORK = "a request or a reply waits"
 _NO_SUCCESS = "no turn has succeeded since; after 5 minutes if it will not be tried again"
 _NOT_TYPED = "you have not typed there since"
 _RESUME = "run 'sotbus spawn --resume {name}'"
@@ -181,7 +185,7 @@ OBSTACLES = {
         _MAIL,
         SILENT_S,
     ),
-    DOWN: Obstacle("is down", "start the service again; it then handles what waits", DOWN_S, _REQUEST, SETTLE_S),
+    DOWN: Obstacle("is down", "start the service again; it then handles what waits", DOWN_S, _WORK, SETTLE_S),
     DYING: Obstacle("keeps dying", "read its log", DOWN_S, _REQUEST, NEVER),
     STUCK: Obstacle(
         "is up, but has finished no request for an hour",
@@ -190,6 +194,7 @@ OBSTACLES = {
         _REQUEST,
         NEVER,
     ),
+    UNSENT: Obstacle("is up, but cannot send its replies", "read its log, which says why", UNSENT_S, "", NEVER),
 }
 """Every obstacle. docs/why-no-answer.md is generated from this table."""
 
@@ -261,6 +266,8 @@ class ServiceRun:
         self.changed_at = changed_at
         self.waiting_since = 0.0
         """Since when a request has waited. One that is running does not wait."""
+        self.unsent_since = 0.0
+        """Since when it has sent none of the replies that wait."""
         self.active_at = 0.0
         """When it last began or finished a request."""
         self.restarts: list[float] = []
@@ -494,6 +501,8 @@ def _service_obstacle(service: ServiceRun, now: float) -> tuple[str, float]:
         return DYING, restarts[0]
     if not service.is_up:
         return DOWN, restarts[0] if is_restarting else service.changed_at
+    if service.unsent_since:
+        return UNSENT, service.unsent_since
     quiet_since = max(service.waiting_since, service.active_at, service.changed_at)
     if service.waiting_since and now - quiet_since >= STUCK_S:
         return STUCK, quiet_since

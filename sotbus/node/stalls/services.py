@@ -1,4 +1,4 @@
-"""The stalls of services: requests wait while one is down, keeps dying or finishes none."""
+"""The stalls of services: requests wait while one is down, keeps dying or finishes none, or its replies wait."""
 
 from __future__ import annotations
 
@@ -15,20 +15,22 @@ from sotbus.bus.values import kind_to_skip, parse_message
 from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox import served, shown_replies, streamed
 from sotbus.comm.mailbox.reader import UnlockedMailbox
+from sotbus.comm.mailbox.results import ResultFolder
 from sotbus.comm.mailbox.withdrawals import Withdrawals, marks_folder
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.node_presence import NodePresence
 from sotbus.comm.session.service_mark import read_run, service_subject
-from sotbus.comm.session.status import DOWN_S, DYING_RUNS, NEVER, STUCK, ServiceRun, Status, judge_service
+from sotbus.comm.session.status import DOWN_S, DYING_RUNS, NEVER, STUCK, UNSENT, ServiceRun, Status, judge_service
 from sotbus.files import file_version
 from sotbus.node.messages.passed import make_token
 from sotbus.node.send.held import STILL_HELD_S
+from sotbus.node.stalls.replies import UnsentReplies
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.stalls.unread import filed_at
-from sotbus.node.stalls.wording import list_counts
-from sotbus.resolve.directory import HANDLE, SERVICE
+from sotbus.node.stalls.wording import UNSENT_REPLY, list_counts
+from sotbus.resolve.directory import HANDLE, INSTANCE, SERVICE
 from sotbus.resolve.errors import ServiceDown
 from sotbus.runtime.threads import run_in_thread
 from sotbus.wire import message
@@ -48,12 +50,16 @@ RECHECK_S = 60.0
 
 
 class _Found(NamedTuple):
-    """A service with its mailbox. ``process`` is a value that changes when it restarts."""
+    """A service with its mailbox. ``process`` is a value that changes when it restarts.
+
+    :param by_id: the mailbox of its ID, if it has one on this node.
+    """
 
     name: str
     box: Mailbox
     run: ServiceRun
     process: object
+    by_id: Mailbox | None = None
 
 
 class _Request(NamedTuple):
@@ -83,11 +89,16 @@ class _Watched:
     process: object
     restarts: list[float] = field(default_factory=list)
     requests: list[_Request] = field(default_factory=list)
+    replies: UnsentReplies = field(default_factory=UnsentReplies)
     lines_done: int = 0
     active_at: float = 0.0
     version: object = None
     read_at: float = -NEVER
     is_stalled: bool = False
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self.requests or self.replies.has_any or self.is_stalled)
 
 
 class ServiceStalls:
@@ -117,6 +128,8 @@ class ServiceStalls:
 
     def failed(self, new: Outgoing, error: SotbusError) -> None:
         """Note a failed send, which may show that another node holds mail for a service that is down."""
+        if message.FROM_SERVICE in new.fields:  # its reply may wait now
+            self._check_at = -NEVER
         if isinstance(error, ServiceDown) and message.HELD_FOR in new.fields:
             key = service_subject(error.service), new.sender.node
             now = self._clock()
@@ -126,7 +139,7 @@ class ServiceStalls:
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
         since = self._clock() - STILL_HELD_S
         self._refused = {key: seen for key, seen in self._refused.items() if seen.last_at > since}
-        has_work = any(watched.requests or watched.is_stalled for watched in self._watched.values())
+        has_work = any(watched.has_work for watched in self._watched.values())
         if has_work or self._refused or trio.current_time() >= self._check_at:
             snapshot = await self._read_registry()
             self._stalls = await run_in_thread(partial(self._look, snapshot, dict(self._refused)), self._thread)
@@ -148,7 +161,7 @@ class ServiceStalls:
             holders = {node: seen.first_at for (about, node), seen in refused.items() if about == subject}
             stall = _judge(service, watched, holders, now)
             watched.is_stalled = bool(stall.cause)
-            if watched.requests or not service.run.is_up:
+            if watched.has_work or not service.run.is_up:
                 stalls.append(stall)
         self._watched = watched_now
         return stalls
@@ -174,7 +187,9 @@ class ServiceStalls:
                 continue
             is_here = entry.is_on(client.box.declared_host)
             if is_here or not (snapshot.guest or NodePresence(client, entry.host).runs):
-                yield _Found(handle, Mailbox(client, handle), run, entry.slot)
+                is_known = is_here and self._recipients.instances.knows(entry.instance)
+                by_id = Mailbox(self._clients[INSTANCE], entry.instance) if is_known else None
+                yield _Found(handle, Mailbox(client, handle), run, entry.slot, by_id)
 
 
 def _follow(watched: _Watched, service: _Found, now: float) -> None:
@@ -182,6 +197,8 @@ def _follow(watched: _Watched, service: _Found, now: float) -> None:
     if service.process != watched.process:
         watched.process = service.process
         _note_restart(watched.restarts, now)
+    boxes = filter(None, (service.box, service.by_id))
+    watched.replies.look((ResultFolder(box.client.folder, box.key) for box in boxes), now)
     is_due = watched.is_stalled or not 0 <= now - watched.read_at < RECHECK_S
     folder = service.box.client.folder
     key = service.box.key
@@ -245,22 +262,32 @@ def _judge(service: _Found, watched: _Watched, holders: Mapping[str, float], now
     waiting = [request for request in unexpired if not (run.is_up and request.is_running)]
     if run.is_up:
         holders = {}
-    if not (waiting or holders):
+    replies = watched.replies.waiting
+    if not (waiting or holders or replies):
         return Stall(service_subject(service.name))
-    run.waiting_since = min(now, *(request.filed_at for request in waiting), *holders.values())
+    run.waiting_since = min(now, *(request.filed_at for request in waiting), *holders.values(), *replies.values())
+    run.unsent_since = watched.replies.since
     run.active_at = watched.active_at
     run.restarts = watched.restarts
     status = judge_service(run, now)
     if not status.obstacle:
         return Stall(service_subject(service.name))
-    oldest_at = min((request.filed_at for request in unexpired), default=0.0)
-    return _build_stall(service, status, waiting, holders, mark=oldest_at)
+    if status.obstacle == UNSENT:
+        return _build_stall(service, status, [], holders, replies, mark=min(replies.values()))
+    oldest_at = min([*(request.filed_at for request in unexpired), *replies.values()], default=0.0)
+    return _build_stall(service, status, waiting, holders, replies, mark=oldest_at)
 
 
 def _build_stall(
-    service: _Found, status: Status, waiting: Sequence[_Request], holders: Collection[str], mark: float
+    service: _Found,
+    status: Status,
+    waiting: Sequence[_Request],
+    holders: Collection[str],
+    replies: Collection[str],
+    mark: float,
 ) -> Stall:
-    waits = [list_counts({"request": len(waiting)}), *(f"mail that {node} holds" for node in sorted(holders))]
+    counts = {"request": len(waiting), UNSENT_REPLY: len(replies)}
+    waits = [list_counts(counts), *(f"mail that {node} holds" for node in sorted(holders))]
     return Stall(
         subject=service_subject(service.name),
         cause=status.obstacle,
@@ -271,9 +298,9 @@ def _build_stall(
         waits=", ".join(filter(None, waits)),
         since=status.since,
         counts_from=max(status.since, service.run.waiting_since) if status.since else 0.0,
-        family=STUCK if status.obstacle == STUCK else DOWN,
+        family=status.obstacle if status.obstacle in (STUCK, UNSENT) else DOWN,
         mark=mark,
         is_marked_by_mail=True,
         target=service.name,
-        work=frozenset([*(request.token for request in waiting), *holders]),
+        work=frozenset([*(request.token for request in waiting), *holders, *replies]),
     )

@@ -24,12 +24,12 @@ MAX_DETAIL = 400
 BACKLOG = "backlog"
 """The ``cause`` of the report about the stalls that are older than the stall watch."""
 
-REPLY = "awaited reply"
+REPLY, UNSENT_REPLY = "awaited reply", "unsent reply"
 
 
 def list_counts(counts: Mapping[str, int]) -> str:
     """List what waits, given the number for each noun."""
-    plurals = {REPLY: "awaited replies"}
+    plurals = {REPLY: "awaited replies", UNSENT_REPLY: "unsent replies"}
     phrases = [counted(count, noun, plurals.get(noun, "")) for noun, count in counts.items() if count]
     return ", ".join(phrases)
 

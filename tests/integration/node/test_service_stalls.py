@@ -13,6 +13,7 @@ from support.stall_night import HOUR, MINUTE, Night
 
 from sotbus.comm.mailbox import reader, served
 from sotbus.comm.mailbox.cursor import cksum
+from sotbus.comm.mailbox.results import Result, ResultFolder
 from sotbus.comm.session import node_presence, service_stop
 from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers.dismissals import DismissalService
@@ -85,6 +86,15 @@ class Stage:
         ]
         served.RecordWriter(self.client.folder, "stage").write(steps)
         os.utime(served.record_path(self.client.folder, "stage"), (time.time(), time.time()))
+
+    @property
+    def results(self):
+        return ResultFolder(self.client.folder, "stage")
+
+    def store(self, *names, skew_s=0):
+        for name in names:
+            self.results.write(name, Result(name, "web", "ann.desk", time.time(), "done"))
+            os.utime(f"{self.results.path}/{name}", (time.time() + skew_s,) * 2)
 
     def finish_all(self):
         reader.advance(self.client, "stage", reader.look_at(self.client, "stage", print))
@@ -232,6 +242,37 @@ async def test_a_request_behind_a_hung_one_is_reported_an_hour_after_the_last_pr
     stage.record(served.DONE, served.DONE, served.RUNNING)
     await night.wait(MINUTE / 2)
     assert await needs(night) == []
+
+
+@both_kinds
+@pytest.mark.parametrize("skew_s", [0, HOUR])
+async def test_replies_that_cannot_be_sent_give_one_report_which_heals(night, stage, mock_clock, skew_s):
+    stage.store("a", "b", skew_s=skew_s)
+    assert await night.wait(MINUTE / 2) == []
+    assert await night.wait(2 * MINUTE) == [(NAME, "unsent")]
+    assert "Waiting: 2 unsent replies." in night.reports()[0][0]
+    assert [need.cause for need in await needs(night)] == ["unsent"]
+    assert await night.wait(5 * MINUTE) == []
+    for name in "ab":
+        stage.results.remove(name)
+    await night.wait(MINUTE / 2)
+    assert await needs(night) == []
+
+
+async def test_a_backlog_of_replies_that_shrinks_is_not_reported(night, stage, mock_clock):
+    names = [str(number) for number in range(20)]
+    stage.store(*names, skew_s=-HOUR)
+    for name in names:
+        assert await night.wait(MINUTE / 4) == []
+        stage.results.remove(name)
+
+
+async def test_replies_that_wait_for_a_service_that_is_down_are_reported(night, stage, mock_clock):
+    stage.store("a")
+    stage.kill()
+    assert await night.wait(9 * MINUTE) == []
+    assert await night.wait(3 * MINUTE) == [(NAME, "down")]
+    assert "Waiting: 1 unsent reply." in night.reports()[0][0]
 
 
 async def test_mail_that_another_node_holds_for_it_is_reported(night, stage, mock_clock):
