@@ -50,16 +50,12 @@ RECHECK_S = 60.0
 
 
 class _Found(NamedTuple):
-    """A service with its mailbox. ``process`` is a value that changes when it restarts.
-
-    :param by_id: the mailbox of its ID, if it has one on this node.
-    """
+    """A service with its mailboxes. ``process`` is a value that changes when it restarts."""
 
     name: str
-    box: Mailbox
+    boxes: Sequence[Mailbox]
     run: ServiceRun
     process: object
-    by_id: Mailbox | None = None
 
 
 class _Request(NamedTuple):
@@ -176,7 +172,7 @@ class ServiceStalls:
                 continue
             if not (service.is_live and registration.process in agents):
                 box = Mailbox(self._clients[SERVICE], service.name.lower())
-                yield _Found(service.name, box, ServiceRun(is_up=service.up), registration.process)
+                yield _Found(service.name, [box], ServiceRun(is_up=service.up), registration.process)
 
     def _marked(self, snapshot: RegistrySnapshot, now: float) -> Iterator[_Found]:
         """Yield the marked handles of this host. The comm folder's owner adds those of hosts that run no node."""
@@ -187,25 +183,31 @@ class ServiceStalls:
                 continue
             is_here = entry.is_on(client.box.declared_host)
             if is_here or not (snapshot.guest or NodePresence(client, entry.host).runs):
-                is_known = is_here and self._recipients.instances.knows(entry.instance)
-                by_id = Mailbox(self._clients[INSTANCE], entry.instance) if is_known else None
-                yield _Found(handle, Mailbox(client, handle), run, entry.slot, by_id)
+                boxes = [Mailbox(client, handle)]
+                if is_here and self._recipients.instances.knows(entry.instance):
+                    boxes.append(Mailbox(self._clients[INSTANCE], entry.instance))
+                yield _Found(handle, boxes, run, entry.slot)
 
 
 def _follow(watched: _Watched, service: _Found, now: float) -> None:
-    """Note a restart of a service, and read its mailbox again if that is due."""
+    """Note a restart of a service, and read its mailboxes again if that is due."""
     if service.process != watched.process:
         watched.process = service.process
         _note_restart(watched.restarts, now)
-    boxes = filter(None, (service.box, service.by_id))
-    watched.replies.look((ResultFolder(box.client.folder, box.key) for box in boxes), now)
+    watched.replies.look((ResultFolder(box.client.folder, box.key) for box in service.boxes), now)
     is_due = watched.is_stalled or not 0 <= now - watched.read_at < RECHECK_S
-    folder = service.box.client.folder
-    key = service.box.key
-    progress_files = folder.cursor(key), served.record_path(folder, key), streamed.position_path(folder, key)
-    version = [file_version(path) for path in (service.box.path, marks_folder(folder, key), *progress_files)]
+    request_files: list[str] = []
+    progress_files: list[str] = []
+    for box in service.boxes:
+        folder = box.client.folder
+        key = box.key
+        request_files += box.path, marks_folder(folder, key)
+        progress_files += folder.cursor(key), served.record_path(folder, key), streamed.position_path(folder, key)
+    version = [file_version(path) for path in (*request_files, *progress_files)]
     if is_due and version != watched.version:
-        lines_done, watched.requests = _read_requests(service.box, now)
+        found = [_read_requests(box, now) for box in service.boxes]
+        lines_done = sum(done for done, _ in found)
+        watched.requests = [request for _, requests in found for request in requests]
         if lines_done != watched.lines_done:
             watched.restarts = []
         watched.lines_done = lines_done

@@ -1,5 +1,6 @@
 """The runs of a named program: its lasting ID, and its removal after its end. Each run is a process."""
 
+import asyncio
 import json
 import os
 import sqlite3
@@ -8,6 +9,7 @@ import sys
 import threading
 import time
 from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
 
 import pytest
 from support.federation import Federation
@@ -15,6 +17,7 @@ from support.world import WAIT_S, until
 
 from sotbus import sync
 from sotbus.errors import NoLiveSession, Refused
+from sotbus.top.sender import UserSender
 from sotbus.wire.message import stamp
 
 pytestmark = pytest.mark.slow
@@ -230,3 +233,22 @@ def test_an_ended_program_leaves_only_its_mail_and_a_prune_removes_that(desk):
             os.utime(path, (month_ago, month_ago))
     assert desk.command("prune", "--ended", "--yes").returncode == 0
     assert files_of(desk, client, "program.unread") == []
+
+
+def test_top_shows_the_mail_of_a_saved_session_that_had_another_id(desk, monkeypatch):
+    earlier = desk.agent("earlier")
+    saved = id_of(desk, "earlier")
+    assert desk.command("send", "--from", "cron", saved, "the reply").returncode == 0
+    earlier.ok("leave")
+    folder = Path(desk.folder.records(desk.host), "top")
+    folder.mkdir()
+    (folder / saved).write_text("person")
+    monkeypatch.setattr("os.environ", desk.environ())
+
+    async def resume():
+        sender, shown = UserSender("person"), []
+        await sender.resume()
+        await sender.aclose(shown.append)
+        return [message.text for message in shown]
+
+    assert asyncio.run(resume()) == ["the reply"]

@@ -4,7 +4,7 @@ import json
 import shlex
 
 import pytest
-from support.agent_world import Desk, conversation, kill
+from support.agent_world import Claude, Desk, conversation, kill
 from support.agents import OWN
 from support.world import until
 
@@ -135,6 +135,13 @@ def test_invalid_topics_change_nothing_and_an_empty_list_removes_them(desk):
         assert (desk.sender.run("status", "--topics", listed)[0], topics()) == (1, ["gpu"])
         assert (desk.sender.run("join", "sender", "--expertise", listed)[0], topics()) == (1, ["gpu"])
     assert (desk.sender.run("status", "--topics", "")[0], topics()) == (0, [])
+
+
+def test_an_agent_joins_with_the_valid_topics_of_its_environment(desk):
+    api = Claude(desk, desk.agent("claude", "api"), conversation(1))
+    api.extra = {"SOT_COMM_EXPERTISE": f"gpu, {'x' * 101}"}
+    api.start()
+    assert desk.nodes.registry()["agents"]["api-vm"]["expertise"] == ["gpu"]
 
 
 def test_no_answer_is_promised_if_no_copy_was_sent(desk):

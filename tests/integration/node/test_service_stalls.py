@@ -139,6 +139,18 @@ async def test_requests_for_a_dead_service_give_one_report_which_heals(night, st
     assert len(night.reports()) == 2
 
 
+async def test_a_request_to_the_id_of_a_dead_service_is_reported(night, stage, mock_clock):
+    state = night.parts.state
+    process = state.sessions.instances.processes.named(stage.process.pid, int(start_ticks(stage.process.pid)))
+    program = str(state.sessions.instances.register("", "", process, "stage", "stage", shared=True).instance)
+    night.agents["stage"] = SimpleNamespace(facts={}, kill=stage.kill)
+    stage.amend(instance=program)
+    stage.kill()
+    request = {"from": "web", "to": program, "repo": "", "msg": "move 3", "ts": message.stamp()}
+    Path(state.receipts.index.clients["instance"].folder.inbox(program)).write_text(json.dumps(request) + "\n")
+    assert await night.wait(12 * MINUTE) == [(NAME, "down")]
+
+
 @both_kinds
 async def test_a_dismissal_outlasts_a_restart_until_a_new_request_waits(night, stage, mock_clock):
     stage.mail()
