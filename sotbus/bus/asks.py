@@ -54,7 +54,7 @@ class Asks:
 
     def note_sent(self, ask: Ask, question_id: str, chosen_id: str | None) -> None:
         """Record the ID of a call's only question. It differs from the caller's choice if a key made it a repeat."""
-        if chosen_id not in (None, question_id):
+        if chosen_id is not None and self.first_id(chosen_id) != question_id:
             self._repeats.appendleft((chosen_id, question_id))
         ask.question_ids.add(question_id)
         self.note_all_sent(ask)

@@ -51,7 +51,7 @@ from sotbus.bus.values import (
 )
 from sotbus.client.fan_out import gather_replies, send_copies
 from sotbus.client.kept import KeptConnections, ReplyWaits
-from sotbus.client.waiting import Awaited, no_reply_note
+from sotbus.client.waiting import SHORTEST_WAIT_S, Answer, Awaited, is_renewable, no_reply_note
 from sotbus.comm.session import join as membership
 from sotbus.comm.session import register
 from sotbus.comm.session.anonymous import default_name
@@ -98,8 +98,6 @@ HEARTBEAT_S = 120.0
 
 This is well within the 600 s after which a handle counts as stale.
 """
-
-SHORTEST_WAIT_S = 0.001
 
 NOT_TRIO = "sotbus.open_bus needs trio; use sotbus.aio.open_bus with asyncio, or sotbus.sync.open_bus without either"
 
@@ -439,19 +437,27 @@ class Bus(Replier):
         reply = None
         self._asks.begin(ask)
         try:
-            sent = await self._submit(request, hold)
-            self._asks.note_sent(ask, sent.id, request.id)
-            note = no_reply_note(sent, is_anonymous=not self.handle)
-            if note:
-                self._reading.notify(note)
-            awaited = Awaited(sent.id, sender=self._script, expires_s=request.expires_s)
-            answer = await self._replies.first(awaited, 0 if note else request.wait_s)
+            end = trio.current_time() + request.wait_s
+            answer = await self._send_and_wait(ask, request, hold)
+            while answer.needs_repeat:
+                request = request.replace(wait_s=_question_s(end - trio.current_time()))
+                answer = await self._send_and_wait(ask, request, hold)
             if answer.line:
                 reply = parse_message(answer.line.encode(), "")
         finally:
             if reply is None:
                 self._asks.end(ask)
         return reply
+
+    async def _send_and_wait(self, ask: Ask, request: SendRequest, hold: bool) -> Answer:
+        sent = await self._submit(request, hold)
+        self._asks.note_sent(ask, sent.id, request.id)
+        note = no_reply_note(sent, is_anonymous=not self.handle)
+        if note:
+            self._reading.notify(note)
+        renewable = is_renewable(sent.id, request.id, request.key, request.expires_s)
+        awaited = Awaited(sent.id, sender=self._script, expires_s=request.expires_s, is_renewable=renewable)
+        return await self._replies.first(awaited, 0 if note else request.wait_s)
 
     async def _accept_reply(self, ask: Ask, reply: Message) -> None:
         """Mark a reply as returned, and end its call."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 
 from sotbus.cli import output, poll_page
 from sotbus.cli.context import open_client
@@ -71,7 +72,12 @@ def run_ask(given: Namespace) -> int:
     if sent.recipient is not None:
         notes.add(sent.recipient.note)
     try:
+        end = time.monotonic() + wait_s
         line = _wait_for_reply(client, given, sent, wait_s)
+        while line is None:
+            left_s = max(end - time.monotonic(), waiting.SHORTEST_WAIT_S)
+            sent = _send(client, given, text, left_s, notes)
+            line = _wait_for_reply(client, given, sent, left_s)
     except SotbusError as error:
         notes.flush()
         output.report(error)
@@ -118,15 +124,22 @@ def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Not
     return sent
 
 
-def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: float) -> str:
-    """Return the first reply as a stored line, or ``""`` if it was pruned. *Errors*: SotbusError."""
+def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: float) -> str | None:
+    """Return the first reply as a stored line, ``""`` if it was pruned, or None if the question must be sent again.
+
+    *Errors*: SotbusError.
+    """
     is_anonymous = given.sender is not None
     note = waiting.no_reply_note(sent, is_anonymous=is_anonymous)
     watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
     pin_code()
     node = make_node_client(client)
     awaited = waiting.Awaited(
-        sent.id, yields=is_agent(client, given), sender=given.sender, expires_s=given.expires or 0
+        sent.id,
+        yields=is_agent(client, given),
+        sender=given.sender,
+        expires_s=given.expires or 0,
+        is_renewable=waiting.is_renewable(sent.id, given.id, given.key, given.expires),
     )
     try:
         answer = waiting.reply_to(node, awaited, 0 if note else wait_s)
@@ -138,13 +151,13 @@ def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: 
         if error.code == MUTUAL_ASK:
             error.exit_status = EX_TRY_AGAIN
         raise
-    if answer.line is not None:
+    if answer.line is not None or answer.needs_repeat:
         return answer.line
     fate = describe_fate(answer.receipt)
     if note:
         raise Unanswered(f"{note}. {fate}" if fate else note, "no_reply", answer.receipt)
     if fate:
-        why = f"No answer from {given.targets[0]} after {duration(wait_s)}. {fate}"
+        why = f"No answer from {given.targets[0]} after {duration(wait_time(given))}. {fate}"
     elif is_anonymous:
         why = f"no reply yet to {sent.id}; {waiting.LATER_IN_FEED}"
     else:

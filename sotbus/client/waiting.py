@@ -28,11 +28,17 @@ STATES = ("shown", "acked", "replied")
 LONG_POLL_S = 30.0
 """How long the node may keep a request open while it waits for a reply to arrive (a long poll), in seconds."""
 
+FIRST_CHECK_S = 1.0
+"""Seconds until the receipt of a renewable question is first checked. The interval doubles up to ``LONG_POLL_S``."""
+
 POLL_S = 0.5
 """The interval between checks of a message's receipt, in seconds.
 
 Replies are normally awaited with a long poll instead. They are polled for only while the node is down or busy.
 """
+
+SHORTEST_WAIT_S = 0.001
+"""The least wait that a question can state, in seconds. To the node, 0 means that a message is no question."""
 
 FETCH_ATTEMPTS = 5
 """Number of attempts to fetch a reply that is known to exist, if the node is briefly unavailable."""
@@ -46,11 +52,21 @@ def is_temporary(error: SotbusError) -> bool:
     return error.code in (NeedsNode.code, Busy.code) or error.outcome_unknown or type(error) is NoResponse
 
 
+def is_renewable(sent_id: str, chosen_id: str | None, key: str | None, expires_s: float | None) -> bool:
+    """Check whether a question's key may have found an earlier request, which a repeat replaces if it will not run.
+
+    The node replaces such a request by itself only if it knows that at the time of the send. It does not while the
+    service's box is unreachable, or the earlier wait is still ending.
+    """
+    return bool(key) and not expires_s and sent_id != chosen_id
+
+
 class Awaited:
     """A sent message, and who waits for it.
 
     :param yields: see :class:`FirstReplyRequest`, also for ``sender`` and ``is_asker``.
     :param expires_s: the seconds from now after which it has expired, or 0. Its receipt is checked then.
+    :param is_renewable: see :func:`is_renewable`. The asker sends it again if its :class:`Answer` says so.
     """
 
     def __init__(
@@ -61,16 +77,20 @@ class Awaited:
         sender: str | None = None,
         is_asker: bool = True,
         expires_s: float = 0,
+        is_renewable: bool = False,
     ) -> None:
         self.id = message_id
         self.sender = sender
+        self.is_renewable = is_renewable
+        self._hold_s = FIRST_CHECK_S if is_renewable else LONG_POLL_S
         self._yields = yields
         self._is_asker = is_asker
         self._expires_at = time.monotonic() + expires_s
 
     def long_poll(self, wait_s: float) -> FirstReplyRequest:
         """Build the next request for the first reply, which lasts at most ``wait_s`` seconds."""
-        hold_s = min(LONG_POLL_S, wait_s)
+        hold_s = min(self._hold_s, wait_s)
+        self._hold_s = min(2 * self._hold_s, LONG_POLL_S)
         left_s = self._expires_at - time.monotonic()
         if left_s > 0:
             hold_s = min(hold_s, left_s)
@@ -85,11 +105,13 @@ class Answer:
 
     :param line: the first reply as it is stored; ``""`` if it was pruned, and None if there is none.
     :param receipt: without a reply, the question's receipt after its withdrawal, unless that has failed.
+    :param needs_repeat: the request will not run, and there is time left to send it again with its key.
     """
 
-    def __init__(self, line: str | None, receipt: Receipt | None = None) -> None:
+    def __init__(self, line: str | None, receipt: Receipt | None = None, *, needs_repeat: bool = False) -> None:
         self.line = line
         self.receipt = receipt
+        self.needs_repeat = needs_repeat
 
 
 class AfterSend:
@@ -232,6 +254,8 @@ def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_
     if receipt.state == RETURNED:
         raise _describe_return(awaited.id, receipt.facts[0])
     if receipt.state == WILL_NOT_RUN and is_early:
+        if awaited.is_renewable:
+            return Answer(None, receipt, needs_repeat=True)
         return Answer(build_not_run_reply(receipt))
     return Answer(None, receipt)
 

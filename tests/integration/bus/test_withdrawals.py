@@ -137,6 +137,33 @@ def test_the_key_of_a_question_that_will_not_run_is_free(client, stage):
     assert client.receipt(first).state == "will not run"
 
 
+def ask_by_bus(sites, client, address, wait_s):
+    reply = client.ask(address, "move 3", wait_s, id=new_id(), key="k")
+    return reply and reply.text
+
+
+def ask_by_command(sites, client, address, wait_s):
+    done = sites["desk"].command(*ASK, "--body", "--key", "k", "--wait", f"{wait_s}s", address, "move 3")
+    return done.stdout.strip() or None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ask", [ask_by_bus, ask_by_command])
+def test_a_retry_becomes_a_new_request_once_it_learns_that_the_first_will_not_run(sites, client, ask):
+    stage = Stage(sites["rig"])
+    stage.after_restart(client)
+    assert ask(sites, client, stage.address, SHORT_S) is None
+    sites["hub"].process.end()
+    with ThreadPoolExecutor() as threads:
+        retry = threads.submit(ask, sites, client, stage.address, WAIT_S)
+        with pytest.raises(TimeoutError):  # it waits for the first request, about which its node can learn nothing
+            retry.result(timeout=1)
+        sites["hub"].start()
+        with stage.serving(client):
+            assert retry.result() == "did move 3"
+    assert stage.begun.count("move 3") == 1
+
+
 def test_a_running_question_may_have_begun_and_a_retry_gets_its_reply(sites, client, stage):
     running, retry, waiting = new_id(), new_id(), new_id()
     with stage.serving(client), ThreadPoolExecutor() as threads:
