@@ -10,7 +10,18 @@ import pytest
 from support.paths import ROOT, TESTS
 from support.suites import FOLDERS, find_suite, top_folder
 
-PROMISES = {"durability", "locks", "resolution", "peer rights", "repeats", "held mail", "wakes", "jobs", "stalls"}
+PROMISES = {
+    "durability",
+    "locks",
+    "resolution",
+    "peer rights",
+    "repeats",
+    "held mail",
+    "wakes",
+    "jobs",
+    "stalls",
+    "questions",
+}
 """``make test`` keeps a whole test of each, whatever that costs. The mark ``promise`` names them."""
 
 

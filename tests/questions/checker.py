@@ -8,6 +8,8 @@ from typing import NamedTuple
 INSTANT_S = 1.0
 """Running time that the service may need between a step of its own and the handler's first or last line, in seconds."""
 
+BUSY_INSTANT_S = 5.0
+
 RECOVERY_S = 3.0
 """Seconds after a fault within which links return, and writes that have failed are tried again."""
 
@@ -15,6 +17,9 @@ SILENCE_S = 45.0
 """Seconds without a fault within which the service works off any backlog of a run."""
 
 WILL_NOT_RUN = "will not run"
+
+UNSENT = ("not_found", "not filed")
+"""The receipts of an ask that has ended before its request was sent."""
 
 SERVICE_DISK = "disk@rig"
 
@@ -45,14 +50,15 @@ class Outage(NamedTuple):
 class Checker:
     """``failures`` lists the broken rules, and ``seen`` counts the cases that occurred.
 
-    :param instant_s: replaces ``INSTANT_S`` on a machine that may be very busy.
+    :param is_busy: other work may slow the run down, so that a node misses a timeout without any fault.
     """
 
-    def __init__(self, entries, instant_s=INSTANT_S):
+    def __init__(self, entries, *, is_busy=False):
         self.failures = []
         self.seen = Counter()
         self._entries = list(entries)
-        self._instant_s = instant_s
+        self._is_busy = is_busy
+        self._instant_s = BUSY_INSTANT_S if is_busy else INSTANT_S
         self._outages = _list_outages(self._entries)
         self._check_processes()
         histories = defaultdict(list)
@@ -125,14 +131,16 @@ class Checker:
         if receipt.state in ("replied", WILL_NOT_RUN):
             return True
         ended = _first(history, "ended", attempt=receipt.attempt)
-        if receipt.state == "not_found":  # the ask may have ended before its request was sent
-            return ended.outcome != "timeout" and not (receipt.is_final and _find(history, "began"))
-        if receipt.is_final:
-            return False
+        may_be_unsent = ended.outcome != "timeout" and not (receipt.is_final and _find(history, "began"))
+        if receipt.state in UNSENT:
+            return may_be_unsent
+        if receipt.is_final:  # a node that was interrupted in the middle of a send cannot tell
+            return receipt.state == "unknown" and may_be_unsent
         if receipt.state == "may have begun" or ended.outcome == "cancelled":  # its withdrawal may be on the way
             return True
         asking = _first(history, "asking", attempt=receipt.attempt)
-        return not self._is_way_clear(asking.at, receipt.at)
+        since = -math.inf if receipt.state == "held" else asking.at  # it may follow a backlog of held mail
+        return not self._is_way_clear(since, receipt.at)
 
     def _check_beginnings(self, history):
         """A handler begins only while an asker waits for it."""
@@ -205,7 +213,7 @@ class Checker:
             if _find(before, "returned", text=reply.text, error=reply.error):
                 continue
             has_result = any(not self._find_excuse(began, history) for began in _find(before, "began"))
-            if reply.error and not has_result and self._has_died(history):
+            if reply.error and WILL_NOT_RUN not in reply.text and not has_result and self._has_died(history):
                 self.seen["error replies for interrupted requests"] += 1
             else:
                 self._fail(reply, f"{reply.attempt} got a reply that no handler has returned: {reply.text!r}")
@@ -219,6 +227,8 @@ class Checker:
 
     def _is_way_clear(self, start, end):
         """Check that all nodes, links and disks were in order between these times."""
+        if self._is_busy:
+            return False
         return not any("@" in outage.who and outage.touches(start, end) for outage in self._outages)
 
     def _running_s(self, start, end):

@@ -29,7 +29,7 @@ from collections import defaultdict
 
 from nights.journal import Entry
 
-SHOWN = 60
+SHOWN = 80
 """Number of characters of a text that the journal keeps."""
 
 

@@ -214,7 +214,7 @@ class Player:
         end = _parse_end(process.returncode, out, errors, is_interrupted)
         self.journal.note("ended", "command", **names, **end, status=process.returncode)
         if end["outcome"] == "timeout":
-            self.journal.note("receipt", "command", **names, state=_parse_state(out + errors), is_final=False)
+            self.journal.note("receipt", "command", **names, state=json.loads(out)["state"], is_final=False)
 
 
 def _parse_end(status, out, errors, is_interrupted):
@@ -229,11 +229,3 @@ def _parse_end(status, out, errors, is_interrupted):
         return {"outcome": "cancelled"}
     is_certain = not printed.get("outcome_unknown")
     return {"outcome": "failed", "is_certain": is_certain, "code": printed.get("error"), "why": out + errors}
-
-
-def _parse_state(error):
-    """Return the state of the request that the error of a timeout names."""
-    for state in ("will not run", "may have begun"):
-        if state in error:
-            return state
-    return error

@@ -18,7 +18,7 @@ from support.sotbus_command import use_test_machine
 
 from sotbus import SotbusError, aio, sync
 
-FINAL_STATES = ("replied", "will not run", "not_found")
+FINAL_STATES = ("replied", "will not run", "not_found", "not filed")
 
 SETTLE_S = 60
 """Seconds for which a receipt may stay undecided once all faults are over."""
