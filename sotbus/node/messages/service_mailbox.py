@@ -16,6 +16,9 @@ from sotbus.wire import message
 from sotbus.wire.results import Message, Messages
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from sotbus.bus.blocking import Part
     from sotbus.comm.session.client import Client
 
 AT_MOST, AT_MOST_BYTES = 100, 1 << 19
@@ -46,9 +49,9 @@ class ServiceMailbox:
         folder = self._client.folder
         with reader.locked_for_reading(self._client, self._key, self._client.notify):
             begin = _parsed(after) if after else cursor.read(folder.cursor(self._key))
-            seen = take_snapshot(folder.inbox(self._key), begin, self._nearest_hint(begin))
+            seen = take_snapshot(folder.inbox(self._key), begin, self._nearest_hint(begin), one_block=True)
             if after and seen.cut_back:  # the position stays valid if its message was pruned
-                seen = take_snapshot(folder.inbox(self._key), Cursor(begin.count, cksum(b""), ""))
+                seen = take_snapshot(folder.inbox(self._key), Cursor(begin.count, cksum(b""), ""), one_block=True)
             if after and (seen.cut_back or seen.offset != begin.count):
                 raise _unknown(after)
         if after and seen.offset and not peek:
@@ -58,7 +61,7 @@ class ServiceMailbox:
         found: list[Message] = []
         size, now = 0, message.stamp(self._client.clock())
         withdrawals = Withdrawals(folder, self._key)
-        for part in parts(seen, self._key):
+        for part in self._read_on(seen):
             notice = {"notice": fields} if (fields := part.message.notice) else {}
             size += len(part.message.text) + len(repr(fields) if fields else "")
             if found and (len(found) == AT_MOST or size > AT_MOST_BYTES):
@@ -69,6 +72,16 @@ class ServiceMailbox:
             origin = part.message.raw.get("sotbus", {}).get("origin")
             found.append(Message.read(data | {"origin": origin} | notice))
         return Messages(messages=found, more=False)
+
+    def _read_on(self, seen: Snapshot) -> Iterator[Part]:
+        """Yield the messages of a snapshot, and then those of each later block."""
+        yield from parts(seen, self._key)
+        while seen.has_more:
+            last = seen.hint
+            position = Cursor(last.count, last.hash, "")
+            with reader.locked_for_reading(self._client, self._key, self._client.notify):
+                seen = take_snapshot(self._client.folder.inbox(self._key), position, last, one_block=True)
+            yield from parts(seen, self._key)
 
     def _nearest_hint(self, begin: Cursor) -> Hint | None:
         """Return the last known line up to ``begin``, to count lines from. A stream can be far past the cursor."""
