@@ -204,14 +204,18 @@ def _follow(watched: _Watched, service: _Found, now: float) -> None:
         request_files += box.path, marks_folder(folder, key)
         progress_files += folder.cursor(key), served.record_path(folder, key), streamed.position_path(folder, key)
     version = [file_version(path) for path in (*request_files, *progress_files)]
-    if is_due and version != watched.version:
+    active_at = min(now, max(map(_modified_at, progress_files)))
+    is_sound = service.run.is_up and not watched.is_stalled and not watched.restarts
+    if is_sound and now - active_at < RECHECK_S:  # it has no stall, whatever its backlog
+        watched.active_at = active_at
+    elif is_due and version != watched.version:
         found = [_read_requests(box, now) for box in service.boxes]
         lines_done = sum(done for done, _ in found)
         watched.requests = [request for _, requests in found for request in requests]
         if lines_done != watched.lines_done:
             watched.restarts = []
         watched.lines_done = lines_done
-        watched.active_at = min(now, max(map(_modified_at, progress_files)))
+        watched.active_at = active_at
         watched.version = version
         watched.read_at = now
     if not watched.requests:

@@ -1,6 +1,7 @@
 """The unread mail that would wake each session, and detection of the sessions whose mail has changed.
 
-Each mailbox has a running summary, so a line is read once however long it stays unread.
+Each mailbox has a running summary, so a line is read once however long it stays unread. A long backlog is not read
+again while its reader works through it.
 """
 
 from __future__ import annotations
@@ -8,16 +9,17 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.comm.folder import fresh_stat
-from sotbus.comm.mailbox import shown_replies
+from sotbus.comm.folder import fresh_stat, open_regular
+from sotbus.comm.mailbox import blocks, shown_replies
 from sotbus.comm.mailbox.cursor import Cursor
 from sotbus.comm.mailbox.reader import UnlockedMailbox
+from sotbus.comm.mailbox.shown_replies import LineSpan, gaps, merge
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.mail import FOREVER, READS, Mailbox, attention_deadline
 from sotbus.comm.session.mailboxes import list_mailboxes, owns_entry
@@ -54,6 +56,7 @@ class Backlog(NamedTuple):
     :param shown: the number of replies that ``sotbus ask`` has already shown. These do not count as unread.
     :param asked_at: the time stamp of the first unread message that should wake the session and never expires. Without
         such a message, it is that of the newest one in ``asking``.
+    :param settled: the lines up to ``last`` that are read or marked.
     """
 
     read_to: Cursor
@@ -64,6 +67,7 @@ class Backlog(NamedTuple):
     oldest: str = ""
     shown: int = 0
     asked_at: str = ""
+    settled: Sequence[LineSpan] = ()
 
     def asks(self, now: str, after: int = 0) -> bool:
         """Check whether any unread message after line ``after`` still warrants a wake at the time stamp ``now``."""
@@ -75,7 +79,7 @@ class Backlog(NamedTuple):
 def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backlog:
     """Summarize a mailbox's unread mail, without locking the mailbox.
 
-    If the previous summary ``before`` is still valid, read only the lines that were appended since.
+    If the previous summary ``before`` is still valid, read only the lines that were appended or passed since.
 
     :param pause: the reason for which the reader is paused, or ``""``. It must be the same as for ``before``.
 
@@ -83,15 +87,14 @@ def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backl
     """
     with UnlockedMailbox(box.client.folder, box.key) as mailbox:
         read_to = mailbox.read_to
-        if before is not None and before.last is not None and before.read_to == read_to:
-            appended = mailbox.after(before.last)
-            is_same_file = appended.inode == before.last.inode and not appended.cut_back
-            is_continued = is_same_file and appended.start == before.last.end
-            if is_continued and _count_shown(appended, before.total) == before.shown:
-                return _extend_backlog(before, appended, box.key, pause)
+        updated = _add_appended(before, mailbox, box.key, pause)
+        if updated is None and before is not None and _is_long(before):
+            updated = _add_appended(_subtract_read(before, mailbox, box, pause), mailbox, box.key, pause)
+        if updated is not None:
+            return updated
         unread = mailbox.unread()
 
-    empty = Backlog(read_to=read_to, total=unread.offset)
+    empty = Backlog(read_to=read_to, total=unread.offset, settled=[LineSpan(0, unread.start, 0, unread.offset)])
     backlog = _extend_backlog(empty, unread, box.key, pause)
     is_cursor_exact = not read_to.stamp and unread.offset == (read_to.count or 0)
     if is_cursor_exact:
@@ -99,9 +102,78 @@ def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backl
     return backlog._replace(last=None)  # later lines can move the reader's position, so the next call starts afresh
 
 
-def _count_shown(seen: Snapshot, last: int) -> int:
+def _add_appended(before: Backlog | None, mailbox: UnlockedMailbox, key: str, pause: str) -> Backlog | None:
+    """Add the lines that were appended since to a summary. Return None if anything else has changed."""
+    if before is None or before.last is None or before.read_to != mailbox.read_to:
+        return None
+    appended = mailbox.after(before.last)
+    is_same_file = appended.inode == before.last.inode and not appended.cut_back
+    is_continued = is_same_file and appended.start == before.last.end
+    if is_continued and _count_shown(appended.marks, before.total) == before.shown:
+        return _extend_backlog(before, appended, key, pause)
+    return None
+
+
+def _count_shown(marks: Sequence[LineSpan], last: int) -> int:
     """Count the marked lines between the cursor and the end of line number ``last``."""
-    return sum(min(span.last, last) - span.before for span in seen.marks if span.before < last)
+    return sum(min(span.last, last) - span.before for span in marks if span.before < last)
+
+
+def _is_long(backlog: Backlog) -> bool:
+    """Check whether a summary covers so much unread mail that it is worth correcting, instead of making a new one."""
+    if backlog.last is None:
+        return False
+    return backlog.last.end - sum(span.end - span.start for span in backlog.settled) > blocks.BLOCK_BYTES
+
+
+def _subtract_read(before: Backlog, mailbox: UnlockedMailbox, box: Mailbox, pause: str) -> Backlog | None:
+    """Take the lines that were read or marked since out of a summary. Return None if it must be made anew."""
+    assert before.last is not None
+    with suppress(FileNotFoundError), open(open_regular(box.path), "rb", buffering=0) as file:
+        fd = file.fileno()
+        place = mailbox.locate(fd)
+        if mailbox.read_to.stamp or place.count != (mailbox.read_to.count or 0) or not before.last.holds(fd):
+            return None
+        marks = mailbox.find_marks(fd)
+        whole = LineSpan(0, before.last.end, 0, before.total)
+        settled = merge([LineSpan(0, place.at, 0, place.count), *marks])
+        left = list(gaps(settled, whole))
+        is_unread_again = any(gaps(merge([*settled, *gaps(before.settled, whole)]), whole))
+        if not left or is_unread_again:
+            return None
+        if not all(_has_line(left, number) for number, _ in before.asking):  # it may have stood for older ones
+            return None
+
+        passed = list(gaps(merge([*before.settled, *left]), whole))
+        unread = _count_lines(left)
+        if before.unread != unread + _count_lines(passed):  # not every line is mail
+            unread = before.unread - sum(message.counts(line, box.key) for line in _each_line(fd, passed))
+        asked_at = before.asked_at
+        if any(until == FOREVER for _, until in before.asking):
+            lines = _each_line(fd, left)
+            asked_at = _first_stamp(line for line in lines if attention_deadline(line, box.key, pause) == FOREVER)
+        return before._replace(
+            read_to=mailbox.read_to,
+            unread=unread,
+            oldest=_first_stamp(line for line in _each_line(fd, left) if message.counts(line, box.key)),
+            shown=_count_shown(marks, before.total),
+            asked_at=asked_at,
+            settled=list(gaps(left, whole)),
+        )
+    return None
+
+
+def _count_lines(spans: Sequence[LineSpan]) -> int:
+    return sum(span.last - span.before for span in spans)
+
+
+def _has_line(spans: Sequence[LineSpan], number: int) -> bool:
+    return any(span.before < number <= span.last for span in spans)
+
+
+def _each_line(fd: int, spans: Sequence[LineSpan]) -> Iterator[bytes]:
+    for span in spans:
+        yield from blocks.lines_between(fd, span.start, span.end)
 
 
 def _extend_backlog(before: Backlog, seen: Snapshot, key: str, pause: str) -> Backlog:
@@ -145,8 +217,9 @@ def _extend_backlog(before: Backlog, seen: Snapshot, key: str, pause: str) -> Ba
         unread=unread,
         asking=asking,
         oldest=oldest,
-        shown=_count_shown(seen, seen.total),
+        shown=_count_shown(seen.marks, seen.total),
         asked_at=asked_at,
+        settled=merge([*before.settled, *seen.marks]),
     )
 
 

@@ -7,8 +7,8 @@ import pytest
 from sotbus.bus.blocking import MailboxReader
 from sotbus.bus.service_reader import ServiceReader
 from sotbus.comm.mailbox import blocks, cursor, reader
-from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.mailbox.cursor import cksum
+from sotbus.comm.session.mail import Mailbox
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.wire import message
@@ -88,8 +88,8 @@ def drain_service(client):
 def drain_pages(client):
     position = ""
     while messages := ServiceMailbox(client, "b").read(position).messages:
-        yield [found.text for found in messages]
-        position = messages[-1].position
+        yield [found["text"] for found in messages]
+        position = messages[-1]["position"]
 
 
 @pytest.mark.parametrize("drain", [drain_iterator, drain_service, drain_pages])

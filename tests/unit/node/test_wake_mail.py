@@ -2,6 +2,7 @@
 
 import os
 import random
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -85,6 +86,44 @@ def test_one_more_message_costs_the_same_beside_a_long_backlog(client, more, mon
     assert summary.unread == 2001
     assert sum(map(len, read)) < 3 * blocks.TAIL_BLOCK_BYTES
     assert len(summary.asking) <= 1
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_summary_that_follows_a_reader_equals_a_new_one(client, tmp_path, seed, monkeypatch):
+    monkeypatch.setattr(blocks, "BLOCK_BYTES", 400)
+    folder = StateMail(str(tmp_path), "instance")
+    folder.ensure()
+    chance, box, summary = random.Random(seed), Mailbox(client.with_folder(folder), "a"), None
+    for step in range(150):
+        action = chance.choices(["append", "read", "mark", "forget"], [12, 3, 3, 0.2])[0]
+        if action == "append":
+            expiring = {"exp": message.stamp(NOW + chance.randrange(10))}
+            more = chance.choice([{}, {"quiet": True}, expiring, expiring]) | {"re": "question"}
+            with open(box.path, "ab") as file:
+                sender = chance.choice("bbba" if seed % 2 else "b")  # its own lines are not its mail
+                file.write(message.encode(sender, "a", "repo", "x", message.stamp(NOW + step), f"m{step}", more=more))
+        elif action == "read":
+            seen = box.read(print)
+            reader.advance(box.client, "a", seen.head(seen.lines[: chance.randrange(4)]))
+        elif action == "mark":
+            earlier = chance.randrange(step + 1)
+            shown_replies.add(folder, "a", f"m{earlier}", message.stamp(NOW + earlier))
+        else:
+            Path(folder.cursor("a")).unlink(missing_ok=True)
+        summary, new = read_backlog(box, summary), read_backlog(box, None)
+        assert summary._replace(last=None, settled=()) == new._replace(last=None, settled=())
+
+
+def test_a_long_backlog_is_not_read_again_while_its_reader_advances(client, monkeypatch):
+    monkeypatch.setattr(blocks, "BLOCK_BYTES", 1000)
+    box = Mailbox(client, "a")
+    for _ in range(2000):
+        append(box.path, "x" * 100)
+    summary, read, pread = read_backlog(box, None), [], os.pread
+    reader.advance(client, "a", box.read(print, one_block=True))
+    monkeypatch.setattr(os, "pread", lambda *given: read.append(pread(*given)) or read[-1])
+    assert 1990 < read_backlog(box, summary).unread < 2000
+    assert sum(map(len, read)) < os.path.getsize(box.path) / 10
 
 
 class Sessions(list):
