@@ -245,24 +245,34 @@ class _HandlerTasks:
                 self._service.note_death()
             raise
         finally:
-            self._service.stop()
+            await self._end(finished)
+        self._service.check(done)
+
+    async def _end(self, finished: asyncio.Future[Future[None]]) -> None:
+        """Give the running handlers their time to return, unless this is cancelled too. Then cancel them."""
+        self._service.stop()
+        try:
+            await _wait(finished)
+        finally:
+            self._service.stop_now()
             for task in self._tasks:
                 task.cancel()
             await _wait(finished)
             await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._service.check(done)
 
     def _hand_over(self, call: HandlerCall) -> None:
         try:
             self._loop.call_soon_threadsafe(self._begin, call, context=self._context)
         except RuntimeError:  # the loop is closed
-            self._service.stop()
+            self._service.stop_now()
 
     def _begin(self, call: HandlerCall) -> None:
-        if not self._service.is_stopped:
-            task = self._loop.create_task(self._call(call))
-            self._tasks[task] = call
-            task.add_done_callback(self._ended)
+        if self._service.is_stopped:
+            self._service.skip(call)
+            return
+        task = self._loop.create_task(self._call(call))
+        self._tasks[task] = call
+        task.add_done_callback(self._ended)
 
     async def _call(self, call: HandlerCall) -> None:
         try:
@@ -281,10 +291,12 @@ class _HandlerTasks:
         """Report a handler that was cancelled as failed.
 
         This runs one pass of the loop later. If a shutdown has cancelled all tasks, the service has stopped by then, so
-        the failure is ignored and the request stays unfinished.
+        the request stays unfinished instead.
         """
         call = self._tasks.pop(task)
-        if task.cancelled():
+        if task.cancelled() and self._service.is_stopped:
+            self._service.skip(call)
+        elif task.cancelled():
             call.fail(RuntimeError("the handler was cancelled"))
 
 

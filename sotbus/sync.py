@@ -18,6 +18,7 @@ import trio
 
 from sotbus.bus import bus as native
 from sotbus.bus import values
+from sotbus.bus.interrupts import DeferredInterrupt
 from sotbus.bus.mail import SHARED_ITERATOR
 from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
 from sotbus.bus.service import check_arguments
@@ -199,21 +200,33 @@ class _HandlerThreads:
             else:
                 for _ in range(self._workers):
                     threading.Thread(target=self._work, name="sotbus handler", daemon=True).start()
-                self._wait()
+                self._wait_for_threads()
         finally:
-            self._service.stop()
+            self._service.stop_now()
             done = self._wait()
         self._service.check(done)
+
+    def _wait_for_threads(self) -> None:
+        """Wait until the service ends. After an interruption, running handlers get their time to return."""
+        try:
+            self._wait()
+        finally:
+            self._service.stop()
+            self._wait()
 
     def _work(self) -> None:
         while True:
             call = self._calls.get()
-            if call is None or self._service.is_stopped or self._bus._portal.stopped:
+            if call is None:
+                return
+            if self._service.is_stopped or self._bus._portal.stopped:
+                self._service.skip(call)
                 return
             try:
                 if not call.begin_blocking():
                     return
-                call.text = self._handler(self._bus._own(call.request))
+                with DeferredInterrupt():
+                    call.text = self._handler(self._bus._own(call.request))
             except Exception as error:
                 call.fail(error)
             except BaseException as fatal:

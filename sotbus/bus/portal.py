@@ -13,7 +13,7 @@ import trio
 
 from sotbus.bus.bus import CLOSED, FORKED
 from sotbus.bus.server import current_server
-from sotbus.bus.service import keep_late, log_exit
+from sotbus.bus.service import HandlerAbandonedError, keep_late, log_exit
 from sotbus.bus.service_exit import is_death
 from sotbus.errors import BadRequest
 
@@ -193,20 +193,24 @@ class HandlerCall:
         self._error = error
         self._portal.soon(self._ended.set)
 
-    async def result(self) -> str | None:
-        """Wait for the handler, and return its result or raise its exception.
+    def abandon(self) -> None:
+        """End the wait of a service that is stopping. A result that is there still counts."""
+        self._portal.soon(self._ended.set)
 
-        *Cancellation*: a result that is there is still returned.
+    async def result(self) -> str | None:
+        """Wait for the handler, and return its result or raise its exception. *Errors*: HandlerAbandonedError.
+
+        *Cancellation*: as :meth:`abandon`.
         """
-        try:
+        with suppress(trio.Cancelled):  # the next checkpoint raises it again
             await self._ended.wait()
-        except trio.Cancelled:
-            self._keep = keep_late.get()  # first, so that at least one thread takes the result
-            current_server.get().keep_mailboxes_while(lambda: self.is_blocking)
-            if not hasattr(self, "text"):
-                raise
         if self._error is not None:
             raise self._error
+        if not hasattr(self, "text"):
+            self._keep = keep_late.get()  # before the next look, so that at least one thread takes the result
+            current_server.get().keep_mailboxes_while(lambda: self.is_blocking)
+        if not hasattr(self, "text"):
+            raise HandlerAbandonedError
         return self.text
 
 
@@ -225,17 +229,36 @@ class ServiceHandoff:
         self._bus = bus
         self._portal = portal
         self._hand_over = hand_over
+        self._calls: set[HandlerCall] = set()
         self._fatal: BaseException | None = None
 
     async def _handle(self, request: Message) -> str | None:
         call = HandlerCall(request, self._portal)
-        self._hand_over(call)
-        return await call.result()
+        self._calls.add(call)
+        try:
+            self._hand_over(call)
+            return await call.result()
+        finally:
+            self._calls.remove(call)
 
     def stop(self) -> None:
-        """End the service. The results of handlers that are still running are stored for its next run."""
+        """End the service once its running handlers have returned, or after ``STOP_S``."""
         self.is_stopped = True
         self._portal.soon(self.scope.cancel)
+
+    def stop_now(self) -> None:
+        """End the service at once. The results of handlers that are still running are stored for its next run."""
+        self.stop()
+        self._portal.soon(self._abandon_all)
+
+    def _abandon_all(self) -> None:
+        for call in self._calls:
+            call.abandon()
+
+    def skip(self, call: HandlerCall) -> None:
+        """Leave a call for the next run, because the service is stopping."""
+        self.stop()
+        call.abandon()
 
     def note_death(self) -> None:
         """Note that the program is dying. Call this before :meth:`stop`."""
@@ -247,7 +270,7 @@ class ServiceHandoff:
             log_exit(call.request)
             self.note_death()
         self._fatal = fatal
-        self.stop()
+        self.stop_now()
 
     def check(self, done: Future[None]) -> None:
         """Raise the error that has ended the service, unless the bus was simply closed."""

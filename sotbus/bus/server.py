@@ -141,7 +141,7 @@ class Server:
             current_server.reset(outer)
 
     def stop(self) -> None:
-        """Cancel the handlers, and make :meth:`run` return."""
+        """Make :meth:`run` return; see :meth:`Service.stop`."""
         self._starting.cancel()
         if self._service is not None:
             self._service.stop()

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import trio
 
+from sotbus.bus import interrupts
 from sotbus.bus.mail import find_oldest
 from sotbus.bus.service_exit import is_death
 from sotbus.bus.service_progress import Progress, Stretch, name_result
@@ -93,6 +94,10 @@ def log_exit(request: Message) -> None:
     log.warning("exiting during %s: %s", describe(request), quoted(request.text))
 
 
+class HandlerAbandonedError(Exception):
+    """A service that is stopping has given up waiting for a handler."""
+
+
 class _Begun(NamedTuple):
     """An unfinished request, and its place in its mailbox's progress.
 
@@ -141,6 +146,9 @@ class Service:
         self._settled = trio.Event()
         self._saving = trio.Lock()
         self._intake = trio.CancelScope()
+        self._grace = trio.CancelScope(shield=True)
+        self._working: set[trio.Event] = set()
+        self._handlers: set[trio.CancelScope] = set()
         self._scope = trio.CancelScope()
         self._pid = os.getpid()
         self._has_died = False
@@ -163,7 +171,7 @@ class Service:
             atexit.unregister(self._save_at_exit)
 
     def stop(self) -> None:
-        """Cancel the handlers, and make :meth:`run` return."""
+        """Make :meth:`run` return. As after a cancellation, running handlers get ``STOP_S`` to return first."""
         self._scope.cancel()
 
     def drain(self) -> None:
@@ -173,6 +181,7 @@ class Service:
     def note_death(self) -> None:
         """Note that the program is dying, so that the running requests stay recorded as running."""
         self._has_died = True
+        self._grace.cancel()
 
     async def _serve(self) -> None:
         async with trio.open_nursery() as sending:
@@ -181,10 +190,29 @@ class Service:
             )
             sending.start_soon(self._remove_settled)
             async with trio.open_nursery() as self._tasks:
-                with self._intake:
-                    await self._resume()
-                    await self._read_requests()
+                try:
+                    with self._intake:
+                        await self._resume()
+                        await self._read_requests()
+                    await self._wait_for_workers()
+                finally:
+                    await self._end_handlers()
             sending.cancel_scope.cancel()
+
+    async def _wait_for_workers(self) -> None:
+        for finished in list(self._working):
+            await finished.wait()
+
+    async def _end_handlers(self) -> None:
+        """Cancel the running handlers after ``STOP_S``, or at once after a death or another Ctrl-C."""
+        self._tasks.cancel_scope.cancel()
+        self._grace.deadline = trio.current_time() + interrupts.STOP_S
+        try:
+            with self._grace:
+                await self._wait_for_workers()
+        finally:
+            for scope in self._handlers:
+                scope.cancel()
 
     async def _resume(self) -> None:
         """Take up the work that an earlier run has left. Requests that were running at a death run one at a time."""
@@ -278,11 +306,20 @@ class Service:
     def _start_work(self, begun: _Begun) -> trio.Event:
         """Give a request to a worker that the caller has acquired. Return an event that is set when it is finished."""
         finished = trio.Event()
-        self._tasks.start_soon(self._work, begun, finished)
+        self._working.add(finished)
+        self._tasks.start_soon(self._use_worker, begun, finished)
         return finished
 
     @trio.lowlevel.enable_ki_protection  # Ctrl-C may interrupt the handler, but must not lose what it has returned
-    async def _work(self, begun: _Begun, finished: trio.Event) -> None:
+    async def _use_worker(self, begun: _Begun, finished: trio.Event) -> None:
+        try:
+            await self._work(begun)
+        finally:
+            self._working.remove(finished)
+            finished.set()
+        self._free_workers.release()
+
+    async def _work(self, begun: _Begun) -> None:
         """Handle and answer one request. While its result can be neither filed nor synced, the worker stays busy."""
         await self._handle(begun)
         reply = begun.stretch.reply
@@ -293,8 +330,6 @@ class Service:
                 self._backlog[reply] = begun.progress
         begun.progress.finish(begun.stretch)
         await _keep_trying(self._save)
-        self._free_workers.release()
-        finished.set()
 
     async def _write_result(self, reply: Reply) -> None:
         """Try to store a result before anybody can see its reply. The next save makes up for a failure."""
@@ -348,18 +383,31 @@ class Service:
         request = begun.request
         keep_late.set(partial(self._keep_late, begun))
         try:
-            text = await call_handler(self._handler, request)
+            text = await self._call_shielded(request)
+        except HandlerAbandonedError:
+            await trio.sleep_forever()  # this task is cancelled, and the request stays unfinished
         except Exception as error:
             log.exception("the handler failed on %s", describe(request))
             await trio.lowlevel.checkpoint_if_cancelled()  # if a shutdown caused the error, the request is unfinished
             self._answer(begun, make_result(request, format_failure(error), error=True))
         except BaseException as fatal:
+            self._grace.cancel()
             if is_death(fatal):
                 log_exit(request)
                 self.note_death()
             raise
         else:
             self._answer(begun, self._make_result(request, text))
+
+    async def _call_shielded(self, request: Message) -> str | None:
+        """Call the handler so that only :meth:`_end_handlers` can cancel it. *Errors*: HandlerAbandonedError."""
+        with trio.CancelScope(shield=True) as scope:
+            self._handlers.add(scope)
+            try:
+                return await interrupts.defer_interrupts(call_handler(self._handler, request))
+            finally:
+                self._handlers.remove(scope)
+        raise HandlerAbandonedError
 
     def _keep_late(self, begun: _Begun, text: str | None) -> None:
         """Store the result of a handler that has outlasted :meth:`run`, for the next run to send. This blocks."""

@@ -3,6 +3,7 @@
 import json
 import signal
 import sys
+import time
 
 import pytest
 from support.bus.serving import serving
@@ -187,3 +188,55 @@ def test_the_owner_is_told_of_a_scripts_request_that_was_given_up(federation, se
     assert "Nothing needs you" not in rig.command("top", "--once").stdout
     [report] = map(json.loads, rig.command("human", "--json").stdout.splitlines())
     assert "segfault now" in str(report)
+
+
+STOPS = [
+    ("blocking", "1", "wait", "ctrl-c"),
+    ("blocking", "2", "wait", "ctrl-c"),
+    *((variant, "1", verb, "ctrl-c") for variant in ("trio", "asyncio") for verb in ("wait", "block")),
+]
+
+NOTICE_S = 0.3
+"""Seconds in which a program normally acts on a signal. A service that waits for its handlers gives no sign of it."""
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(
+    ("variant", "workers", "verb", "how"),
+    [*STOPS, ("blocking", "2", "wait", "exit"), ("trio", "2", "wait", "cancel"), ("asyncio", "2", "wait", "cancel")],
+)
+def test_a_clean_stop_lets_running_handlers_return_and_begins_no_others(
+    federation, serving, tmp_path, variant, workers, verb, how
+):
+    rig, _ = one_box(federation)
+    federation.start()
+    asker = rig.agent("asker")
+    count = int(workers)
+    with serving(rig.environ() | {"WORKERS": workers, "ON_TERM": how, "STOP_S": "600"}, variant) as program:
+        sent = [asker.send("stage", f"{verb} gate")["id"] for _ in range(count + 1)]
+        until(lambda: program.lines().count(f"{verb} gate") == count)
+        program.process.send_signal(signal.SIGINT if how == "ctrl-c" else signal.SIGTERM)
+        time.sleep(NOTICE_S)
+        (tmp_path / "gate").touch()
+        program.process.wait(WAIT_S)
+    assert program.lines() == ["ready", *count * [f"{verb} gate"]]
+    assert sorted(reply["sotbus"]["re"] for reply in asker.mail()) == sent[:count]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("variant", "workers", "verb"), [stop[:3] for stop in STOPS])
+def test_a_second_ctrl_c_cancels_the_handlers_and_is_no_death(federation, serving, tmp_path, variant, workers, verb):
+    rig, _ = one_box(federation)
+    federation.start()
+    asker = rig.agent("asker")
+    with serving(rig.environ() | {"WORKERS": workers, "STOP_S": "600"}, variant) as program:
+        asker.send("stage", f"{verb} gate")
+        until(lambda: f"{verb} gate" in program.lines())
+        for _ in range(2):
+            program.process.send_signal(signal.SIGINT)
+            time.sleep(NOTICE_S)
+        program.process.wait(WAIT_S)
+    (tmp_path / "gate").touch()
+    with serving(rig.environ(), variant) as program:
+        assert [reply["msg"] for reply in wait_for_replies(asker, 1)] == ["gate"]
+    assert program.lines() == ["ready", f"{verb} gate"]

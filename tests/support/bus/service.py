@@ -1,9 +1,11 @@
 """A service in each variant of the API: ``service.py VARIANT NAME``. It prints each request that it begins.
 
 The requests are ``echo TEXT``, ``fail TEXT``, ``wait FILE``, and ``ADDRESS TEXT`` to have another service echo it.
-``silent TEXT`` returns None. ``segfault now``, ``parse OPTION`` and ``subtask OPTION`` end the process.
+``silent TEXT`` returns None, and ``block FILE`` waits without letting other tasks run.
+``segfault now``, ``parse OPTION`` and ``subtask OPTION`` end the process.
 
 ``$ON_TERM`` chooses a handler for SIGTERM: ``exit`` or ``cancel``. ``$WORKERS`` is 4 by default. Its topic is ``rig``.
+``$STOP_S`` is the time that its handlers get at a stop, by default none.
 """
 
 import argparse
@@ -20,9 +22,11 @@ from pathlib import Path
 import trio
 
 import sotbus
+from sotbus.bus import interrupts
 
 VARIANT, NAME = sys.argv[1:]
 WORKERS = int(os.environ.get("WORKERS", "4"))
+interrupts.STOP_S = float(os.environ.get("STOP_S", "0"))
 ON_TERM = os.environ.get("ON_TERM")
 
 
@@ -34,6 +38,8 @@ def parse(request):
     if verb == "segfault":
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
         ctypes.string_at(0)
+    while verb == "block" and not Path(text).exists():
+        time.sleep(0.01)
     if verb == "parse":
         argparse.ArgumentParser().parse_args([text])
     return verb, None if verb == "silent" else text

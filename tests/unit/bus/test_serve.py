@@ -23,7 +23,7 @@ from support.world import until as wait_until
 
 import sotbus
 from sotbus import aio, sync
-from sotbus.bus import server, service, service_reply, service_sender
+from sotbus.bus import interrupts, server, service, service_reply, service_sender
 from sotbus.bus.blocking import MailboxReader
 from sotbus.bus.portal import HandlerCall
 from sotbus.bus.service_reader import ServiceReader
@@ -91,6 +91,7 @@ def node(here, monkeypatch):
     sync.open_bus("stage").close()
     node = Node(here)
     monkeypatch.setattr(KeptConnections, "call", node.call)
+    monkeypatch.setattr(interrupts, "STOP_S", 0)
     monkeypatch.setattr(service_sender, "FIRST_PAUSE_S", 0.001)
     monkeypatch.setattr(service_sender, "LONGEST_PAUSE_S", 0.001)
     return node
@@ -961,20 +962,70 @@ def test_wrong_arguments_spend_no_request(node, handler, workers, error):
     assert unread() == ["a"]
 
 
-def test_ctrl_c_interrupts_a_single_blocking_handler(node):
+@pytest.mark.parametrize("presses", [1, 2])
+def test_only_a_second_ctrl_c_interrupts_a_single_blocking_handler(node, monkeypatch, presses):
+    monkeypatch.setattr(interrupts, "STOP_S", WAIT_S)
     node.put("a", "b", "c")
 
     def handle(request):
         assert threading.current_thread() is threading.main_thread()
-        if request.text == "b":
+        for _ in range(presses if request.text == "b" else 0):
             signal.raise_signal(signal.SIGINT)
         return "done"
 
     with sync.open_bus("stage") as bus:
         with pytest.raises(KeyboardInterrupt):
             bus.serve(handle)
-        assert [message.text for message in bus.messages(0)] == ["b", "c"]
+        left = [message.text for message in bus.messages(0)]
+    assert (list(dict(node.replies)), left) == ((["a", "b"], ["c"]) if presses == 1 else (["a"], ["b", "c"]))
+    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+
+
+def test_a_programs_own_handler_of_ctrl_c_is_not_deferred():
+    calls = []
+    previous = signal.signal(signal.SIGINT, lambda *_: calls.append("emergency stop"))
+    try:
+        with interrupts.DeferredInterrupt():
+            signal.raise_signal(signal.SIGINT)
+            calls.append("end")
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    assert calls == ["emergency stop", "end"]
+
+
+@pytest.mark.parametrize("variant", ["trio", "asyncio", "blocking"])
+def test_closing_the_bus_lets_a_running_handler_return(node, monkeypatch, variant):
+    monkeypatch.setattr(interrupts, "STOP_S", WAIT_S)
+    begun, stopping = threading.Event(), threading.Event()
+    end_handlers = service.Service._end_handlers
+    monkeypatch.setattr(service.Service, "_end_handlers", lambda self: stopping.set() or end_handlers(self))
+
+    def handle(_):
+        begun.set()
+        stopping.wait(WAIT_S)
+        return "done"
+
+    async def in_trio():
+        async with trio.open_nursery() as tasks, sotbus.open_bus("stage") as bus:
+            tasks.start_soon(bus.serve, partial(trio.to_thread.run_sync, handle, abandon_on_cancel=True))
+            await until(begun.is_set)
+
+    async def in_asyncio():
+        async with asyncio.TaskGroup() as tasks, aio.open_bus("stage") as bus:
+            tasks.create_task(bus.serve(partial(asyncio.to_thread, handle)))
+            await asyncio.to_thread(begun.wait, WAIT_S)
+
+    node.put("a", "b")
+    if variant == "trio":
+        trio.run(in_trio)
+    elif variant == "asyncio":
+        asyncio.run(in_asyncio())
+    else:
+        with ThreadPoolExecutor() as threads, sync.open_bus("stage") as bus:
+            threads.submit(bus.serve, handle)
+            begun.wait(WAIT_S)
     assert node.replies == [("a", "done")]
+    assert unread() == ["b"]
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
