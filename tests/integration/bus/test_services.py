@@ -75,7 +75,7 @@ def test_a_kill_loses_no_request_and_an_expired_one_never_runs(sites, client, se
             until(lambda: "wait gate" in stage.lines())
             assert client.ask(f"stage@{host}", "echo overtaking", WAIT_S).text == "overtaking"
             stage.process.kill()
-        assert client.ask(f"stage@{host}", "echo late", wait_s=1.5, expires_s=1) is None
+        assert client.ask(f"stage@{host}", "echo late", WAIT_S, expires_s=1).error
         (tmp_path / "gate").touch()
         with serving(sites[host].environ(), variant) as stage:
             assert slow.result().text == "gate"
