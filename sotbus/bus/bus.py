@@ -316,6 +316,7 @@ class Bus(Replier):
         self._used = trio.Event()
         self._mail: weakref.WeakSet[Mail] = weakref.WeakSet()
         self._asks = Asks()
+        self._unreplied: set[str] = set()
         self._servers: set[Server] = set()
         self._pid = os.getpid()
         self._open = True
@@ -582,7 +583,9 @@ class Bus(Replier):
             return await self.send(f"@{message.sender}", text, expect_s=expect_s)
         _check_texts(text=text)
         request = SendRequest("", text, re=message.id, expect_s=_whole_seconds("expect_s", expect_s))
-        return await self._send(request, hold)
+        sent = await self._send(request, hold)
+        self._unreplied.discard(message.id)
+        return sent
 
     async def ack(self, message: Message, note: str = "") -> None:
         """Acknowledge a message. Its sender sees the acknowledgement in the message's receipt, and gets no mail.
@@ -740,8 +743,8 @@ class Bus(Replier):
     async def serve(self, handler: Callable[[Message], Awaitable[str | None]], workers: int = 1) -> None:
         """Answer requests until this call is cancelled, the bus is closed, or a newer call takes over.
 
-        :param handler: takes a request, and returns the text of its reply, or None to send none. If it raises, that is
-            logged, and the asker gets a reply with :attr:`Message.error`.
+        :param handler: takes a request, and returns the text of its reply, or None. Then only a question gets a reply,
+            which is empty. If it raises, that is logged, and the asker gets a reply with :attr:`Message.error`.
         :param workers: how many requests are handled at once.
 
         Replies, broadcasts, notices and expired requests are skipped. Mail without an ID is handled, but not answered.
@@ -751,12 +754,12 @@ class Bus(Replier):
         A mailbox has one server. If this process already serves it, on any bus, this call takes over: the older one
         returns once its running handlers have finished, and this one begins then.
 
-        *Durability*: each request is recorded as begun and as done. One that is done runs again only after a power
-        loss. After a death, those that were running run again one at a time. One that was running alone at three
-        deaths gets an error reply instead.
+        *Durability*: a handler's result is stored, and its reply is resent until it is filed or refused for good. Its
+        request runs again only after a power loss. After a death, those that were running run again one at a time.
+        One that was running alone at three deaths gets an error reply instead.
         *Errors*: NotJoined if this session has lost its handle or service; Conflict if another process serves it.
-        *Cancellation*: cancels the handlers, and leaves their requests for the next run. A reply that is being sent is
-        awaited, as in :meth:`send`.
+        *Cancellation*: begins no more requests, and gives running handlers 5 s to return. Then it cancels them, and
+        leaves their requests for the next run. A reply that is being sent is awaited, as in :meth:`send`.
         """
         self._check_joined()
         check_arguments(handler, workers)
@@ -779,6 +782,7 @@ class Bus(Replier):
             watch=MailWatch(self._boxes, self._read_worker),
             receive=self._receive,
             submit=self._kept.call,
+            unreplied=self._unreplied,
         )
 
     async def _announce(self) -> None:

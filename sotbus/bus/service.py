@@ -119,6 +119,7 @@ class Service:
     :param disk: runs the readers' blocking work.
     :param receive: turns a stored message into the one that the program gets.
     :param submit: sends a reply through the node.
+    :param unreplied: holds the ID of each request whose handler is running. The bus removes one when it replies to it.
     """
 
     def __init__(
@@ -131,6 +132,7 @@ class Service:
         watch: MailWatch,
         receive: Callable[[Message], Awaitable[Message]],
         submit: Submit,
+        unreplied: set[str],
     ) -> None:
         self._handler = handler
         self._free_workers = trio.Semaphore(workers)
@@ -140,6 +142,7 @@ class Service:
         self._watch = watch
         self._receive = receive
         self._submit = submit
+        self._unreplied = unreplied
         self._settings = readers[0].client.settings
         self._writing = trio.CapacityLimiter(workers)
         self._backlog: dict[Reply, Progress] = {}
@@ -382,6 +385,7 @@ class Service:
     async def _call(self, begun: _Begun) -> None:
         request = begun.request
         keep_late.set(partial(self._keep_late, begun))
+        self._unreplied.add(request.id)
         try:
             text = await self._call_shielded(request)
         except HandlerAbandonedError:
@@ -397,7 +401,10 @@ class Service:
                 self.note_death()
             raise
         else:
-            self._answer(begun, self._make_result(request, text))
+            if text is not None or request.id in self._unreplied:  # otherwise the handler has replied by itself
+                self._answer(begun, self._make_result(request, text))
+        finally:
+            self._unreplied.discard(request.id)
 
     async def _call_shielded(self, request: Message) -> str | None:
         """Call the handler so that only :meth:`_end_handlers` can cancel it. *Errors*: HandlerAbandonedError."""

@@ -35,6 +35,7 @@ from sotbus.comm.mailbox.results import ResultFolder
 from sotbus.errors import NeedsNode, NotJoined, Refused, SotbusError
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.wire.message import stamp
+from sotbus.wire.results import Addressed, SendResult
 
 __all__ = ["here"]
 
@@ -64,12 +65,13 @@ class Node:
         await trio.lowlevel.checkpoint()
         if request.to == "human":
             self.reports[request.key] = request.text
-            return
+            return None
         error = self.fault(request)
         if error is None or error.outcome_unknown:
             self.filed[request.re, request.key] = request
         if error is not None:
             raise error
+        return SendResult(outcome="delivered", id="reply", to=Addressed(kind="instance", address="asker", live=True))
 
     @property
     def replies(self):
@@ -707,6 +709,15 @@ async def test_a_question_gets_an_empty_reply_if_there_is_nothing_to_say(node, f
     await serve_until(node.cursor, lambda _: returned)
     assert node.replies == replies
     assert not any(reply.error for reply in node.filed.values())
+
+
+async def test_a_handler_that_has_replied_by_itself_causes_no_empty_reply(node):
+    async def handle(request):
+        await request.reply("by hand")
+
+    node.put("a", ask=True)
+    await serve_until(node.cursor, handle)
+    assert node.replies == [("a", "by hand")]
 
 
 @pytest.mark.parametrize(
