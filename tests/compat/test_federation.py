@@ -1,6 +1,7 @@
 """Links between the last release and the working tree carry every kind of mail."""
 
 import json
+import subprocess
 from contextlib import ExitStack
 
 import pytest
@@ -106,6 +107,25 @@ def test_mail_for_a_box_that_is_down_is_held_and_a_refusal_is_not(star):
         reader.machine.serve()
         until(lambda sender=sender: not sender.json("held"))
         assert texts(reader) == ["answer", "news"]
+
+
+SILENT = """
+import sotbus
+
+with sotbus.sync.open_bus("stage") as bus:
+    print("ready", flush=True)
+    bus.serve(lambda request: "")
+"""
+
+
+def test_an_empty_reply_that_an_old_node_refuses_ends_its_question_with_an_error(star):
+    _, gpu, _ = star
+    old = next(box for box in star if box.machine.version != WORKING_TREE)
+    service = gpu.machine.start(["python-with-sotbus", SILENT], stdout=subprocess.PIPE)
+    assert service.stdout.readline() == "ready\n"
+    [reply] = old.json("ask", "--wait", "1m", f"stage@{GPU}", "open the shutter")
+    assert reply["sotbus"]["error"] is True
+    assert "the text is empty" in reply["msg"]
 
 
 def test_a_guest_that_cannot_append_gets_its_mail(make_box):
