@@ -319,6 +319,7 @@ class UnlockedMailbox:
             self._steps = served.read(self._folder, self._key)
         except OSError:
             pass  # finished requests then look unread
+        self._hint = cursor.read_hint(self._folder, self._key)  # first, since one beyond the cursor is of no use
         self.read_to = cursor.of(self._folder, self._key)
         return self
 
@@ -327,8 +328,9 @@ class UnlockedMailbox:
 
     def unread(self, *, one_block: bool = False) -> Snapshot:
         """Take a snapshot of the lines after the cursor; see :func:`take_snapshot`."""
-        hint = cursor.read_hint(self._folder, self._key)
-        seen = take_snapshot(self._folder.inbox(self._key), self.read_to, hint, self.find_marks, one_block=one_block)
+        seen = take_snapshot(
+            self._folder.inbox(self._key), self.read_to, self._hint, self.find_marks, one_block=one_block
+        )
         seen.cursor = self.read_to
         return seen
 
@@ -339,7 +341,7 @@ class UnlockedMailbox:
 
     def locate(self, fd: int) -> Position:
         """Find the cursor's position in the open mailbox."""
-        return locate_cursor(fd, self.read_to, cursor.read_hint(self._folder, self._key))
+        return locate_cursor(fd, self.read_to, self._hint)
 
     def find_marks(self, fd: int) -> list[LineSpan]:
         """Return the marked lines that follow the cursor in the open mailbox."""

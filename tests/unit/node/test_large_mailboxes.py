@@ -105,3 +105,12 @@ def test_a_backlog_is_read_in_steps_that_do_not_grow_with_it(client, world, monk
     assert [text for step in steps for text in step] == texts
     assert max(map(len, steps)) <= 100
     assert size < 4 * written
+
+
+def test_a_cursor_is_found_without_counting_although_its_reader_moves_on(client, monkeypatch):
+    reader.advance(client, "b", reader.look_at(client, "b", print).head([LINE[:-1]] * (COUNT - 1)))
+    with reader.UnlockedMailbox(client.folder, "b") as mailbox:
+        reader.advance(client, "b", reader.look_at(client, "b", print))
+        seen, size = bytes_read(monkeypatch, mailbox.unread)
+    assert seen.offset == COUNT - 1
+    assert size < 20 * len(LINE)
