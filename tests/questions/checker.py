@@ -13,6 +13,12 @@ BUSY_INSTANT_S = 5.0
 RECOVERY_S = 3.0
 """Seconds after a fault within which links return, and writes that have failed are tried again."""
 
+STOP_S = 5.0
+"""Seconds that a clean stop gives a running handler."""
+
+WITHDRAWAL_S = 10.0
+"""Seconds in which a cancelled ask finishes its send, and then withdraws it."""
+
 SILENCE_S = 45.0
 """Seconds without a fault within which the service works off any backlog of a run."""
 
@@ -136,7 +142,8 @@ class Checker:
             return may_be_unsent
         if receipt.is_final:  # a node that was interrupted in the middle of a send cannot tell
             return receipt.state == "unknown" and may_be_unsent
-        if receipt.state == "may have begun" or ended.outcome == "cancelled":  # its withdrawal may be on the way
+        is_being_withdrawn = ended.outcome == "cancelled" and receipt.at < ended.at + WITHDRAWAL_S
+        if receipt.state == "may have begun" or is_being_withdrawn:
             return True
         asking = _first(history, "asking", attempt=receipt.attempt)
         since = -math.inf if receipt.state == "held" else asking.at  # it may follow a backlog of held mail
@@ -164,8 +171,8 @@ class Checker:
             return -math.inf
         if ended.outcome == "timeout":
             return ended.at
-        if ended.outcome == "cancelled" and self._is_way_clear(asking.at, ended.at + self._instant_s):
-            return ended.at
+        if ended.outcome == "cancelled" and self._is_way_clear(asking.at, ended.at + WITHDRAWAL_S):
+            return ended.at + WITHDRAWAL_S
         return ended.at + asking.wait_s  # nothing has withdrawn it, and its wait began before now
 
     def _check_reruns(self, history):
@@ -185,15 +192,14 @@ class Checker:
             return None
         returned = _first(history, "returned", run=began.run)
         end = [outage for outage in self._outages if outage.who == "service" and outage.start <= gone.at][-1]
-        if returned is None or end.start < returned.at:
-            return f"{end.name} during the handler"
-        if self._was_disk_full(returned.at, end.start):
+        if returned is None:
+            is_cut_off = end.name == "kill" or gone.at - end.start >= STOP_S
+            return f"{end.name} during the handler" if is_cut_off else None
+        if self._was_disk_full(returned.at, max(returned.at, end.start)):
             return f"{end.name} on a full disk"
-        # A clean stop stores what it has. It can only interrupt the handler's own last line.
-        instant_s = self._instant_s if end.name == "kill" else self._instant_s / 20
         was_answered = any(ended.at < end.start for ended in _find(history, "ended", outcome="reply"))
-        if self._running_s(returned.at, end.start) < instant_s and not was_answered:
-            return f"{end.name} as the handler returned"
+        if end.name == "kill" and self._running_s(returned.at, end.start) < self._instant_s and not was_answered:
+            return "kill as the handler returned"
         return None
 
     def _was_disk_full(self, returned_at, ended_at):

@@ -10,6 +10,7 @@ from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
 
+from questions.checker import UNSENT, WILL_NOT_RUN, WITHDRAWAL_S
 from questions.journal import Journal, abridge
 from questions.story import LAYOUTS, PATIENT_S, Attempt, list_dialling
 from questions.targets import Disk, Link, Node, Program
@@ -23,7 +24,9 @@ LIMIT_S = PATIENT_S + 60
 """Seconds after which an ask counts as stuck."""
 
 LAST_WAIT_S = 60
-"""The wait of a retry after all faults are over, in seconds."""
+"""The wait for a retry's reply, or a final receipt, after all faults are over, in seconds."""
+
+FINAL_STATES = ("replied", WILL_NOT_RUN, *UNSENT)
 
 EX_TRY_AGAIN = 75
 
@@ -155,7 +158,7 @@ class Player:
             return
         for ended in self.journal.find("ended", question=question.name):
             if ended.outcome != "reply" and question.asker != "command":
-                self._check(question, ended.attempt, is_final=True)
+                self._check(question, ended.attempt, FINAL_STATES, LAST_WAIT_S, is_final=True)
 
     def _ask(self, question, attempt_id, attempt):
         key = f"key-{question.name}" if question.has_key else None
@@ -167,11 +170,13 @@ class Player:
         ended = self._order(question, attempt_id, "ask", "ended", **order)
         if ended is None and self.journal.find("asking", attempt=attempt_id):
             self.journal.note("ended", question.asker, question=question.name, attempt=attempt_id, outcome="killed")
+        elif ended and ended.outcome == "cancelled" and not question.has_key:  # a retry must race the withdrawal
+            self._check(question, attempt_id, ("may have begun", *FINAL_STATES), WITHDRAWAL_S)
         elif ended and ended.outcome in ("timeout", "cancelled"):
-            self._check(question, attempt_id, is_final=False)
+            self._check(question, attempt_id)
 
-    def _check(self, question, attempt_id, *, is_final):
-        self._order(question, attempt_id, "check", "receipt", is_final=is_final)
+    def _check(self, question, attempt_id, states=(), wait_s=0, *, is_final=False):
+        self._order(question, attempt_id, "check", "receipt", states=states, wait_s=wait_s, is_final=is_final)
 
     def _order(self, question, attempt_id, action, answer_kind, **fields):
         """Give an asker an order. Return the entry with which it answers, or None if it ends first."""

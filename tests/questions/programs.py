@@ -18,11 +18,6 @@ from support.sotbus_command import use_test_machine
 
 from sotbus import SotbusError, aio, sync
 
-FINAL_STATES = ("replied", "will not run", "not_found", "not filed")
-
-SETTLE_S = 60
-"""Seconds for which a receipt may stay undecided once all faults are over."""
-
 
 class Stage:
     """The handlers. A request's text says how long it takes and how it ends, and each run has its own result."""
@@ -107,11 +102,11 @@ class Asker:
             else:
                 note_end("reply", text=abridge(reply.text), error=reply.error)
 
-    async def check(self, question, attempt, is_final):
-        """Record a receipt's state, or the code of its error."""
-        deadline = time.monotonic() + SETTLE_S
+    async def check(self, question, attempt, states, wait_s, is_final):
+        """Record a receipt's state, or the code of its error, once it is one of ``states`` or the wait has ended."""
+        deadline = time.monotonic() + wait_s
         state = await self._fetch_state(attempt)
-        while is_final and state not in FINAL_STATES and time.monotonic() < deadline:
+        while state not in states and time.monotonic() < deadline:
             await asyncio.sleep(0.2)
             state = await self._fetch_state(attempt)
         self._journal.note("receipt", self._who, question=question, attempt=attempt, state=state, is_final=is_final)
