@@ -16,6 +16,9 @@ RECOVERY_S = 3.0
 STOP_S = 5.0
 """Seconds that a clean stop gives a running handler."""
 
+SEND_S = 20.0
+"""Seconds after which a send gives up on its node."""
+
 WITHDRAWAL_S = 10.0
 """Seconds in which a cancelled ask finishes its send, and then withdraws it."""
 
@@ -173,7 +176,9 @@ class Checker:
             return ended.at
         if ended.outcome == "cancelled" and self._is_way_clear(asking.at, ended.at + WITHDRAWAL_S):
             return ended.at + WITHDRAWAL_S
-        return ended.at + asking.wait_s  # nothing has withdrawn it, and its wait began before now
+        # Nothing has withdrawn it. Its wait began before now, unless it was cancelled during a send, which goes on.
+        sending_s = SEND_S if ended.outcome == "cancelled" else 0
+        return ended.at + sending_s + asking.wait_s
 
     def _check_reruns(self, history):
         """A request runs again only if the service ended before it could store the result."""
@@ -195,6 +200,8 @@ class Checker:
         if returned is None:
             is_cut_off = end.name == "kill" or gone.at - end.start >= STOP_S
             return f"{end.name} during the handler" if is_cut_off else None
+        if returned.error and end.name == "stop" and returned.at > end.start - self._instant_s:
+            return "stop while the handler raised"  # the stop may have caused the error, so it is no result
         if self._was_disk_full(returned.at, max(returned.at, end.start)):
             return f"{end.name} on a full disk"
         was_answered = any(ended.at < end.start for ended in _find(history, "ended", outcome="reply"))

@@ -32,12 +32,12 @@ def receipt(at, state, is_final=False):
     return entry(at, "receipt", "named", question="q1", attempt="a0", state=state, is_final=is_final)
 
 
-def run(start, end=None, pid=1):
+def run(start, end=None, pid=1, error=False):
     names = {"question": "q1", "run": f"{pid}.{start}", "pid": pid}
     began = entry(start, "began", "service", **names)
     if end is None:
         return began
-    return began + entry(end, "returned", "service", **names, text=f"by {pid}", error=False)
+    return began + entry(end, "returned", "service", **names, text=f"by {pid}", error=error)
 
 
 def fault(name, who, start, end):
@@ -65,6 +65,7 @@ SOUND = {
     "a request of a killed asker": ask(0, 1, "killed", 150) + run(10, 11),
     "a kill during the handler": run(1) + death("kill", 5) + run(20, 21, pid=2) + answered(0, 22, "by 2"),
     "a kill as the handler returns": RERUN + death("kill", 2.5),
+    "a handler that raises during a stop": run(1, 2, error=True) + death("stop", 1.5) + RERUN[2:],
     "a kill on a full disk": RERUN + death("kill", 10) + fault("fill", "disk@rig", 1, 12),
     "an error for an interrupted request": run(1) + death("kill", 2) + answered(0, 5, "error: died", error=True),
     "a refusal while the node is down": ask(1, 2, "failed", is_certain=True) + fault("kill", "node@desk", 0, 5),
