@@ -1,6 +1,7 @@
 """``serve`` on real mailboxes, with a stand-in for the node that takes the replies."""
 
 import asyncio
+import gc
 import json
 import random
 import shutil
@@ -464,6 +465,7 @@ async def test_large_replies_wait_on_disk_and_not_in_memory_or_the_record(node):
         async with sotbus.open_bus("stage") as bus, trio.open_nursery() as tasks:
             tasks.start_soon(bus.serve, lambda request: request.text.ljust(250_000))
             await until(lambda: node.cursor() == 40)
+            gc.collect()  # the traceback of each failed attempt is a cycle
             assert tracemalloc.get_traced_memory()[0] < 4_000_000
             assert node.record.stat().st_size < served.REWRITE_BYTES
             node.fault = lambda _: None
