@@ -364,8 +364,8 @@ class Service:
         ending = begun.ending
         if ending is None:
             begun.progress.set_running(begun.stretch, is_running=True)
-            await _keep_trying(self._save)
-            ending = await self._check_time(request, begun.reader, is_resumed=begun.is_resumed)
+            check = partial(begun.reader.check_time, request, is_resumed=begun.is_resumed)
+            ending = await _keep_trying(partial(self._save_mailbox, begun.reader, begun.progress, check))
         if ending is None:
             await trio.lowlevel.checkpoint_if_cancelled()
             await self._call(begun)
@@ -454,23 +454,32 @@ class Service:
                 await self._save_mailbox(reader, progress)
 
     @trio.lowlevel.enable_ki_protection  # the last save, after Ctrl-C, needs the lock too
-    async def _save_mailbox(self, reader: ServiceReader, progress: Progress) -> None:
+    async def _save_mailbox(
+        self, reader: ServiceReader, progress: Progress, check: Callable[[], Ending | None] | None = None
+    ) -> Ending | None:
+        """Save one mailbox's progress. Then return the result of ``check``, which shares the thread hop."""
+
+        def save() -> Ending | None:
+            reader.save(steps, finished, replies)
+            return check() if check else None
+
         async with self._saving:
-            if not _is_unsaved(progress):  # another task has saved it meanwhile
-                return
+            if check is None and not _is_unsaved(progress):  # another task has saved it meanwhile
+                return None
             version = progress.version
             finished = progress.finished()
             steps = progress.steps(is_stopping=self._is_stopping) if version != progress.recorded else []
             replies = progress.due
             progress.due = set()
             try:
-                await self._disk.run(partial(reader.save, steps, finished, replies))
+                ending = await self._disk.run(save)
             except BaseException:
                 progress.due |= replies
                 raise
             progress.recorded = version
             if finished is not None:
                 progress.trim(finished)
+            return ending
 
     def _note_stop(self) -> None:
         """Note that the handlers are being stopped on purpose, unless the program is dying."""
