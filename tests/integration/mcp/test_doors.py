@@ -176,5 +176,8 @@ def lines(bench: Bench) -> Counter[tuple[str, ...]]:
     for path in (*mail.glob("*/*.jsonl"), *(bench.nodes.home / "inbox").glob("*.jsonl")):
         for line in path.read_text().splitlines():
             value = json.loads(line)
-            found[path.stem, value["to"], value["msg"], *sorted(value["sotbus"])] += 1
+            fields = set(value["sotbus"])
+            if "exp" in fields:  # over HTTP, an expiry also marks a question
+                fields.discard("ask")
+            found[path.stem, value["to"], value["msg"], *sorted(fields)] += 1
     return found
