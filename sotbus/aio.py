@@ -275,12 +275,14 @@ class _HandlerTasks:
         task.add_done_callback(self._ended)
 
     async def _call(self, call: HandlerCall) -> None:
+        task = asyncio.current_task()
+        assert task is not None
         try:
             call.text = await call_handler(self._handler, self._bus._own(call.request))
         except asyncio.CancelledError:
             raise
         except Exception as error:
-            self._loop.call_soon(call.fail, error)  # see _ended
+            self._loop.call_soon(self._fail, call, error, task.cancelling() > 0)
         except BaseException as fatal:
             self._service.abort(call, fatal)
         else:
@@ -288,16 +290,19 @@ class _HandlerTasks:
                 await asyncio.to_thread(keep)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Report a handler that was cancelled as failed.
-
-        This runs one pass of the loop later. If a shutdown has cancelled all tasks, the service has stopped by then, so
-        the request stays unfinished instead.
-        """
         call = self._tasks.pop(task)
-        if task.cancelled() and self._service.is_stopped:
+        if task.cancelled():
+            self._fail(call, RuntimeError("the handler was cancelled"), was_cancelled=True)
+
+    def _fail(self, call: HandlerCall, error: Exception, was_cancelled: bool) -> None:
+        """Report a handler as failed, unless a stop has cancelled it.
+
+        This runs one pass of the loop later. If a shutdown has cancelled all tasks, the service is stopping by then.
+        """
+        if was_cancelled and self._service.is_stopped:
             self._service.skip(call)
-        elif task.cancelled():
-            call.fail(RuntimeError("the handler was cancelled"))
+        else:
+            call.fail(error)
 
 
 class Monitor:

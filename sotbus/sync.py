@@ -226,17 +226,21 @@ class _HandlerThreads:
                 if not call.begin_blocking():
                     return
                 with DeferredInterrupt():
-                    call.text = self._handler(self._bus._own(call.request))
-            except Exception as error:
-                call.fail(error)
+                    self._call(call)
             except BaseException as fatal:
                 self._service.abort(call, fatal)
                 return
-            else:
-                if keep := call.succeed():
-                    keep()
             finally:
                 call.is_blocking = False
+
+    def _call(self, call: HandlerCall) -> None:
+        try:
+            call.text = self._handler(self._bus._own(call.request))
+        except Exception as error:
+            call.fail(error)
+        else:
+            if keep := call.succeed():
+                keep()
 
     def _ended(self, done: Future[None]) -> None:
         self._done = done

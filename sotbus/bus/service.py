@@ -392,7 +392,8 @@ class Service:
             await trio.sleep_forever()  # this task is cancelled, and the request stays unfinished
         except Exception as error:
             log.exception("the handler failed on %s", describe(request))
-            await trio.lowlevel.checkpoint_if_cancelled()  # if a shutdown caused the error, the request is unfinished
+            if not is_question(request.raw):  # a stop may have caused the error, and nobody would send it again
+                await trio.lowlevel.checkpoint_if_cancelled()
             self._answer(begun, make_result(request, format_failure(error), error=True))
         except BaseException as fatal:
             self._grace.cancel()
@@ -412,6 +413,9 @@ class Service:
             self._handlers.add(scope)
             try:
                 return await interrupts.defer_interrupts(call_handler(self._handler, request))
+            except Exception:
+                if not scope.cancel_called:  # otherwise the error comes from its clean-up
+                    raise
             finally:
                 self._handlers.remove(scope)
         raise HandlerAbandonedError

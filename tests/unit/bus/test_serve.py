@@ -951,7 +951,33 @@ async def test_a_second_serve_of_one_bus_replaces_the_handler(node):
     assert node.replies == [("a", "A"), ("b", "bb")]
 
 
-async def test_an_error_during_cancellation_leaves_the_request(node):
+def test_a_question_whose_handler_raises_during_a_stop_gets_its_error(node, monkeypatch):
+    def handle(_):
+        signal.raise_signal(signal.SIGINT)
+        raise ValueError("too far")
+
+    async def in_trio():
+        async with sotbus.open_bus("stage") as bus:
+            await bus.serve(handle)
+
+    async def in_asyncio():
+        async with aio.open_bus("stage") as bus:
+            await bus.serve(handle)
+
+    def blocking():
+        with sync.open_bus("stage") as bus:
+            bus.serve(handle)
+
+    monkeypatch.setattr(interrupts, "STOP_S", WAIT_S)
+    for name, run in (("a", partial(trio.run, in_trio)), ("b", lambda: asyncio.run(in_asyncio())), ("c", blocking)):
+        node.put(name, ask=True)
+        with pytest.raises(KeyboardInterrupt):
+            run()
+    assert node.replies == [(name, "error: ValueError: too far") for name in "abc"]
+    assert unread() == []
+
+
+async def test_an_error_during_cancellation_leaves_a_request_that_is_no_question(node):
     node.put("a")
 
     async def handle(_):
@@ -1132,7 +1158,7 @@ def test_a_worker_thread_can_exit_the_program(node, caplog):
 
 
 def test_the_end_of_asyncio_run_leaves_the_running_requests(node):
-    node.put("a", "b")
+    node.put("a", "b", ask=True)
     together = asyncio.Barrier(3)
 
     async def handle(request):
