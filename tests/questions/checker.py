@@ -200,8 +200,6 @@ class Checker:
         if returned is None:
             is_cut_off = end.name == "kill" or gone.at - end.start >= STOP_S
             return f"{end.name} during the handler" if is_cut_off else None
-        if returned.error and end.name == "stop" and returned.at > end.start - self._instant_s:
-            return "stop while the handler raised"  # the stop may have caused the error, so it is no result
         if self._was_disk_full(returned.at, max(returned.at, end.start)):
             return f"{end.name} on a full disk"
         was_answered = any(ended.at < end.start for ended in _find(history, "ended", outcome="reply"))
