@@ -90,6 +90,18 @@ def whole_lines_between(fd: int, start: int, end: int) -> Iterator[bytes]:
             rest.append(block[whole:])
 
 
+def first_lines(fd: int, start: int, end: int) -> bytes:
+    """Return the first lines between two line boundaries: a short block of them, or a full one after a long line."""
+    short_end = min(end, start + _short_block_bytes())
+    block = b"".join(blocks_between(fd, start, short_end))
+    return block[: block.rfind(b"\n") + 1] or next(whole_lines_between(fd, start, end), b"")
+
+
+def _short_block_bytes() -> int:
+    """Return the size of a first read, which is enough for a page of small messages."""
+    return max(1, BLOCK_BYTES // 16)
+
+
 def newlines_between(fd: int, start: int, end: int) -> int:
     """Count the newlines between two offsets."""
     return sum(block.count(b"\n") for block in blocks_between(fd, start, end))
@@ -101,7 +113,9 @@ def count_lines(fd: int, wanted: int, count: int, end: int) -> tuple[int, int]:
     Return the line number reached and its end offset.
     """
     at = end
-    while count < wanted and (block := os.pread(fd, BLOCK_BYTES, at)):
+    size = _short_block_bytes()
+    while count < wanted and (block := os.pread(fd, size, at)):
+        size = BLOCK_BYTES
         newlines = block.count(b"\n")
         if count + newlines >= wanted:
             return wanted, at + _end_of_line(block, wanted - count)

@@ -270,7 +270,7 @@ def take_snapshot(
     status = os.fstat(file.fd)
     if one_block:
         end = end_of_last_line(file.fd, status.st_size)
-        seen = Snapshot(place, next(whole_lines_between(file.fd, place.at, end), b""))
+        seen = Snapshot(place, blocks.first_lines(file.fd, place.at, end))
         seen.has_more = seen.end < end
     else:
         seen = _take_all(file, place, marks)

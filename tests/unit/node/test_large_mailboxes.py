@@ -104,7 +104,7 @@ def test_a_backlog_is_read_in_steps_that_do_not_grow_with_it(client, world, monk
     steps, size = bytes_read(monkeypatch, lambda: list(drain(client)))
     assert [text for step in steps for text in step] == texts
     assert max(map(len, steps)) <= 100
-    assert size < 4 * written
+    assert size < 5 * written
 
 
 def test_a_cursor_is_found_without_counting_although_its_reader_moves_on(client, monkeypatch):
