@@ -278,6 +278,7 @@ class _HandlerTasks:
         task = asyncio.current_task()
         assert task is not None
         try:
+            call.check_time()
             call.text = await call_handler(self._handler, self._bus._own(call.request))
         except asyncio.CancelledError:
             raise

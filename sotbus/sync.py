@@ -235,6 +235,7 @@ class _HandlerThreads:
 
     def _call(self, call: HandlerCall) -> None:
         try:
+            call.check_time()
             call.text = self._handler(self._bus._own(call.request))
         except Exception as error:
             call.fail(error)

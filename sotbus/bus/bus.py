@@ -49,9 +49,10 @@ from sotbus.bus.values import (
     make_outcome,
     parse_message,
 )
+from sotbus.client.connection import is_stopping
 from sotbus.client.fan_out import gather_replies, send_copies
 from sotbus.client.kept import KeptConnections, ReplyWaits
-from sotbus.client.waiting import SHORTEST_WAIT_S, Answer, Awaited, is_renewable, no_reply_note
+from sotbus.client.waiting import POLL_S, SHORTEST_WAIT_S, Answer, Awaited, is_renewable, no_reply_note
 from sotbus.comm.session import join as membership
 from sotbus.comm.session import register
 from sotbus.comm.session.anonymous import default_name
@@ -61,7 +62,7 @@ from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
 from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.record import own_record_path
 from sotbus.comm.session.selection import select
-from sotbus.errors import BadRequest, FolderError, MountHung, NotJoined, SotbusError
+from sotbus.errors import BadRequest, FolderError, MountHung, NeedsNode, NotJoined, SotbusError
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
@@ -98,6 +99,9 @@ HEARTBEAT_S = 120.0
 
 This is well within the 600 s after which a handle counts as stale.
 """
+
+NODE_RETURN_S = 60.0
+"""Maximum seconds for which ``ask`` waits for a node that has stopped, before its question is sent."""
 
 NOT_TRIO = "sotbus.open_bus needs trio; use sotbus.aio.open_bus with asyncio, or sotbus.sync.open_bus without either"
 
@@ -451,7 +455,7 @@ class Bus(Replier):
         return reply
 
     async def _send_and_wait(self, ask: Ask, request: SendRequest, hold: bool) -> Answer:
-        sent = await self._submit(request, hold)
+        sent = await self._submit_question(request, hold)
         self._asks.note_sent(ask, sent.id, request.id)
         note = no_reply_note(sent, is_anonymous=not self.handle)
         if note:
@@ -459,6 +463,21 @@ class Bus(Replier):
         renewable = is_renewable(sent.id, request.id, request.key, request.expires_s)
         awaited = Awaited(sent.id, sender=self._script, expires_s=request.expires_s, is_renewable=renewable)
         return await self._replies.first(awaited, 0 if note else request.wait_s)
+
+    async def _submit_question(self, request: SendRequest, hold: bool) -> SendResult:
+        """Send a question. If the node that this bus has used is away, spend some of the wait on its return."""
+        end = trio.current_time() + request.wait_s
+        last_attempt_at = min(end, trio.current_time() + NODE_RETURN_S) - POLL_S
+        while True:
+            try:
+                return await self._submit(request, hold)
+            except SotbusError as error:
+                is_away = isinstance(error, NeedsNode) or is_stopping(error)
+                if not (is_away and self._kept.has_connected) or trio.current_time() > last_attempt_at:
+                    raise
+            await trio.sleep(POLL_S)
+            self._check_open()
+            request.wait_s = _question_s(end - trio.current_time())
 
     async def _accept_reply(self, ask: Ask, reply: Message) -> None:
         """Mark a reply as returned, and end its call."""

@@ -13,9 +13,10 @@ import trio
 
 from sotbus.bus.bus import CLOSED, FORKED
 from sotbus.bus.server import current_server
-from sotbus.bus.service import HandlerAbandonedError, keep_late, log_exit
+from sotbus.bus.service import HandlerAbandonedError, check_again, keep_late, log_exit
 from sotbus.bus.service_exit import is_death
 from sotbus.errors import BadRequest
+from sotbus.machine import system
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -25,6 +26,10 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Message
 
 T = TypeVar("T")
+
+
+HAND_OVER_S = 0.05
+"""Seconds after which a request is checked again before its handler begins, as when the event loop was blocked."""
 
 
 class Portal:
@@ -176,6 +181,13 @@ class HandlerCall:
         self._ended = trio.Event()
         self._error: Exception | None = None
         self._keep: Callable[[str | None], None] | None = None
+        self._check = check_again.get()
+        self._checked_at = system.elapsed_s()
+
+    def check_time(self) -> None:
+        """Check a request's time again if it has waited long for this thread. *Errors*: RequestEndedError, OSError."""
+        if system.elapsed_s() - self._checked_at > HAND_OVER_S:
+            self._check()
 
     def begin_blocking(self) -> bool:
         """Announce a handler that cannot be cancelled. Return False if the service has ended, so it must not run."""

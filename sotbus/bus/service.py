@@ -67,6 +67,9 @@ DISK_RETRY_S = 1.0
 keep_late: ContextVar[Callable[[str | None], None]] = ContextVar("keep_late")
 """For a handler that runs in another thread, the blocking function that stores a result which comes after a stop."""
 
+check_again: ContextVar[Callable[[], None]] = ContextVar("check_again")
+"""For such a handler, the blocking function that raises :class:`RequestEndedError` if it must no longer begin."""
+
 log = logging.getLogger("sotbus.bus")
 
 
@@ -92,6 +95,13 @@ async def call_handler(handler: Handler, request: Message) -> str | None:
 def log_exit(request: Message) -> None:
     """Name the request whose handler ends the service."""
     log.warning("exiting during %s: %s", describe(request), quoted(request.text))
+
+
+class RequestEndedError(Exception):
+    """A request's time has ended while it waited for the thread or loop of its handler."""
+
+    def __init__(self, ending: Ending) -> None:
+        self.ending = ending
 
 
 class HandlerAbandonedError(Exception):
@@ -233,6 +243,7 @@ class Service:
             await self._free_workers.acquire()
             await self._start_work(begun).wait()
         for begun in others:
+            log.warning("an earlier run has stopped during %s: %s", describe(begun.request), quoted(begun.request.text))
             await self._free_workers.acquire()
             self._start_work(begun)
         await _keep_trying(self._save)
@@ -366,14 +377,23 @@ class Service:
             begun.progress.set_running(begun.stretch, is_running=True)
             check = partial(begun.reader.check_time, request, is_resumed=begun.is_resumed)
             ending = await _keep_trying(partial(self._save_mailbox, begun.reader, begun.progress, check))
+        if ending is None and _has_lapsed(request):  # another handler may have blocked this thread
+            ending = await self._check_time(request, begun.reader, is_resumed=begun.is_resumed)
         if ending is None:
             await trio.lowlevel.checkpoint_if_cancelled()
             await self._call(begun)
+        else:
+            self._pass_over(begun, ending)
+
+    def _pass_over(self, begun: _Begun, ending: Ending) -> None:
+        """Set the reply, if any, to a request whose time has ended."""
+        request = begun.request
+        if ending is Ending.INTERRUPTED:
+            _log_skipped("an interrupted request whose time has ended, and which may be partly done", request)
+            self._give_up(begun, INTERRUPTED, is_awaited=False)
             return
         _log_ended(request)
-        if ending is Ending.INTERRUPTED:
-            self._give_up(begun, INTERRUPTED, is_awaited=False)
-        elif error := _choose_error(request, ending):
+        if error := _choose_error(request, ending):
             self._answer(begun, make_result(request, error, error=True))
 
     async def _check_time(self, request: Message, reader: ServiceReader, *, is_resumed: bool) -> Ending | None:
@@ -385,10 +405,14 @@ class Service:
     async def _call(self, begun: _Begun) -> None:
         request = begun.request
         keep_late.set(partial(self._keep_late, begun))
+        check_again.set(partial(_check_again, begun))
         self._unreplied.add(request.id)
         try:
             text = await self._call_shielded(request)
+        except RequestEndedError as ended:
+            self._pass_over(begun, ended.ending)
         except HandlerAbandonedError:
+            log.warning("stopping during %s, which may run again: %s", describe(request), quoted(request.text))
             await trio.sleep_forever()  # this task is cancelled, and the request stays unfinished
         except Exception as error:
             log.exception("the handler failed on %s", describe(request))
@@ -554,6 +578,12 @@ async def _keep_trying(step: Callable[[], Awaitable[T]]) -> T:
                 log.warning("the service is waiting for its mailbox: %s", error)
             is_logged = True
         await trio.sleep(DISK_RETRY_S)
+
+
+def _check_again(begun: _Begun) -> None:
+    ending = begun.reader.check_time(begun.request, is_resumed=begun.is_resumed)
+    if ending is not None:
+        raise RequestEndedError(ending)
 
 
 def _has_lapsed(request: Message) -> bool:

@@ -158,6 +158,8 @@ def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: 
         raise Unanswered(f"{note}. {fate}" if fate else note, "no_reply", answer.receipt)
     if fate:
         why = f"No answer from {given.targets[0]} after {duration(wait_time(given))}. {fate}"
+    elif given.expires:
+        why = f"no reply yet to {sent.id}; a service may still begin it until it expires"
     elif is_anonymous:
         why = f"no reply yet to {sent.id}; {waiting.LATER_IN_FEED}"
     else:

@@ -101,6 +101,11 @@ class KeptConnections:
         result: R = await self._in_thread(fallback or partial(self._node.call, request))
         return result
 
+    @property
+    def has_connected(self) -> bool:
+        """Whether a node has ever accepted one of these connections."""
+        return bool(self._open)
+
     def close(self) -> None:
         """Close each connection once it has no request in flight."""
         self._closed = True

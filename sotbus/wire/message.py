@@ -338,6 +338,9 @@ NO_FIELDS: Mapping[str, object] = {}
 TIME_LEFT = "exp_in_s"
 """The key that accompanies ``exp`` on a link: the seconds until then, negative if it has passed. It is never stored."""
 
+TRANSIT_S = 0.1
+"""The allowance for a link's delay, in seconds. Without it, each link would round an expiry up by another second."""
+
 
 def check_fields(given: object) -> dict[str, Any]:
     """Validate and return the fields of a request's ``sotbus`` object, ignoring unknown keys. *Errors*: BadRequest.
@@ -356,7 +359,7 @@ def check_fields(given: object) -> dict[str, Any]:
             raise BadRequest(
                 f"'sotbus.{TIME_LEFT}' must be a number of seconds, not {quoted(left_s)}; nothing was filed"
             )
-        fields["exp"] = expiry_after(left_s)
+        fields["exp"] = expiry_after(left_s - TRANSIT_S)
     return fields
 
 

@@ -41,16 +41,21 @@ NOT_RUNNING = "not running"
 """The state of a terminal or a script that has exited. Its mail waits for the next run."""
 
 
-def describe(name: str, status: Status, *, by_person: bool = False, is_quiet: bool = False) -> str:
+def describe(
+    name: str, status: Status, *, by_person: bool = False, is_quiet: bool = False, has_deadline: bool = False
+) -> str:
     """Describe a recipient to the sender of a message. A wake is promised only if its status says so.
 
     :param by_person: whether the message was sent from the person's inbox.
     :param is_quiet: whether the message is one that wakes nobody.
+    :param has_deadline: whether a service may begin it only for a limited time.
     """
     wakes = status.is_woken_by(is_person=by_person, is_quiet=is_quiet)
     start = f"{name} {_condition(status)}"
     if status.obstacle in (DIED, ENDED):
         return f"{start}, and reads no mail until it is resumed"
+    if status.doing == DOWN and has_deadline:
+        return f"{start}, and runs your request only if it starts again in time"
     if status.doing == DOWN:
         return f"{start}. Your message is stored, and is handled when the service starts again; {ONCE}"
     if status.doing == SUSPENDED:

@@ -25,6 +25,7 @@ from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.shared_thread import SharedThread
 from sotbus.text import bounded
+from sotbus.wire.deadline import UNTIL
 from sotbus.wire.listing import INBOX, UP
 from sotbus.wire.message import PERSON
 from sotbus.wire.results import RecipientNote, WakeCheck
@@ -111,7 +112,9 @@ class RecipientNotes:
             found = found._replace(awaits=True)
         is_quiet = bool(new.fields.get("quiet"))
         name = found.name + where if found.name else UNNAMED
-        result["recipient"] = _build_note(found, name, by_person=new.sender.proof == PERSON, is_quiet=is_quiet)
+        result["recipient"] = _build_note(
+            found, name, by_person=new.sender.proof == PERSON, is_quiet=is_quiet, has_deadline=UNTIL in new.fields
+        )
 
     async def look_up(self, instance: str, name: str, bound_s: float) -> RecipientNote:
         """Describe the agent with this ID under the given name. *Errors*: NotFound, SotbusError."""
@@ -213,7 +216,7 @@ def _from_peer(found: RecipientNote) -> _Recipient:
 
 
 def _build_note(
-    found: _Recipient, shown_name: str, *, by_person: bool = False, is_quiet: bool = False
+    found: _Recipient, shown_name: str, *, by_person: bool = False, is_quiet: bool = False, has_deadline: bool = False
 ) -> RecipientNote:
     status = found.status
     note = RecipientNote(
@@ -227,7 +230,7 @@ def _build_note(
         note.update(unwakeable="", note=f"{shown_name} was waiting for this reply, and has it now")
         return note
     note["unwakeable"] = status.unwakeable
-    note["note"] = describe(shown_name, status, by_person=by_person, is_quiet=is_quiet)
+    note["note"] = describe(shown_name, status, by_person=by_person, is_quiet=is_quiet, has_deadline=has_deadline)
     add_status(note, status)
     return note
 

@@ -161,7 +161,9 @@ class HeldMail:
         """Return what the person must do before mail for a peer can leave, or ``""`` if waiting may be enough."""
         return link_remedy(self._router.links, peer)
 
-    def _promise(self, peer: str) -> str:
+    def _promise(self, new: Outgoing, peer: str) -> str:
+        if new.wait_s:  # the asker is told the rest when its wait ends
+            return NEEDS_PERSON if self.remedy(peer) else "the question waits for it"
         when = f"{NEEDS_PERSON}; it will be delivered then" if self.remedy(peer) else "it will be delivered later"
         return f"{when}, or you will get a notice. Do not send it again"
 
@@ -183,7 +185,7 @@ class HeldMail:
                 until = Moment.read(new.fields.get(UNTIL))
                 if earlier is not None and until is not None:  # its asker waits again
                     await self.set_deadline(earlier, until, new.deadline)
-                return sent._replace(mailbox="", waits=f"it is already held; {self._promise(sent.node)}")
+                return sent._replace(mailbox="", waits=f"it is already held; {self._promise(new, sent.node)}")
             if isinstance(state, ReturnRecord):
                 raise Refused(f"this message was returned ({state.reason}): {state.detail}", RETURNED)
             if earlier is not None:  # the elapsed time of that attempt is not known
@@ -303,4 +305,4 @@ class HeldMail:
             raise
         finally:
             queue.changed.set()
-        return sent._replace(mailbox="", waits=f"{why}; {self._promise(peer)}")
+        return sent._replace(mailbox="", waits=f"{why}; {self._promise(new, peer)}")

@@ -17,6 +17,7 @@ from support.world import WAIT_S, until
 
 from sotbus import aio, sync
 from sotbus.comm.mailbox.withdrawals import Withdrawals
+from sotbus.errors import NeedsNode
 
 pytestmark = pytest.mark.never_rerun
 
@@ -123,6 +124,7 @@ def test_a_question_that_timed_out_never_runs(sites, client, stage):
     assert done.returncode == 75
     verdict = f"No answer from {stage.address} after 0.3s. It had not begun the request, and will not run it."
     assert verdict in done.stderr
+    assert "do not send it again" not in done.stderr
     assert stage.after_restart(client) == []
 
 
@@ -200,6 +202,38 @@ def test_a_cancelled_ask_withdraws_its_question(sites, client, stage):
     with at(sites["desk"]):
         asyncio.run(cancel())
     assert stage.after_restart(client) == []
+
+
+def test_a_question_that_waited_for_a_blocked_event_loop_never_runs(sites, client):
+    stage, asked = Stage(sites["desk"]), new_id()
+
+    async def serve():
+        async with aio.open_bus(stage.name) as bus:
+            task = asyncio.create_task(bus.serve(stage.handle))
+            await asyncio.to_thread(client.ask, stage.address, "ping", WAIT_S)
+            assert client.ask(stage.address, "move 40", SHORT_S, id=asked) is None
+            await asyncio.to_thread(client.ask, stage.address, "ping", WAIT_S)
+            task.cancel()
+
+    with at(sites["desk"]):
+        asyncio.run(serve())
+    assert stage.begun == ["ping", "ping"]
+    assert client.receipt(asked).state == "will not run"
+
+
+@pytest.mark.slow
+def test_a_question_waits_for_a_node_that_its_bus_has_used(federation):
+    desk = federation.site("ann.desk")
+    federation.start()
+    stage = Stage(desk)
+    with open_client(desk) as client, stage.serving(client), ThreadPoolExecutor() as threads:
+        desk.process.end()
+        reply = threads.submit(client.ask, stage.address, "move 3", WAIT_S)
+        with pytest.raises(NeedsNode):
+            client.ask(stage.address, "move 40", 1)
+        desk.start()
+        assert reply.result().text == "did move 3"
+    assert stage.begun == ["ping", "move 3"]
 
 
 def test_an_expiry_overrides_the_wait_and_a_send_waits(client, stage):

@@ -59,7 +59,7 @@ def test_an_invalid_deadline_is_refused(until):
 def test_an_expiry_is_never_early(monkeypatch, now):
     monkeypatch.setattr(time, "time", lambda: now)
     here = {"exp": message.expiry_after(1)}
-    beyond_a_link = message.check_fields({**here, message.TIME_LEFT: 1})
+    beyond_a_link = message.check_fields(message.with_time_left(here))
     for fields in (here, beyond_a_link):
         assert not message.is_expired({"sotbus": fields}, message.stamp(now + 0.999))
         assert message.is_expired({"sotbus": fields}, message.stamp(now + 2))
