@@ -7,7 +7,7 @@ kind       fields, besides ``at`` and ``who``
 =========  =========================================================================================================
 asking     question, attempt, wait_s, key; written just before the call
 ended      question, attempt, and an outcome: reply (text, error), timeout, cancelled, killed, or failed (is_certain
-           if the error says that nothing was sent). A command adds its status.
+           if the error says that nothing was sent). A command that was not interrupted adds its status.
 receipt    question, attempt, state; is_final once all faults are over
 began      question, run, pid; the handler's first line
 returned   question, run, pid, text, error; its last line

@@ -217,7 +217,9 @@ class Player:
             finally:
                 process.kill()
         end = _parse_end(process.returncode, out, errors, is_interrupted)
-        self.journal.note("ended", "command", **names, **end, status=process.returncode)
+        if not is_interrupted:  # the signal may come after the reply was printed
+            end["status"] = process.returncode
+        self.journal.note("ended", "command", **names, **end)
         if end["outcome"] == "timeout":
             self.journal.note("receipt", "command", **names, state=json.loads(out)["state"], is_final=False)
 
