@@ -171,7 +171,7 @@ def arguments(pid: int, proc: str, max_bytes: int) -> list[str]:
 
 
 def environ(pid: int, proc: str) -> dict[str, str]:
-    data = _read(f"{proc}/{pid}/environ")[:ENVIRON_BYTES]
+    data = _read(f"{proc}/{pid}/environ")[:ENVIRON_BYTES].rstrip(b"\0")  # a changed process title leaves padding
     pairs = [entry.partition("=") for entry in data.decode("utf-8", "surrogateescape").split("\0")]
     return {name: value for name, _, value in pairs if name}
 
