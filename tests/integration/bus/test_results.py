@@ -239,4 +239,6 @@ def test_a_second_ctrl_c_cancels_the_handlers_and_is_no_death(federation, servin
     (tmp_path / "gate").touch()
     with serving(rig.environ(), variant) as program:
         assert [reply["msg"] for reply in wait_for_replies(asker, 1)] == ["gate"]
-    assert program.lines() == ["ready", f"{verb} gate"]
+    _, note, begun = program.lines()
+    assert note.startswith("an earlier run has stopped during")
+    assert begun == f"{verb} gate"
