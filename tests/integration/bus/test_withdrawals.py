@@ -17,6 +17,7 @@ from support.world import WAIT_S, until
 
 from sotbus import aio, sync
 from sotbus.comm.mailbox.withdrawals import Withdrawals
+from sotbus.comm.registry.entry import Entry
 from sotbus.errors import NeedsNode
 
 pytestmark = pytest.mark.never_rerun
@@ -125,6 +126,16 @@ def test_a_question_that_timed_out_never_runs(sites, client, stage):
     verdict = f"No answer from {stage.address} after 0.3s. It had not begun the request, and will not run it."
     assert verdict in done.stderr
     assert "do not send it again" not in done.stderr
+    assert stage.after_restart(client) == []
+
+
+@pytest.mark.parametrize("form", ["@{name}", "{id}@{host}"])
+def test_a_question_for_a_handle_or_an_id_is_withdrawn_too(client, stage, form):
+    asked = new_id()
+    entry = stage.site.registry()["agents"][stage.name]
+    address = form.format(name=stage.name, id=Entry(entry).instance, host=stage.site.host)
+    assert client.ask(address, "move 40", SHORT_S, id=asked) is None
+    assert client.receipt(asked).state == "will not run"
     assert stage.after_restart(client) == []
 
 
