@@ -28,14 +28,14 @@ def backlogs() -> Iterator[int]:
 
 
 async def serve_some(bus: sotbus.Bus, count: int) -> None:
-    def handle(_: sotbus.Message) -> None:
+    async def handle(_: sotbus.Message) -> None:
         nonlocal count
         count -= 1
         if not count:
             scope.cancel()
 
     with trio.CancelScope() as scope:
-        await bus.serve(handle)  # type: ignore[arg-type]
+        await bus.serve(handle)
 
 
 async def serve() -> None:
