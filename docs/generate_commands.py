@@ -11,7 +11,7 @@ import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
-from sotbus.cli.commands import COMMANDS, whole_tree
+from sotbus.cli.commands import COMMANDS, GROUPS, whole_tree
 from sotbus.cli.parser import Parser
 
 PAGE = Path(__file__).with_name("commands.md")
@@ -49,9 +49,7 @@ USUAL_STATUSES = {"0 success", "1 failure", "2 usage error", "75 try again"}
 
 def page() -> str:
     root, parsers = whole_tree()
-    groups: dict[str, list[str]] = {}
-    for name, command in COMMANDS.items():
-        groups.setdefault(command.group, []).append(name)
+    groups = {group: [name for name, command in COMMANDS.items() if command.group == group] for group in GROUPS}
     index = [(group, ", ".join(f"[`{name}`](#{name})" for name in names)) for group, names in groups.items()]
     statuses = str(root.epilog).splitlines()[-1] + ". A command's section lists only those that have a special meaning"
     blocks = [INTRODUCTION, table(("group", "commands"), index), prose(statuses)]

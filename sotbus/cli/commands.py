@@ -11,10 +11,9 @@ from __future__ import annotations
 
 import time
 from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
-from itertools import takewhile
 
 from sotbus.cli import output
-from sotbus.cli.message_text import SELECTING, AmbiguousText, looks_like_option, split_text
+from sotbus.cli.message_text import SELECTING, AmbiguousText, defer_name_check, looks_like_option, split_text
 from sotbus.cli.parser import LITERAL, InvalidArguments, Parser
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
 from sotbus.machine.harnesses import BUNDLED
@@ -26,28 +25,53 @@ if TYPE_CHECKING:
 
     Declare = Callable[[Parser], None]
 
-EVERYDAY, MESSAGES, SESSIONS = "everyday commands", "messages", "sessions and addresses"
+MESSAGES, SESSIONS = "messages", "sessions and addresses"
 JOBS, ADMINISTRATION, FOR_PROGRAMS = "jobs", "administration", "called by other programs"
 SOT_COMM = "sot-comm's forms, which need no node"
 
+GROUPS = (MESSAGES, JOBS, SESSIONS, ADMINISTRATION, FOR_PROGRAMS, SOT_COMM)
+"""The headings of ``sotbus help --all``, in order."""
+
+EVERYDAY = (
+    *("setup", "recipients", "ask", "send", "poll", "reply", "log", "human"),
+    *("run", "jobs", "spawn", "top", "link", "on", "doctor"),
+)
+"""The commands that ``sotbus --help`` lists."""
+
 COMMANDS: dict[str, Namespace] = {}
-"""The commands that :func:`command` has registered, in the order of ``sotbus --help``."""
+"""The commands that :func:`command` has registered."""
 
 COMM_COMMANDS = ("join", "leave", "send", "poll", "unread", "list", "whoami", "init", "status", "log", "watch", "prune")
 
 TAGLINE = "Durable messages between coding agents, terminals and scripts."
 
 FIRST_STEPS = """\
-  sotbus join alice                 take a name; agents do so by themselves
   sotbus recipients                 see who is there
   sotbus ask api-vm 'which port?'   ask, and wait for the reply
-  sotbus reply ID '8080'            answer a message that 'sotbus poll' shows"""
+  sotbus run -- make                get a message when it ends
+  sotbus poll                       read your mail"""
+
+
+class RootParser(Parser):
+    """The parser of ``sotbus`` itself, whose help has only the everyday commands."""
+
+    def format_help(self) -> str:
+        """Return what ``sotbus --help`` prints. It must fit on a screen of 80 by 24, with the next prompt."""
+        return (
+            f"{self.format_usage()}{TAGLINE}\n\n"
+            f"everyday commands:{_summaries(EVERYDAY)}\n\n"
+            "example: sotbus ask api-vm 'which port?'\n"
+            "'sotbus help --all' lists all commands; 'sotbus help COMMAND' describes one.\n"
+        )
+
+    def format_whole_help(self) -> str:
+        return super().format_help()
 
 
 def command(group: str, module: str, summary: str) -> Callable[[Declare], None]:
     """Return a decorator that registers a function named ``_NAME`` as the declaration of the command ``NAME``.
 
-    :param group: the heading under which ``sotbus --help`` lists the command.
+    :param group: the heading under which ``sotbus help --all`` lists the command.
     :param module: the module of :mod:`sotbus.cli` that implements the command.
     """
 
@@ -82,29 +106,23 @@ def whole_tree(*, brief: bool = False) -> tuple[Parser, dict[str, Parser]]:
 
 
 def _root() -> Parser:
-    parser = Parser(prog="sotbus")
+    parser = RootParser(prog="sotbus")
     parser.set_defaults(script=False)
-    _menu(parser, {name: entry.group for name, entry in COMMANDS.items()}, FIRST_STEPS)
+    groups = {name: group for group in GROUPS for name, entry in COMMANDS.items() if entry.group == group}
+    _menu(parser, groups, FIRST_STEPS)
     return parser
 
 
 def _listing(groups: dict[str, str]) -> str:
     """Format commands with their summaries. ``groups`` maps each command to the heading that it is listed under."""
-    sections = dict.fromkeys(groups.values(), "")
+    sections: dict[str, list[str]] = {}
     for name, group in groups.items():
-        sections[group] += f"\n  {name:<11} {COMMANDS[name].summary}"
-    return "\n\n".join(f"{group}:{lines}" for group, lines in sections.items())
+        sections.setdefault(group, []).append(name)
+    return "\n\n".join(f"{group}:{_summaries(names)}" for group, names in sections.items())
 
 
-def _overview(parser: Parser) -> str:
-    """Return what bare ``sotbus`` prints. It must fit on a screen of 80 by 24."""
-    everyday = {name: entry.group for name, entry in COMMANDS.items() if entry.group == EVERYDAY}
-    return (
-        f"{parser.format_usage()}{TAGLINE}\n\n"
-        f"{_listing(everyday)}\n\n"
-        f"examples:\n{FIRST_STEPS}\n\n"
-        "'sotbus --help' lists all commands; 'sotbus help COMMAND' describes one."
-    )
+def _summaries(names: Iterable[str]) -> str:
+    return "".join(f"\n  {name:<11} {COMMANDS[name].summary}" for name in names)
 
 
 def _menu(parser: Parser, groups: dict[str, str], examples: str) -> None:
@@ -125,14 +143,14 @@ def _menu(parser: Parser, groups: dict[str, str], examples: str) -> None:
 
 def _read_command(parser: Parser, words: list[str], names: list[str]) -> Namespace:
     options, rest = parser.split_options(words)
+    if rest == ["help", "--all"] and isinstance(parser, RootParser):
+        parser.print_and_exit(parser.format_whole_help(), 0)
     if rest[:1] == ["help"]:
         topic = parser.split_options(rest[1:])[1]
         return _read_command(parser, [*options, *topic[: 2 if topic[:1] == ["comm"] else 1], "--help"], names)
     common = parser.parse(options) if options else None  # --help and --version exit here, whatever follows
     if not rest:
-        is_script = parser.get_default("script")
-        output.answer(parser.format_help().rstrip() if is_script else _overview(parser))
-        parser.exit(EX_USAGE)
+        parser.print_and_exit(parser.format_help(), EX_USAGE)
     if rest[0] not in names:
         raise _unknown(rest[0], parser.prog, names)
     branch = Parser(prog=f"sotbus {rest[0]}")
@@ -165,7 +183,7 @@ def _hint(name: str, arguments: list[str]) -> str:
 
 
 def _add_branches(parent: Parser, names: Iterable[str]) -> dict[str, Parser]:
-    branches = parent.add_subparsers(prog="sotbus")
+    branches = parent.add_subparsers(prog="sotbus", parser_class=Parser)
     for name in names:
         _declare_branch(branches.add_parser(name), name, script=parent.get_default("script"))
     return branches.choices
@@ -176,7 +194,7 @@ def _declare_branch(parser: Parser, name: str, *, script: bool) -> None:
 
     :param script: whether the command is called as ``sotbus comm NAME``.
     """
-    parser.set_defaults(script=script, subcommand=name, module=COMMANDS[name].module)
+    parser.set_defaults(script=script, subcommand=name, module=COMMANDS[name].module, first_word="")
     COMMANDS[name].declare(parser)
     if script:
         parser.read = {"send": _read_comm_send, "join": _read_comm_join}.get(name, Parser.parse)
@@ -193,7 +211,8 @@ def _unknown(name: str, program: str, names: list[str]) -> UsageError:
     elif close:
         hint = f"did you mean '{close[0]}'?"
     else:
-        hint = f"run '{program} --help' to list the commands"
+        listing = "help --all" if program == "sotbus" else "--help"
+        hint = f"run '{program} {listing}' to list the commands"
     return UsageError(f"{program}: unknown {'option' if name.startswith('-') else 'command'} {name!r}; {hint}")
 
 
@@ -401,13 +420,16 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
         if rest in ([], [""]) or rest[0].startswith("-") or (_is_quoted_text(rest) and not rest[0].startswith("@")):
             parser.parse([*options, "", ""])  # prints the help, or names an invalid option
             raise _no_target(parser, rest, script=script)
-        dash = next((at for at, word in enumerate(rest) if word.startswith("-")), 0)
-        end = dash if rest[dash] == "--" else 1
-        given = _read_addressed(parser, "send", options, rest[:end], rest[end:])
-        if not given.has_separator:
-            _note_further_recipients(rest[0], given.words)
+        given = _read_addressed(parser, "send", options, *_split_targets(rest))
     _check_one_sender(parser, given)
     return given
+
+
+def _split_targets(words: list[str]) -> tuple[list[str], list[str]]:
+    """Split the targets from the text. There is one target, unless ``--`` is the first word with a dash."""
+    dash = next((at for at, word in enumerate(words) if word.startswith("-")), 0)
+    end = dash if words[dash] == "--" else 1
+    return words[:end], words[end:]
 
 
 def _read_addressed(parser: Parser, name: str, options: list[str], to: list[str], words: list[str]) -> Namespace:
@@ -481,9 +503,9 @@ def _read_text(parser: Parser, name: str, options: list[str], to: str, words: li
         target = "--topic TOPIC" if to == "--topic" else to
         hint = f"run 'sotbus {name} {target} TEXT'; '-' as TEXT reads standard input"
         raise _not_sent(parser, f"missing message text for {to}", hint)
-    given.words = text
-    given.has_separator = words[:1] == ["--"]
-    given.text = None if text == ["-"] and not given.has_separator else " ".join(text)
+    is_piped = text == ["-"] and words[0] != "--"
+    given.text = None if is_piped else " ".join(text)
+    defer_name_check(given, parser, name, words, text)
     return given
 
 
@@ -494,17 +516,6 @@ def _check_one_sender(parser: Parser, given: Namespace) -> None:
 
 def _is_quoted_text(words: list[str]) -> bool:
     return len(words) == 1 and " " in words[0]
-
-
-def _note_further_recipients(to: str, text: list[str]) -> None:
-    """Print a note if the text begins with words that look like recipients."""
-    others = " ".join(takewhile(lambda word: "@" in word, text[:-1]))
-    if others:
-        note = (
-            f"note: only {to} is a recipient, and the words after it are sent as text; to send to several recipients, "
-            f"run 'sotbus send {to} {others} -- TEXT'"
-        )
-        output.err(output.shown(note))
 
 
 def _check_target_first(parser: Parser, words: list[str]) -> None:
@@ -539,8 +550,11 @@ def _read_note(parser: Parser, words: list[str]) -> Namespace:
     options, rest = parser.split_options(words)
     if not rest or rest[0].startswith("-"):
         return parser.parse(words)
-    text, later = split_text(parser, parser.get_default("subcommand"), rest[1:])
-    return parser.parse([*options, *later, rest[0], *(LITERAL + word for word in text)])
+    name = parser.get_default("subcommand")
+    text, later = split_text(parser, name, rest[1:])
+    given = parser.parse([*options, *later, rest[0], *(LITERAL + word for word in text)])
+    defer_name_check(given, parser, name, rest[1:], text)
+    return given
 
 
 def _read_status(parser: Parser, words: list[str]) -> Namespace:
@@ -690,7 +704,7 @@ def _host_patterns(text: str) -> str:
     return to_shell_patterns(text)
 
 
-@command(EVERYDAY, "setup", "connect your coding agents and start the node")
+@command(ADMINISTRATION, "setup", "connect your coding agents and start the node")
 def _setup(parser: Parser) -> None:
     parser.describe(
         "Connect your coding agents to sotbus, and keep the node running. Shows its plan and asks before it changes "
@@ -727,7 +741,7 @@ def _setup(parser: Parser) -> None:
     parser.flag("--enrol", SUPPRESS)
 
 
-@command(EVERYDAY, "membership", "take a name for this session")
+@command(SESSIONS, "membership", "take a name for this session")
 def _join(parser: Parser) -> None:
     parser.describe(
         "Take a handle: the name at which this session receives mail. By default it is derived from the project "
@@ -747,7 +761,7 @@ def _join(parser: Parser) -> None:
     parser.add("--pid", "tie the session's lifetime to this process (default: detected)", type=int)
 
 
-@command(EVERYDAY, "addresses", "list the names you can send to")
+@command(SESSIONS, "addresses", "list the names you can send to")
 def _recipients(parser: Parser) -> None:
     parser.describe(
         "List the services, sessions and subagents of this node, and of the linked nodes that allow it. Each row has "
@@ -771,7 +785,7 @@ def _recipients(parser: Parser) -> None:
     parser.flag("--json", "print one JSON object per recipient")
 
 
-@command(EVERYDAY, "ask", "send a message and wait for the reply")
+@command(MESSAGES, "ask", "send a message and wait for the reply")
 def _ask(parser: Parser) -> None:
     parser.describe(
         "Send a message, wait for the first reply, and print it. A service does not begin a request after its wait "
@@ -796,7 +810,7 @@ def _ask(parser: Parser) -> None:
     parser.read = _read_ask
 
 
-@command(EVERYDAY, "send", "reply to a message by its ID")
+@command(MESSAGES, "send", "reply to a message by its ID")
 def _reply(parser: Parser) -> None:
     parser.describe(
         "Reply to a message that you received. The reply goes to the session or subagent that sent it, even if its "
@@ -807,7 +821,7 @@ def _reply(parser: Parser) -> None:
     _add_expect(parser)
 
 
-@command(EVERYDAY, "send", "send a message without waiting")
+@command(MESSAGES, "send", "send a message without waiting")
 def _send(parser: Parser) -> None:
     parser.describe(
         "Send a message, and print one result line per recipient: 'delivered' (it is on disk), 'queued' (the "
@@ -841,7 +855,7 @@ def _send(parser: Parser) -> None:
     parser.read = _read_send
 
 
-@command(EVERYDAY, "poll", "read this session's new messages")
+@command(MESSAGES, "poll", "read your new messages")
 def _poll(parser: Parser) -> None:
     parser.describe(
         "Show new messages, oldest first, and mark them as read. In a coding agent's session, the text is limited to "
@@ -858,7 +872,7 @@ def _poll(parser: Parser) -> None:
     _add_form(parser)
 
 
-@command(EVERYDAY, "human", "read and answer your mail; see what agents said to each other")
+@command(MESSAGES, "human", "see what agents said to each other, with 'sotbus human feed'")
 def _human(parser: Parser) -> None:
     parser.describe(
         "Show the new mail in your inbox, which agents reach as 'human', and mark it as read. You can also answer it, "
@@ -901,7 +915,7 @@ def _human(parser: Parser) -> None:
     parser.flag("--json", "print each message or result as one JSON object")
 
 
-@command(EVERYDAY, "top", "watch all sessions, their mail and the links")
+@command(ADMINISTRATION, "top", "watch all sessions, their mail and the links")
 def _top(parser: Parser) -> None:
     parser.describe(
         "Show what needs you on all of your boxes, with a command for each: stalls, failed jobs and unread mail. Then "
@@ -917,7 +931,7 @@ def _top(parser: Parser) -> None:
     parser.add("--name", "send as this handle (default: from your inbox, or as top-HOST without one)", metavar="NAME")
 
 
-@command(EVERYDAY, "doctor", "check the installation and suggest fixes")
+@command(ADMINISTRATION, "doctor", "check the installation and suggest fixes")
 def _doctor(parser: Parser) -> None:
     parser.describe(
         "Check this box's installation, and print a remedy for each fault. The checks change nothing and do not wait "
@@ -1257,6 +1271,10 @@ def _read_spawn(parser: Parser, words: list[str]) -> Namespace:
         return given
     if "--resume" in map(parser.option, options) or (given := parser.parse_intermixed(words)).resume is not None:
         parser.error("--resume takes no folder and no program; put the agent's arguments after --")
+    after = words[words.index("--") + 1 :] if "--" in words else given.command
+    if len(given.command) > len(after):
+        hint = "give one folder before --, and quote a task: --task 'TEXT'"
+        raise AmbiguousText(f"sotbus spawn: unexpected argument {given.command[0]!r}", EX_USAGE, hint)
     return given
 
 

@@ -7,6 +7,7 @@ import os
 import sys
 
 from sotbus.cli import commands, context
+from sotbus.cli.message_text import check_first_word
 from sotbus.cli.watchdog import interrupts, watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 
@@ -85,6 +86,7 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
             from sotbus.cli import sandbox
 
             sandbox.refuse_diagnosis()
+        check_first_word(given)
         run = getattr(__import__(f"sotbus.cli.{given.module}", fromlist=["run"]), f"run_{name}")
         if given.module not in BRIEF:
             gc.enable()
@@ -103,7 +105,7 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
 
 
 def _manages_node(name: str) -> bool:
-    return name in ("setup", "top", "doctor") or commands.COMMANDS[name].group == commands.ADMINISTRATION
+    return commands.COMMANDS[name].group == commands.ADMINISTRATION
 
 
 def _is_served_by_sotd(endpoint: str) -> bool:

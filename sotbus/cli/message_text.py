@@ -6,10 +6,12 @@
 from __future__ import annotations
 
 from sotbus.cli.parser import InvalidArguments
-from sotbus.errors import EX_FAILED
+from sotbus.errors import EX_FAILED, SotbusError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
+
     from sotbus.cli.parser import Parser
 
 SELECTING = ("--all", "--topic", "--broadcast")
@@ -22,8 +24,7 @@ FORMS = {
     "send": "sotbus send NAME 'TEXT' [OPTION ...]; for several recipients, sotbus send NAME NAME -- 'TEXT'",
     "ask": "sotbus ask NAME 'TEXT' [OPTION ...]; for several recipients, sotbus ask --all|--topic TOPIC 'TEXT'",
     "reply": "sotbus reply ID 'TEXT' [OPTION ...]",
-    "human send": "sotbus human send NAME 'TEXT' [OPTION ...]; for several recipients, run it for each, or "
-    "sotbus human send --all|--topic TOPIC 'TEXT'",
+    "human send": "sotbus human send NAME 'TEXT'; for several recipients, sotbus human send NAME NAME -- 'TEXT'",
     "human reply": "sotbus human reply NUMBER 'TEXT' [OPTION ...]",
     "status": "sotbus status STATE 'SUMMARY' [OPTION ...]",
     "ack": "sotbus ack ID 'NOTE' [OPTION ...]",
@@ -32,6 +33,9 @@ FORMS = {
 
 NOTES = ("status", "ack")
 """The commands whose text is optional, and is no message."""
+
+NAME_WAIT_S = 2.0
+"""Seconds in which the node must say whether a word is a name. A node that is stuck fails the command itself."""
 
 
 class AmbiguousText(InvalidArguments):
@@ -64,6 +68,35 @@ def split_text(parser: Parser, command: str, words: list[str]) -> tuple[list[str
     return words[:1], options
 
 
+def defer_name_check(given: Namespace, parser: Parser, command: str, words: list[str], text: list[str]) -> None:
+    """Arrange for :func:`check_first_word` to test a text of several arguments, which parsing alone cannot.
+
+    The parameters are those of :func:`split_text`, and the text that it returned.
+    """
+    if len(text) > 1 and words[0] != "--":
+        given.first_word = text[0]
+        given.refusal = lambda: _naming_refusal(parser, command, text[0])
+
+
+def check_first_word(given: Namespace) -> None:
+    """Refuse a text of several arguments whose first one names a recipient. *Errors*: :class:`AmbiguousText`."""
+    if given.first_word and _is_recipient(given.first_word):
+        raise given.refusal()
+
+
+def _is_recipient(word: str) -> bool:
+    """Check a word against the handles, and against the other names that a running node knows."""
+    from sotbus.cli.context import load_client
+    from sotbus.comm.session.autostart import make_node_client
+    from sotbus.wire.sending import NameRequest
+
+    try:
+        client = load_client(notify=lambda _: None)
+        return word in client.entries() or make_node_client(client).call(NameRequest(word), NAME_WAIT_S).is_name
+    except (SotbusError, OSError):
+        return False  # the command reports the error in its own form, if it matters there
+
+
 def looks_like_option(word: str) -> bool:
     """Check whether a word has the form ``-x``, ``--name`` or ``--name=value``, even if no command has that option."""
     name = word.partition("=")[0]
@@ -88,6 +121,12 @@ def _check_several(parser: Parser, command: str, text: list[str]) -> None:
             raise _refusal(parser, command, f"a text of several arguments cannot contain {name}", name)
     if any(" " in word for word in text):
         raise _refusal(parser, command, "the text has several arguments, and one of them contains a space")
+    if "@" in text[0].rstrip("@"):
+        raise _naming_refusal(parser, command, text[0])
+
+
+def _naming_refusal(parser: Parser, command: str, word: str) -> AmbiguousText:
+    return _refusal(parser, command, f"the text has several arguments, and the first, {word}, names a recipient")
 
 
 def _refusal(parser: Parser, command: str, problem: str, option: str = "") -> AmbiguousText:

@@ -176,6 +176,10 @@ class Parser(argparse.ArgumentParser):
             f"{self.prog}: {message.replace(LITERAL, '')}", self.usage_status, usage=self.format_usage()
         )
 
+    def print_and_exit(self, text: str, status: int) -> NoReturn:
+        self._print_message(text)
+        self.exit(status)
+
     def _print_message(self, message: str, file: object = None) -> None:  # noqa: ARG002
         """Print the help or the version. A reader that has closed the pipe is no error."""
         try:

@@ -93,11 +93,6 @@ def run_send(given: Namespace) -> int:
             notes += _handle_notes(outbox, appended, only_unwakeable=not wants_state(client, given))
         for note in notes:
             output.err(output.shown(f"note: {note}"))
-        if results.filed and _may_have_meant_several(given):
-            try:
-                _note_second_recipient(client, given)
-            except (SotbusError, OSError):
-                pass  # the message is filed
         if given.expect and results.filed and not given.json:
             from sotbus.comm.session import advice
 
@@ -126,11 +121,6 @@ def choose_sender(client: Client, given: Namespace) -> None:
 def _takes_notes(given: Namespace) -> bool:
     """Return whether the output may have notes about the recipient."""
     return not (given.script or getattr(given, "broadcast", False))
-
-
-def _may_have_meant_several(given: Namespace) -> bool:
-    """Return whether this is a ``send`` to one recipient, with no ``--`` to show where the text begins."""
-    return given.subcommand == "send" and _takes_notes(given) and not given.has_separator
 
 
 def wants_state(client: Client, given: Namespace) -> bool:
@@ -375,21 +365,6 @@ def _describe_former(client: Client, given: Namespace, to: str) -> str:
     from sotbus.cli.named_mail import ask_for_bearers
 
     return "" if given.script else ask_for_bearers(client, to[1:]).hint
-
-
-def _note_second_recipient(client: Client, given: Namespace) -> None:
-    """Print a note if the first word of the text that was sent is a registered handle."""
-    first, *rest = given.words
-    if not (rest and is_handle(first)) or first == given.targets[0]:
-        return
-    if first in client.entries():
-        to = given.targets[0]
-        output.err(
-            output.shown(
-                f"note: only {to} is a recipient, and the word {first} was sent as text; to send to several "
-                f"recipients, run 'sotbus send {to} {first} -- TEXT'"
-            )
-        )
 
 
 def _suggest_handles(to: str, outbox: Outbox) -> str:

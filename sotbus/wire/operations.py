@@ -9,6 +9,7 @@ from sotbus.wire import results
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.message import NO_FIELDS, check_fields, check_sender
 from sotbus.wire.sending import DescribeRequest as DescribeRequest
+from sotbus.wire.sending import NameRequest as NameRequest
 from sotbus.wire.sending import SendRequest as SendRequest
 
 TYPE_CHECKING = False

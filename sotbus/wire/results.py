@@ -3,6 +3,7 @@
 from sotbus.text import ago, counted
 from sotbus.wire.fields import Result
 from sotbus.wire.sending import Addressed as Addressed
+from sotbus.wire.sending import NameCheck as NameCheck
 from sotbus.wire.sending import RecipientNote as RecipientNote
 from sotbus.wire.sending import SendResult as SendResult
 from sotbus.wire.sending import SessionStatus as SessionStatus

@@ -102,6 +102,16 @@ class SendRequest(Request[SendResult], op="send", is_mail=True):
         return not self.to.startswith("@")
 
 
+class NameCheck(Result):
+    is_name: bool
+
+
+class NameRequest(Request[NameCheck], op="is_name"):
+    """A request to check whether a word names a recipient that this node knows. No other node is asked."""
+
+    word: str
+
+
 class DescribeRequest(Request[RecipientNote], op="sotbus.describe"):
     """A request for the status of the local session with this ID.
 

@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.address import Name
 from sotbus.errors import BadRequest, MountHung, SotbusError
 from sotbus.machine.harnesses import is_shared
 from sotbus.node.handlers.authentication import Unattested
 from sotbus.node.pruning.probes import Probes
 from sotbus.node.sessions.names import name_in_commands
 from sotbus.node.values import in_thread
+from sotbus.resolve.local import claims_on
 from sotbus.text import seconds
 from sotbus.wire import results
 
@@ -124,6 +126,18 @@ class SessionService:
     async def describe(self, request: ops.DescribeRequest, _: Caller, bound_s: float) -> results.RecipientNote:
         """Report what one session is doing, and what keeps it from its mail."""
         return await self._notes.look_up(request.id, request.name, bound_s)
+
+    async def check_name(self, request: ops.NameRequest, _: Caller, bound_s: float) -> results.NameCheck:
+        """Report whether a word names a recipient, even one that has ended, for the rule about message text."""
+        now = trio.current_time()
+        snapshot = await self._router.snapshot(now + bound_s, since=now)
+        directory = self._recipients.directory(snapshot.agents, self._router.is_live)
+        is_name = (
+            self._recipients.person.is_called(request.word)
+            or request.word.lower() in directory.sessions
+            or bool(claims_on(Name(request.word), directory))
+        )
+        return results.NameCheck(is_name=is_name)
 
     async def pause(self, request: ops.PauseRequest, caller: Caller, bound_s: float) -> results.Paused:
         """Pause or resume sessions. Any process of this user may ask, since it could edit their records itself."""

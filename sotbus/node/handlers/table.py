@@ -396,6 +396,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.DismissRequest, AGENTS, lambda service, *arguments: service.handlers.dismissals.dismiss(*arguments)),
         _of_sessions(ops.WakesRequest, SessionService.check_wakes, CLIENTS),
         _of_sessions(ops.DescribeRequest, SessionService.describe),
+        _of_sessions(ops.NameRequest, SessionService.check_name),
         _of_sessions(ops.RegisterRequest, SessionService.register),
         _of_sessions(ops.SyncRequest, SessionService.sync),
         _of_sessions(ops.ProcessRequest, SessionService.check_process),

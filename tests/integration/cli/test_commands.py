@@ -606,7 +606,7 @@ def listed(help_text: str) -> list[str]:
     return [line.split()[0] for line in block.splitlines()]
 
 
-def test_comm_help_lists_its_own_commands_and_the_main_help_lists_all(world: World) -> None:
+def test_comm_help_lists_its_own_commands_and_the_main_help_fits_one_screen(world: World) -> None:
     for words in (["comm", "--help"], ["comm", "help"], ["help", "comm"]):
         done = world.run(*words, cwd=world.base)
         assert (done.returncode, done.stderr) == (0, "")
@@ -615,7 +615,14 @@ def test_comm_help_lists_its_own_commands_and_the_main_help_lists_all(world: Wor
     for words in (["--help"], ["help"], ["help", "help"]):
         done = world.run(*words, cwd=world.base)
         assert (done.returncode, done.stderr) == (0, "")
-        assert listed(done.stdout) == list(COMMANDS)
+        lines = done.stdout.splitlines()
+        assert len(listed(done.stdout)) <= 16
+        assert len(lines) < 24
+        assert max(map(len, lines)) <= 80
+        assert "'sotbus help --all'" in lines[-1]
+    done = world.run("help", "--all", cwd=world.base)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert sorted(listed(done.stdout)) == sorted(COMMANDS)
 
 
 @pytest.mark.parametrize(

@@ -210,16 +210,20 @@ def test_a_folder_is_listed_by_its_own_name(nodes, desk):
     assert ("  实验  " in listed, "  论文  " in listed, "__" in listed) == (True, True, False)
 
 
-def test_a_second_name_before_the_text_gets_a_note(desk):
+@pytest.mark.quick
+def test_a_second_name_before_an_unquoted_text_is_refused(desk):
     web, api = claude(desk, 1, "web"), claude(desk, 2, "api")
-    status, _, errors = desk.sender.run("send", "web-vm", "api-vm", "stop now")
-    assert (status, "NAME NAME -- " in errors, web.poll()) == (1, True, [])
-    for words in (("api-vm", "stop", "now"), ("api-vm", "stop")):
+    assert api.run("register", "--label", "design")[0] == 0
+    for words in (("api-vm", "stop now"), *((name, "stop") for name in ("api-vm", "design", "human", conversation(2)))):
         status, _, errors = desk.sender.run("send", "web-vm", *words)
-        assert (status, f"'sotbus send web-vm {words[0]} -- TEXT'" in errors) == (0, True)
-        assert (web.poll(), api.poll()) == ([" ".join(words)], [])
+        assert (status, "NAME NAME -- " in errors) == (1, True), words
+    for command in ("ask web-vm", "human send web-vm", "send --all", "reply 0123456", "status working", "ack 0123456"):
+        status, _, errors = desk.sender.run(*command.split(), "api-vm", "stop")
+        assert (status != 0, "the first, api-vm, names a recipient" in errors) == (True, True), command
+    assert (web.poll(), api.poll()) == ([], [])
     for words in (("api-vm is down",), ("--", "api-vm", "is down"), ("please", "stop", "now"), ("api-vm",)):
-        assert "-- TEXT" not in desk.sender.run("send", "web-vm", *words)[2]
+        assert desk.sender.run("send", "web-vm", *words)[0] == 0
+        assert web.poll() == [" ".join(words).removeprefix("-- ")]
 
 
 @pytest.mark.quick

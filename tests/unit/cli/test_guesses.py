@@ -94,10 +94,17 @@ def test_a_guessed_option_in_a_text_is_refused_with_advice(line, advice, capsys)
     assert advice in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("line", ["spawn . --task run make -- claude", "spawn --task run make . -- claude"])
+def test_an_unquoted_task_is_not_run_as_the_command(line, capsys):
+    assert main(line.split()) == 2
+    assert "--task 'TEXT'" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(("to", "other"), [("@bob", "@alice"), ("bob", "alice@gpu")])
-def test_a_guessed_recipient_is_text_but_is_noted(to, other, capsys):
-    assert commands.parse(["send", to, other, "hi"]).text == f"{other} hi"
-    assert f"'sotbus send {to} {other} -- TEXT'" in capsys.readouterr().err
+def test_an_address_that_begins_an_unquoted_text_is_refused(to, other, capsys):
+    assert main(["send", to, other, "hi"]) == 1
+    assert "sotbus send NAME NAME -- 'TEXT'" in capsys.readouterr().err
+    assert commands.parse(["send", to, f"{other} hi"]).text == f"{other} hi"
 
 
 @pytest.mark.parametrize(
@@ -125,5 +132,5 @@ def test_bare_sotbus_fits_on_one_screen_and_teaches_one_way(capsys):
     lines = shown.splitlines()
     assert len(lines) <= 22, "the command and the next prompt take two lines of the 24"
     assert max(map(len, lines)) < 80
-    assert all(f"sotbus {words}" in shown for words in ("recipients", "ask api-vm", "reply", "--help"))
+    assert all(words in shown for words in ("recipients", "sotbus ask api-vm", "sotbus help --all"))
     assert "@" not in shown
