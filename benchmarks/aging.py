@@ -70,7 +70,7 @@ class Agent(Parent):
         self.project.mkdir(parents=True, exist_ok=True)
         own = {"CLAUDE_CODE_SESSION_ID": self.id, "CLAUDE_PROJECT_DIR": str(self.project)}
         super().__init__(self.project / "claude", place.environ | own)
-        self.handle = self.hook("start", source="startup").partition("You are @")[2].partition(" ")[0]
+        self.handle = self.hook("start", source="startup").partition("Your address is ")[2].partition("@")[0]
         if not self.handle:
             raise RuntimeError(f"the start hook did not join in {project}")
 

@@ -213,7 +213,7 @@ def test_without_a_pool_everyone_is_told_that_nothing_wakes_an_agent_on_another_
     first, second = hosts(network, FIRST, SECOND)
     first.run("sotbus setup --yes && sotbus join --name one")
     said, remedy = start_agent(second, "two"), "on gpu run: sotbus setup --pool 'gpu,node1'"
-    assert "You are @two" in said
+    assert "You are two" in said
     assert "two@" not in said
     assert remedy in said
     for to in ("two", "@two"):

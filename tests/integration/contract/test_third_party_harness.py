@@ -144,7 +144,7 @@ def test_the_documented_example_works_and_commands_do_not_import_it(machine, tmp
     box = machine(distribution(tmp_path / "packages", source), "tide", "tide")
     agent = box.start()
     given = {"session_id": U, "cwd": str(agent.folder)}
-    assert "You are @project-vm" in json.loads(box.fire(agent, "opened", given))["text"]
+    assert "You are project-vm" in json.loads(box.fire(agent, "opened", given))["text"]
     woken = box.watch(agent, given)
     box.send(U, "wake up")
     until(lambda: woken().endswith(f"{READ_MAIL}\nstatus 2\n"))

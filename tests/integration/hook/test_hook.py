@@ -86,7 +86,7 @@ class Session:
 def session(world: World) -> Session:
     """A session that has joined by its hook, and another one that can write to it."""
     made = Session(world, "a")
-    assert "You are @a-vm on sotbus" in made.hook("start", source="startup")
+    assert "You are a-vm on sotbus" in made.hook("start", source="startup")
     assert world.sotbus("b", "join").returncode == 0
     return made
 
@@ -107,7 +107,7 @@ def test_a_session_joins_at_its_start_and_leaves_at_its_end(session: Session) ->
 def test_a_session_joins_under_another_handle_where_its_name_is_taken(session: Session) -> None:
     """A session inherits the name of the one that started it."""
     other = Session(session.world, "c", V)
-    assert "You are @c-vm on sotbus" in other.hook("start", {"SOT_COMM_NAME": "a-vm"})
+    assert "You are c-vm on sotbus" in other.hook("start", {"SOT_COMM_NAME": "a-vm"})
     assert session.entry["root"] == str(session.world.project("a"))
 
 
@@ -116,14 +116,14 @@ def test_a_session_joins_again_where_the_comm_folder_is_new(session: Session) ->
     shutil.rmtree(session.world.home)
     session.world.home.mkdir()
     shutil.move(session.world.base / "kept", session.world.home / "self")
-    assert "You are @a-vm on sotbus" in session.hook("start")
+    assert "You are a-vm on sotbus" in session.hook("start")
 
 
 def test_the_end_of_a_session_leaves_the_handle_that_another_host_has_taken(world: World) -> None:
     first, second = Session(world, "a"), Session(world, "b", V)
     for session, host in ((first, "vm"), (second, "far")):
         given = {"SOT_COMM_NAME": "a-vm", "SOT_SELF_HOST": host, "CLAUDE_PROJECT_DIR": str(world.project("a"))}
-        assert "You are @a-vm on sotbus" in session.hook("start", given)
+        assert "You are a-vm on sotbus" in session.hook("start", given)
     first.hook("end", reason="other")
     assert first.entry["host"] == "far"
 

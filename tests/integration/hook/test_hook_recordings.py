@@ -72,7 +72,7 @@ def test_a_recorded_harness_session_replays_correctly(bench: Bench, replay: Repl
             assert printed.startswith('{"decision":"block"') == is_news, (call, printed)
             held += is_news
         elif event == "start":
-            assert "You are @" in printed
+            assert " on sotbus, a message bus" in printed
             assert recipients(other)[session]["live"]
         else:
             assert printed == ""

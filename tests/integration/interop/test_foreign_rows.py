@@ -241,7 +241,7 @@ def test_in_an_entry_that_we_wrote_only_our_stop_mark_is_removed(world, row):
 def test_at_exit_a_self_file_is_removed_only_if_our_hook_made_it(world, row, is_pinned):
     if is_pinned:
         row.pin("named")
-    assert f"You are @{'named' if is_pinned else H} " in row.our_hook("start")
+    assert f"You are {'named' if is_pinned else H} " in row.our_hook("start")
     row.our_hook("end", reason="other")
     assert (entries(world), row.self_file.exists()) == ({}, is_pinned)
 
@@ -250,7 +250,7 @@ def test_our_start_hook_keeps_the_entry_that_reserves_a_rows_handle(world, row):
     row.pin(H)
     amend(world, H, host="vm", workspace_id="", root=str(row.project), status="spawning", nonce="1", last_seen=stamp())
     reserved = entries(world)[H]
-    assert f"You are @{H} " in row.our_hook("start")
+    assert f"You are {H} " in row.our_hook("start")
     assert without_id(entries(world)[H]) == reserved
 
 

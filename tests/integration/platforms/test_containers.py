@@ -160,7 +160,7 @@ def test_with_a_recipe_an_agent_has_an_address_is_woken_and_replies(host, make):
     stop(worker)
     assert asker.sotbus("send", U, "later").startswith("queued")
     again = Session(host, "api", inside)
-    assert f"You are @api-{HOST} " in again.start(source="resume")
+    assert f"You are api-{HOST} " in again.start(source="resume")
     until(again.watch())
     assert "later" in again.sotbus("poll")
 
@@ -174,7 +174,7 @@ def test_two_containers_in_one_project_keep_their_own_handles(host):
     ]
     assert [json.loads(one.sotbus("whoami", "--json"))["id"] for one in (first, second, fork)] == [U, V, f"{U}~2"]
     stop(first)
-    assert f"You are @api-{HOST} " in Session(host, "api", inside, V.replace("0", "1")).start()
+    assert f"You are api-{HOST} " in Session(host, "api", inside, V.replace("0", "1")).start()
 
 
 @pytest.mark.slow
@@ -307,19 +307,19 @@ def test_after_a_restart_of_a_container_a_resumed_agent_has_its_handle_again(bar
     first = Session(bare, "api", inside)
     if has_node:
         first.sotbus("setup", "--yes", "--no-systemd")
-    assert f"You are @api-{HOST} " in first.start()
+    assert f"You are api-{HOST} " in first.start()
     again = Session(bare, "api", inside)
     again.command(sys.executable, "-V")
     stop(first)
 
     greeting = again.start(source="resume")
-    assert f"You are @api-{HOST} " in greeting
+    assert f"You are api-{HOST} " in greeting
     assert ("Your address is" in greeting) == has_node
     assert json.loads(again.sotbus("whoami", "--json"))["id"] == U
     if has_node:
         assert "delivered" in again.sotbus("send", U, "to myself")
         stop(again)
-        assert f"You are @api-{HOST} " in Session(bare, "api", inside, V).start()
+        assert f"You are api-{HOST} " in Session(bare, "api", inside, V).start()
 
 
 @pytest.mark.slow

@@ -42,7 +42,7 @@ def test_conda_runs_codex_hooks_sends_to_addresses_and_wakes(home, job):
     home.environ["TEST_PLATFORM"] = "conda"
     home.run("setup", "--yes")
     home.write("input", json.dumps({"session_id": CONVERSATION}))
-    assert "You are @cx " in job("SOT_COMM_NAME=cx sotbus hook start --harness codex <input; :", "codex")
+    assert "You are cx " in job("SOT_COMM_NAME=cx sotbus hook start --harness codex <input; :", "codex")
     home.write("input", json.dumps({"session_id": CONVERSATION.replace("a", "c")}))
     script = """
         SOT_COMM_NAME=cl sotbus hook start --harness claude <input

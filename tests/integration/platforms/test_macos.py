@@ -154,10 +154,10 @@ def test_after_a_failed_self_test_setup_installs_working_hooks_and_no_node(mac, 
         sotbus doctor; :
     """
     output = job(script, "claude")
-    for expected in ("You are @cl ", "sotbus send @HANDLE 'TEXT'", '"block"', "@cl must poll", "no faults in"):
+    for expected in ("You are cl ", "sotbus send @HANDLE 'TEXT'", '"block"', "@cl must poll", "no faults in"):
         assert expected in output, output
     mac.write("input", json.dumps({"session_id": "other"}))
-    assert "You are @cx " in job("SOT_COMM_NAME=cx sotbus hook start --harness codex <input; :", "codex")
+    assert "You are cx " in job("SOT_COMM_NAME=cx sotbus hook start --harness codex <input; :", "codex")
     assert not mac.state.exists()
 
 

@@ -165,4 +165,4 @@ def test_no_agent_is_told_an_address_while_the_node_is_stopped(mac, job):
     mac.run("setup", "--yes")
     mac.run("node", "stop")
     greeting = job(f"{START}; :", "claude")
-    assert ("You are @cl " in greeting, "cl@" in greeting) == (True, False), greeting
+    assert ("You are cl " in greeting, "cl@" in greeting) == (True, False), greeting

@@ -128,7 +128,7 @@ def test_a_session_joins_shows_its_state_and_leaves(nodes, person, start):
     handle = entry(nodes)["handle"]
     told = hermes.replay("prompt", "dialog")
     expect(nodes, state="blocked")
-    assert f"You are @{handle}" in told + hermes.replay("tool result")
+    assert f"You are {handle}" in told + hermes.replay("tool result")
     expect(nodes, state="working")
     assert ID in hermes.call("run", *OWN, "whoami", "--json")
     hermes.replay("delegation and turn end", "delegate end", "second turn", "new")

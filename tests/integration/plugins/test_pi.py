@@ -109,7 +109,7 @@ def test_a_session_joins_is_woken_before_any_prompt_and_ends(launch):
     pi.person("send", FIRST, "hello")
     assert pi.expect_wake(FIRST).startswith("[sot-comm] you have mail")
     pi.play("prompt")
-    assert f"You are @{pi.entry(FIRST)['handle']}" in pi.texts(wakes=False)[0][1]
+    assert f"You are {pi.entry(FIRST)['handle']}" in pi.texts(wakes=False)[0][1]
     assert "hello" in pi.host.sotbus("poll", PI_SESSION_ID=FIRST)
     pi.play("finish", "quit", id=FIRST)
     pi.host.exit()

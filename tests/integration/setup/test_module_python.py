@@ -66,7 +66,7 @@ def test_everything_that_setup_installs_starts_without_the_variable(home):
     plugin = home.path / ".local/share/sotbus/plugins/claude"
     hooks = json.loads(next(plugin.rglob("hooks.json")).read_text())["hooks"]
     start = next(hook["command"] for hook in hooks["SessionStart"][0]["hooks"] if "hook start" in hook["command"])
-    assert "You are @" in run(home, "sh", "-c", f"echo '{{}}' | {start}")
+    assert " on sotbus, a message bus" in run(home, "sh", "-c", f"echo '{{}}' | {start}")
     assert len(home.nodes()) == 1
     server = json.loads(next(plugin.rglob(".mcp.json")).read_text())["mcpServers"]["sotbus"]
     run(home, server["command"], *server["args"])
