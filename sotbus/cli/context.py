@@ -23,6 +23,8 @@ is_script = False
 box: Box | None = None
 """The description of this machine that was passed to ``main``, as tests do. If None, it is detected."""
 
+sent_by_person: bool | None = None
+"""Whether the person typed the ``sotbus on`` that runs this command. None if no other box has sent it."""
 
 umask = 0o077
 """The umask that the process had before the command set its own. A job inherits it."""
@@ -36,6 +38,26 @@ def _not_joined(client: Client) -> NotJoined:
     from sotbus.cli.not_joined import explain
 
     return explain(client)
+
+
+def is_person(client: Client) -> bool:
+    """Check whether the caller is the person: a command typed at a terminal that has not joined (docs/addressing.md).
+
+    This guards against accidents, and is no security boundary: any process of the user can run ``sotbus human``.
+    An agent, a joined terminal and a script without a terminal are ruled out without an import or a request.
+    """
+    if is_script:
+        return False
+    if sent_by_person is not None:
+        return sent_by_person
+    session = client.session
+    if session.harness or session.guarded or session.ancestry.job or not session.ancestry.terminal:
+        return False
+    if not session.ancestry.readable or os.path.lexists(session.own_path):
+        return False
+    from sotbus.cli.person import is_plain_terminal
+
+    return is_plain_terminal(client)
 
 
 def sending_child(client: Client, named: str | None) -> str | None:
@@ -74,6 +96,13 @@ def open_client(*, new_config: bool = False, lenient: bool = False, environ: Map
     client.folder.check_owner()
     if os.path.lexists(client.folder.registry_lock):  # checked here, to save importing the registry
         client.registry.lock.free_dead()  # sot-comm promises that any command frees the lock of a dead holder
+    return client
+
+
+def open_caller() -> Client:
+    """Build the client of a command that acts as the person if the caller is that. See :func:`open_client`."""
+    client = open_client()
+    client.as_person = is_person(client)
     return client
 
 

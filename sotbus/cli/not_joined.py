@@ -54,7 +54,7 @@ def _elsewhere(client: Client) -> list[SelfFile]:
     """
     try:
         agents = client.registry.agents()
-        paths = _self_files(client)
+        paths = list_self_files(client)
     except (OSError, RegistryUnreadable):
         return []
     found = []
@@ -68,7 +68,7 @@ def _elsewhere(client: Client) -> list[SelfFile]:
     return found
 
 
-def _self_files(client: Client) -> list[str]:
+def list_self_files(client: Client) -> list[str]:
     """Return the paths of this session's self files. It has one for each project, unless a variable names the file."""
     session = client.session
     if session.guarded:

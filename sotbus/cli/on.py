@@ -37,6 +37,7 @@ def run_on(given: Namespace) -> int:
 
 def _answer(box: Box, host: str, call: Call) -> int:
     """Run a call from another box. If a pool's name has led it to the wrong host, pass it on to ``host``."""
+    context.sent_by_person = call.by_person
     if host.lower() != box.declared_host.lower() and not OwnBoxes(box, own_node(box)).is_this_box(host):
         if not call.may_hop:
             why = f"ssh led to {box.declared_host}, and not to {host}; nothing was run"
@@ -64,9 +65,16 @@ def _run_here(words: list[str]) -> int:
     return main(words, context.box)
 
 
+def _is_person() -> bool:
+    try:
+        return context.is_person(context.load_client(notify=lambda _: None))
+    except (SotbusError, OSError):  # a fault of this box must not stop a command for another
+        return False
+
+
 def _become_ssh(route: Route, words: list[str], *, may_hop: bool = True) -> NoReturn:
     # A terminal would merge the two outputs, and change the bytes of a pipe.
-    line = ssh_line(route, words, terminal=all(map(os.isatty, (0, 1, 2))), may_hop=may_hop)
+    line = ssh_line(route, words, terminal=all(map(os.isatty, (0, 1, 2))), may_hop=may_hop, by_person=_is_person())
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     try:
         os.execvp(line[0], line)

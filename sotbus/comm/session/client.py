@@ -79,6 +79,11 @@ class Client(Context):
 
         One process can open several buses, and each is a separate session.
         """
+        self.as_person = False
+        """Whether requests to the node are made as the person, instead of as the calling session.
+
+        Only the command line sets this; see :func:`sotbus.cli.context.is_person`.
+        """
         self.edited: Record | None = None
         """The session's stored state while it is being edited; otherwise None.
 

@@ -34,11 +34,17 @@ IDENTITY_VARIABLES = (
 """The variables that identify a session, besides those of the agent programs."""
 
 
+def list_agent_variables() -> set[str]:
+    """Return the names of the variables that agent programs set for their commands. This imports their plugins."""
+    names = set()
+    for kind in harnesses.known():
+        names |= {kind.variable, kind.subagent_variable, *kind.variables, *kind.harness.identity_variables}
+    return names
+
+
 def without_identity(environ: Mapping[str, str]) -> dict[str, str]:
     """Return a copy of an environment without the variables that identify a session, conversation or subagent."""
-    identity = set(IDENTITY_VARIABLES)
-    for kind in harnesses.known():
-        identity |= {kind.variable, kind.subagent_variable, *kind.variables, *kind.harness.identity_variables}
+    identity = {*IDENTITY_VARIABLES, *list_agent_variables()}
     return {name: value for name, value in environ.items() if name not in identity}
 
 
