@@ -25,6 +25,9 @@ ANONYMOUS = "anon"
 SCRIPT = "script"
 """The label of an anonymous script that chooses none."""
 
+SPAWN = "sotbus-spawn"
+"""The label of a task from an anonymous ``sotbus spawn``. The replies to it go to the person."""
+
 HUMAN = "human"
 """The name of the person, which no script may take."""
 

@@ -125,6 +125,9 @@ class UnsentCount(NamedTuple):
     newest_id: int
 
 
+_MARK_SENT = "UPDATE notices SET state = ?, why = '' WHERE message_id = ?"
+
+
 class Notices:
     """The node's outgoing notices. Methods that are not async block on the disk, except :meth:`look_now`.
 
@@ -160,6 +163,22 @@ class Notices:
         row = database.execute(f"INSERT INTO notices ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", values)
         assert row.lastrowid is not None
         return row.lastrowid
+
+    def pass_on(self, message_id: str, inbox: str, text: str, fields: Mapping[str, object]) -> None:
+        """Store a notice that takes a filed message to the person's inbox, once. Call :meth:`look_now` afterwards.
+
+        If the message is a notice too, it counts as sent from then on. *Durability*: synced when this returns.
+        """
+        mark = {"passed_on": message_id}
+        mark_json = json.dumps(mark)[1:-1]
+
+        def store(database: sqlite3.Connection) -> None:
+            earlier = database.execute("SELECT 1 FROM notices WHERE instr(fields, ?)", (mark_json,))
+            if earlier.fetchone() is None:
+                self.add(database, inbox, text, {**fields, **mark})
+            database.execute(_MARK_SENT, (SENT, message_id))
+
+        self._store.change(store)
 
     def discard(self, database: sqlite3.Connection, number: int) -> None:
         """Delete a notice as part of the caller's transaction. If it has not been filed yet, it never will be."""
@@ -204,7 +223,7 @@ class Notices:
 
     def note_passed(self, message_id: str) -> None:
         """Record that a message, if it is one of these notices, has left its mailbox for its recipient's heir."""
-        self._store.commit("UPDATE notices SET state = ?, why = '' WHERE message_id = ?", (SENT, message_id))
+        self._store.commit(_MARK_SENT, (SENT, message_id))
 
     def pending_targets(self) -> set[str]:
         """Return the targets of the notices that are not filed yet."""

@@ -50,6 +50,7 @@ from sotbus.node.messages.messages import MessageQueries
 from sotbus.node.notify.mail import MailAlerts
 from sotbus.node.notify.notifications import Notifications
 from sotbus.node.notify.switch import NotifierSwitch
+from sotbus.node.passing_on import PassingOn
 from sotbus.node.pauses import Pauses
 from sotbus.node.send.admission import Admission, Rates
 from sotbus.node.send.deadlines import Deadlines
@@ -410,6 +411,9 @@ def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str]
     )
 
     bus.pipeline.subscribe(filed=state.open_work.filed, failed=disk.failed)
+    person = state.sessions.recipients.person
+    if not person.name:
+        bus.pipeline.pass_on = PassingOn(person, state.notices).add
     bus.pipeline.announcer = MailAlerts(
         notifications=notifications,
         router=bus.router,

@@ -95,6 +95,7 @@ class InboxService:
 
     def _authenticate(self, caller: Caller) -> Sender:
         self._auth.check_on_host(caller)
+        self._person.check_is_here()
         return self._person.sender
 
     def _unread(self) -> reader.Snapshot:

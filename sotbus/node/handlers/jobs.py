@@ -253,10 +253,8 @@ class JobService:
 
     def _hears_more(self, job: TrackedJob) -> bool:
         """Check whether a job's recipient is an agent or the person. On another node, go by the job's owner."""
-        if job.recipient and job.recipient in (
-            self._router.recipients.person.address,
-            self._router.full_inbox_address(),
-        ):
+        person = self._router.recipients.person
+        if job.recipient and job.recipient in (person.address, person.own_address, self._router.full_inbox_address()):
             return True
         _, at, node = job.recipient.partition("@")
         return self._is_agent(job.owner if at and node != self._router.recipients.node else job.recipient)

@@ -59,7 +59,7 @@ class MailAlerts:
     async def sent(self, new: Outgoing, sent: Dispatch) -> Dispatch:
         if not self._notifications.is_on:
             return sent
-        if self._person.has_received(sent):
+        if self._person.name and self._person.has_received(sent):
             has_alert = self._add(sent.message_id, new.sender, new.fields, new.text)
             sent = sent._replace(is_announced=has_alert)
         elif sent.is_held and self._is_inbox(sent.address):

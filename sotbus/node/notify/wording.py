@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from sotbus.comm.session.budget import PAUSE_REASONS, SPENT
 from sotbus.node.notices import OVERDUE
 from sotbus.node.notify.digest import BLOCKED, MAIL, PAUSED, STALLED, Alert, make_alert
+from sotbus.node.passing_on import ANSWER
 from sotbus.node.values import ANONYMOUS
 from sotbus.text import bounded
 from sotbus.wire.message import shown
@@ -57,6 +58,8 @@ def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: boo
     if not notice:
         name = "" if sender.kind == ANONYMOUS else sender.label or sender.handle
         who, why = name + place if name else sender.name, "sent you a message"
+    elif is_own and kind == ANSWER:
+        who, why = str(notice.get("name"))[:MAX_SUBJECT], f"answered you{place}"
     elif is_own and (event := _event(kind, notice, with_text=bool(text))):
         who, why = event[0] + place, event[1]
         if "copy_for" in notice:

@@ -246,8 +246,11 @@ def choose_quota(router: Router, new: Outgoing, sent: Dispatch) -> Quota:
     sot-comm has none for one's own handles. Of these, only a service has it, and not for plain mail, which its sender
     could append without the node.
     """
+    person = router.recipients.person
     if _is_from_other_user(router, new):
-        return Quota.GUARDED if router.recipients.person.has_received(sent) else Quota.WHOLE
+        return Quota.GUARDED if person.has_received(sent) else Quota.WHOLE
+    if not person.name and person.has_received(sent):  # the person may read such answers only in the inbox
+        return Quota.UNLIMITED
     if sent.kind != HANDLE:
         return Quota.WHOLE
     if "origin" in new.fields and _is_service(router, sent.mailbox):

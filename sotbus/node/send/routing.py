@@ -19,7 +19,7 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.config.peers import FORWARD, SEND
 from sotbus.errors import BadHandle, BadRequest, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
-from sotbus.label import HUMAN
+from sotbus.label import HUMAN, SPAWN
 from sotbus.node.messages.mutes import WILDCARDS, NotOneSender
 from sotbus.node.peers import colleagues, rights
 from sotbus.node.peers.view import View, remote
@@ -185,11 +185,18 @@ class Router:
             await self.nodes.refresh_candidates(target.node, deadline)
             if (far := self.nodes.explicit(target)) is not None:
                 return ResolveResult(far)
+            if mailbox := self._find_answers_mailbox(str(target.recipient)):
+                return ResolveResult(mailbox)
         labelled = self._list_labelled(target)
         found = await self._find_in_view(target, hop, deadline)
         if await self._was_renamed(target, found, labelled, deadline):
             found = await self._find_in_view(target, hop, deadline)
         return await self._with_hint(found, target, deadline)
+
+    def _find_answers_mailbox(self, name: str) -> ResolvedTarget | None:
+        """Return the person's mailbox on this node if it has this name, and the inbox is on another node."""
+        person = self.recipients.person
+        return person.find_mailbox() if not person.name and name.lower() == person.mailbox.lower() else None
 
     async def _find_in_view(self, target: Target, hop: Hop, deadline: float) -> ResolveResult:
         found, snapshot = await self._find_fresh(target, hop, deadline)
@@ -380,6 +387,11 @@ class Router:
             error = Unavailable(f"{why}; nothing was sent", hint=hint)
             error.subcode = subcodes.NO_WAY_BACK
             return ResolveResult(error)
+        is_anonymous_task = (replied_to.sender, replied_to.label) == (ANON, SPAWN)
+        if is_anonymous_task and (mailbox := self.recipients.person.find_mailbox()):
+            return ResolveResult(mailbox)
+        if mailbox := self._find_answers_mailbox(replied_to.sender):
+            return ResolveResult(mailbox)
         if replied_to.sender == ANON:
             address = Address(Name(ANON), replied_to.node)
             return ResolveResult(ResolvedTarget(ANONYMOUS, address, "the anonymous sender must fetch it"))

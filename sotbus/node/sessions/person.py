@@ -15,7 +15,7 @@ from sotbus.comm.session.mail import PERSON_CLAIM, read_claim
 from sotbus.errors import ConfigError, Conflict, SotbusError
 from sotbus.label import HUMAN
 from sotbus.node.values import Sender
-from sotbus.resolve.local import HERE, SERVICE
+from sotbus.resolve.local import HERE, SERVICE, ResolvedTarget
 from sotbus.resolve.nodes import select
 from sotbus.wire.boxes import command_on
 from sotbus.wire.message import PERSON
@@ -57,6 +57,9 @@ class PersonInbox:
     ``address`` is the target to send to, on this node or another; it is empty if the inbox cannot have its name, and
     ``trouble`` then says why. ``name`` is the inbox's name if it is on this node, and otherwise empty.
 
+    ``mailbox`` is the name of the person's mailbox on this node, or empty if there is none. That is the inbox or, if
+    the inbox is elsewhere, a mailbox for the answers to what the person did here (:mod:`sotbus.node.passing_on`).
+
     :param configured: the config's ``human.inbox``. Its ``@NODE`` may name this node, so that boxes can share a config.
     """
 
@@ -67,6 +70,7 @@ class PersonInbox:
         self._target = Address(Name(name), own.name if not node or select(node, [own]) else node)
         self._bare_names = {name.lower(), HUMAN} if self._target.node != own.name else {name.lower()}
         self.trouble: SotbusError | None = None
+        self._conflict: Conflict | None = None
         if not is_service(name):
             self.trouble = ConfigError(
                 f"{name} cannot be the name of your inbox",
@@ -82,14 +86,28 @@ class PersonInbox:
         return "" if self.trouble or self._target.node != self._node else str(self._target.recipient)
 
     @property
+    def mailbox(self) -> str:
+        return "" if self.trouble or self._conflict else str(self._target.recipient)
+
+    @property
+    def own_address(self) -> str:
+        """The address of ``mailbox``, under which the person sends from this node; empty if there is none."""
+        return self.mailbox and f"{self.mailbox}@{self._node}"
+
+    @property
     def sender(self) -> Sender:
-        """The sender of the person's mail. *Errors*: SotbusError if the inbox is not on this node."""
+        """The sender of the person's mail. *Errors*: SotbusError if the person has no mailbox on this node."""
+        if error := self.trouble or self._conflict:
+            raise error
+        return Sender(SERVICE, Name(self.mailbox), self._node, proof=PERSON)
+
+    def check_is_here(self) -> None:
+        """Check that the inbox is on this node. *Errors*: SotbusError."""
         if self.trouble:
             raise self.trouble
         if not self.name:
             hint = f"run 'sotbus human' on that box, or '{command_on(self._target.node, 'human')}' here"
             raise ConfigError(f"your inbox is {self.address}, on another node", hint=hint)
-        return Sender(SERVICE, Name(self.name), self._node, proof=PERSON)
 
     def give_up_name(self) -> None:
         """Leave the default name to the session or service that has it. Call this before :meth:`open`."""
@@ -99,16 +117,23 @@ class PersonInbox:
         )
 
     def open(self, services: ServiceTable) -> None:
-        """Reserve the name of an inbox on this node. A service that already has it keeps it. *Errors*: StoreError."""
+        """Reserve the name of the person's mailbox. A service that already has it keeps it. *Errors*: StoreError."""
         try:
-            if self.name:
-                services.reserve(self.name)
+            if self.mailbox:
+                services.reserve(self.mailbox, is_listed=bool(self.name))
         except Conflict as error:
-            self.trouble = error
+            if self.name:
+                self.trouble = error
+            else:  # mail still reaches the inbox
+                self._conflict = error
 
     def has_received(self, sent: Dispatch) -> bool:
-        """Check whether the pipeline filed a message in the inbox on this node."""
-        return sent.kind == SERVICE and sent.node == HERE and bool(self.name) and sent.mailbox == self.name.lower()
+        """Check whether the pipeline files a message in the person's mailbox on this node."""
+        return sent.kind == SERVICE and sent.node == HERE and sent.mailbox == self.mailbox.lower()
+
+    def find_mailbox(self) -> ResolvedTarget | None:
+        """Return the person's mailbox on this node as a destination, or None if there is none."""
+        return ResolvedTarget(SERVICE, Address(Name(self.mailbox), self._node)) if self.mailbox else None
 
     def expand(self, target: Target) -> Target:
         """Return the inbox's full address if ``target`` is its bare name, and any other target unchanged.

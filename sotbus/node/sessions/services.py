@@ -118,8 +118,10 @@ class ServiceTable(Mapping[str, ServiceStatus]):
                 if not claim.startswith(f"{service.process.pid} {service.process.start} "):
                     self._write_claim(service.name, service)
 
-    def reserve(self, name: str) -> None:
-        """Keep a name for the person's inbox while this node runs. It is then always up, and nobody can hold it.
+    def reserve(self, name: str, *, is_listed: bool = True) -> None:
+        """Keep a name for the person's inbox while this node runs. Nobody can then hold it.
+
+        :param is_listed: also make it a service that is always up.
 
         *Errors*: Conflict if a service has the name.
         """
@@ -132,7 +134,8 @@ class ServiceTable(Mapping[str, ServiceStatus]):
             if self._state and mail.read_claim(self._state, name) != mail.PERSON_CLAIM:
                 self._replace_claim(name, f"{mail.PERSON_CLAIM}\n")
             self._inbox = name.lower()
-            self._registered[self._inbox] = ServiceRegistration(name, NO_PROCESS, self._clock())
+            if is_listed:
+                self._registered[self._inbox] = ServiceRegistration(name, NO_PROCESS, self._clock())
 
     def is_inbox(self, name: str) -> bool:
         """Check whether a name is reserved for the person's inbox."""

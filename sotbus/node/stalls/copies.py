@@ -73,7 +73,7 @@ class NoticeCopies:
         *Durability*: a copy is committed together with the mark on its original, so it is made once.
         *Errors*: StoreError.
         """
-        inboxes = (self._person.address, self._router.full_inbox_address())
+        inboxes = (self._person.address, self._person.own_address, self._router.full_inbox_address())
         uncopied = self._notices.uncopied(except_for=inboxes)
         self._update_added_at(uncopied, clock)
         due = self._select_due(uncopied, clock, stuck_ids, dismissed_at)
