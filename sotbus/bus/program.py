@@ -52,6 +52,10 @@ class ProgramSession(Session):
         return f"{os.path.basename(self.own_path)}-{self.process.pid}-{self.process.start}"
 
     @property
+    def pin(self) -> str:
+        return ""
+
+    @property
     def guarded(self) -> bool:
         return False
 

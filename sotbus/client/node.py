@@ -70,6 +70,7 @@ class NodeClient:
     :param notify: receives a note if the caller did not choose ``comm_home``, and the node serves another folder.
     :param name: the caller's handle.
     :param conversation: the ID of the calling conversation, if the process acts for several.
+    :param pin: the self file that the caller's environment selects, as its slot; ``""`` for none, and None if unknown.
     :param start: tries to start a node within a timeout in seconds, and returns whether a node now runs.
     :param start_hint: returns the remedy to suggest if no node is running.
     :param elsewhere: returns further paths of the main socket, to try if no path is set and the usual ones fail.
@@ -88,6 +89,7 @@ class NodeClient:
         notify: Callable[[str], None] | None = None,
         name: str = "",
         conversation: str = "",
+        pin: str | None = None,
         start: Callable[[float], bool] = lambda _: False,
         start_hint: Callable[[], str] = lambda: "run 'sotbus serve' to start the node",
         elsewhere: Callable[[], list[str]] = list,
@@ -104,7 +106,9 @@ class NodeClient:
         self._comm_home = comm_home
         self._start = start
         self._start_hint = start_hint
-        self._conversation = {"conversation": to_valid_unicode(conversation)} if conversation else {}
+        self._session = {"conversation": to_valid_unicode(conversation)} if conversation else {}
+        if pin is not None:
+            self._session["pin"] = pin
         self._hello = {
             "client_id": "sot-comm",
             "last_seen_revision": 0,
@@ -329,7 +333,7 @@ class NodeClient:
         return connection
 
     def _open(self, for_agents: bool, deadline: float, **changes: object) -> NodeConnection:
-        hello = encode(HELLO_ID, "hello", {**self._hello, **(self._conversation if for_agents else {}), **changes})
+        hello = encode(HELLO_ID, "hello", {**self._hello, **(self._session if for_agents else {}), **changes})
         if for_agents and self._agent_socket:
             return NodeConnection(_socket_path(self._agent_socket), hello, deadline)
 

@@ -205,13 +205,13 @@ class CallingProcess:
     it (unix(7), SO_PEERCRED) after the process has exited, when a new process may have the same pid.
 
     ``family`` is None until other code looks up the process's ancestors and caches them there. ``conversation`` is the
-    conversation ID that the client sent in its opening ``hello`` request.
+    conversation ID that the client sent in its opening ``hello`` request, and ``pin`` the self file that it named.
 
     :param pid: 0 if the client is in a pid namespace that is not visible from here.
     :param pidfd: a pidfd for the client, if the kernel provides one. This object takes ownership of it.
     """
 
-    __slots__ = ("_pidfd", "_proc", "conversation", "family", "pid", "start")
+    __slots__ = ("_pidfd", "_proc", "conversation", "family", "pid", "pin", "start")
 
     def __init__(self, pid: int, pidfd: int = -1, proc: str = "/proc") -> None:
         self.pid = pid
@@ -220,6 +220,7 @@ class CallingProcess:
         self.start = self._start()
         self.family: Any = None
         self.conversation = ""
+        self.pin: str | None = None
 
     def __repr__(self) -> str:
         return f"<CallingProcess {self.pid}, start {self.start}>"

@@ -30,6 +30,7 @@ class RegisteredSession:
         long as it still holds the handle.
     :param process: the session's process; None once the node has recorded that the session is no longer running.
     :param shared: whether that process also runs other conversations.
+    :param pin: see :attr:`sotbus.comm.session.session.Session.pin`. A process runs a separate session for each pin.
     :param since: when the session first registered, in seconds since the epoch.
     :param seen: when the session last made a request to the node, in seconds since the epoch.
     """
@@ -45,6 +46,7 @@ class RegisteredSession:
     shared: bool = False
     since: float = 0.0
     seen: float = 0.0
+    pin: str = ""
 
     @property
     def key(self) -> tuple[Instance, str]:

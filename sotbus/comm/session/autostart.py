@@ -14,6 +14,7 @@ import os
 import time
 
 from sotbus.comm.folder import make_folders
+from sotbus.comm.session.session import pin_in
 from sotbus.comm.settings import config_pair
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
@@ -102,6 +103,7 @@ def make_node_client(
         notify=client.notify,
         name=name,
         conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
+        pin="" if client.bus_name else pin_in(client.environ, client.folder, client.box.declared_host),
         start=lambda wait_s: starts and _start_for_request(client, wait_s),
         start_hint=lambda: _hint(client),
         elsewhere=lambda: [*settings.possible_sockets, *_sockets_of_login_session(client)],

@@ -79,6 +79,8 @@ class Record:
         self.boot = ""
         self.shared = False
         """True if the process runs other conversations too."""
+        self.pin = ""
+        """See :attr:`Session.pin`."""
         self.instance = ""
         """The session's ID, which also names its mailbox in the state folder."""
         self.former = ""
@@ -511,6 +513,7 @@ def describe_process(client: RecordOwner, record: Record) -> None:
     record.harness, record.pid, record.start = session.harness, process.pid, process.start
     record.native = session.conversation
     record.pidns, record.boot = process.pidns, process.boot
+    record.pin = session.pin
     record.shared = bool(client.bus_name or (process.pid and not session.process.pid))
 
 

@@ -42,6 +42,9 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
     from sotbus.machine.processes import Process
 
+OWN_SELF_FILE = "__sotbus-"
+"""The text after the host name in the name of a self file that sotbus has chosen."""
+
 REPIN_HINT = "unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, then run 'sotbus join'"
 
 ROOT_SUFFIX = len("-01234567.txt")
@@ -132,6 +135,40 @@ def namespace_mark(pidns: str) -> str:
     Two containers that start together give their agents the same pid and the same start time.
     """
     return "" if pidns in ("", INITIAL_PID_NAMESPACE) else f"ns{pidns}"
+
+
+def make_slot(path: str, host: str) -> str:
+    """Return the value that marks a registry entry as that of the session with this self file: the file's name.
+
+    A file name that does not begin with this host's name may not be unique, so the inode number of the file's folder is
+    then appended. The folder's path would not do, because it can differ between mounts.
+    """
+    leaf = to_valid_unicode(os.path.basename(path))
+    if not leaf.startswith(host + "__"):
+        try:
+            leaf += f"-{os.stat(os.path.dirname(path)).st_ino}"
+        except OSError:
+            pass  # the folder is not there yet, so neither is anything that names this slot
+    return leaf
+
+
+def find_pin(slot: str, host: str, harness: str = "") -> str:
+    """Return the :attr:`Session.pin` of the session with this slot."""
+    is_chosen_by_sotbus = slot.startswith(host + OWN_SELF_FILE) or slot == host + NOPANE
+    return "" if harness or is_chosen_by_sotbus else slot
+
+
+def pin_in(environ: Mapping[str, str], folder: Folder, host: str) -> str:
+    """Return the :attr:`Session.pin` that an environment selects for a terminal or script."""
+    path = _pinned_path(folder, host, environ.get("SOT_COMM_SELF_FILE", ""), environ.get("SOT_WORKSPACE_ID", ""))
+    return path and find_pin(make_slot(path, host), host)
+
+
+def _pinned_path(folder: Folder, host: str, pin: str, row: str) -> str:
+    """Return the self file that ``$SOT_COMM_SELF_FILE`` and ``$SOT_WORKSPACE_ID`` select, or ``""``."""
+    if pin:
+        return os.path.abspath(pin)
+    return row and f"{folder.selves}/{host}__{row_leaf(row)}.txt"
 
 
 class Session:
@@ -253,18 +290,16 @@ class Session:
 
     @property
     def slot(self) -> str:
-        """The value that marks a registry entry as this session's: the name of the file that stores its handle.
+        """The value that marks a registry entry as this session's; see :func:`make_slot`."""
+        return make_slot(self.own_path, self.host)
 
-        A file name that does not begin with this host's name may not be unique, so the inode number of the file's
-        folder is then appended. The folder's path would not do, because it can differ between mounts.
+    @property
+    def pin(self) -> str:
+        """The slot of a terminal or script whose environment selects its self file; ``""`` for any other session.
+
+        It tells apart the sessions of a shell that has joined with several self files, which all have one process.
         """
-        leaf = self._leaf
-        if not leaf.startswith(self.box.declared_host + "__"):
-            try:
-                leaf += f"-{os.stat(os.path.dirname(self.own_path)).st_ino}"
-            except OSError:
-                pass  # the folder is not there yet, so neither is anything that names this slot
-        return leaf
+        return find_pin(self.slot, self.host, self.harness)
 
     @property
     def guarded(self) -> bool:
@@ -311,7 +346,9 @@ class Session:
         return entry.slot[:-ROOT_SUFFIX] == self._leaf[:-ROOT_SUFFIX]
 
     def is_process_of(self, entry: Entry) -> bool:
-        """Check whether a registry entry is this session's, or was written for the same process in any project."""
+        """Check whether a registry entry is this session's, or has the same process and pin in any project."""
+        if find_pin(entry.slot, entry.host, entry.harness) != self.pin:
+            return self.recorded_by(entry)
         is_here = entry.is_on(self.host) and (entry.pidns == self.pidns or not (entry.pidns and self.pidns))
         return self.recorded_by(entry) or (is_here and bool(entry.belongs_to(process=self.process)))
 
@@ -457,20 +494,20 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
         )
     caller = _identify_caller(box, environ, parent)
     pin, row = _own_pin_and_row(caller, environ)
-    prefix = f"{folder.selves}/{box.declared_host}__"
+    pinned_path = _pinned_path(folder, box.declared_host, pin, row)
     if pin:
-        pin = os.path.abspath(pin)
-        return caller.make_session(pin, row=find_row_id(pin, box.declared_host))
+        return caller.make_session(pinned_path, row=find_row_id(pinned_path, box.declared_host))
     if row:
-        return caller.make_session(f"{prefix}{row_leaf(row)}.txt", row=row)
+        return caller.make_session(pinned_path, row=row)
 
     from zlib import crc32
 
     root_checksum = crc32(os.fsencode(root))
-    machine_wide_path = prefix + NOPANE.removeprefix("__")
+    prefix = f"{folder.selves}/{box.declared_host}"
+    machine_wide_path = prefix + NOPANE
 
     def self_file_path(name: str) -> str:
-        return f"{prefix}sotbus-{name}-{root_checksum:08x}.txt"
+        return f"{prefix}{OWN_SELF_FILE}{name}-{root_checksum:08x}.txt"
 
     shared_pid, _ = caller.shared
     if shared_pid:

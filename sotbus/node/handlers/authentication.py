@@ -3,7 +3,8 @@
 The kernel reports which process connected. The node searches that process and then its ancestors for the first one that
 is registered as a session or service. Some agent programs run several conversations in one process. The conversation is
 then identified by an environment variable that the agent program set for the client. A client can choose the name
-that it sends under only by sending anonymously.
+that it sends under only by sending anonymously. It may name its self file, but that only chooses among the sessions of
+its own ancestors.
 
 A client in a container is identified in the same way, by its ancestors within the container. It may act as its own
 session, but is refused the requests that concern the whole host (docs/adr/0020-containers.md).
@@ -85,7 +86,8 @@ class ProcessChain:
 
     ``harnesses`` lists the processes in the chain that are agent programs, such as Claude Code. ``said`` is the ID of
     the conversation that the caller claims to act for. In a Python program that has opened several :class:`sotbus.Bus`
-    objects, ``said`` is instead the ``@handle`` of the calling one.
+    objects, ``said`` is instead the ``@handle`` of the calling one. ``pin`` is the self file that the caller names:
+    ``""`` for none, and None if the client does not say.
 
     ``chain`` has the pids by which the node can inspect the processes. ``ids`` has those of their own PID namespace.
     """
@@ -94,6 +96,7 @@ class ProcessChain:
     ids: tuple[ProcessId, ...]
     harnesses: tuple[Process, ...]
     said: str = ""
+    pin: str | None = None
 
     @property
     def caller(self) -> ProcessId:
@@ -135,10 +138,11 @@ def _unix_session_id(pid: int) -> int:
         return -1
 
 
-def read_process_chain(pid: int, processes: Processes, said: str = "") -> ProcessChain:
+def read_process_chain(pid: int, processes: Processes, said: str = "", pin: str | None = None) -> ProcessChain:
     """Read a connected process and its ancestors from ``/proc``.
 
     :param said: the conversation ID or ``@handle`` that the process claims to act for, or ``""``.
+    :param pin: see :class:`ProcessChain`.
 
     The chain of a process in a container ends with the container's outermost process.
 
@@ -160,7 +164,7 @@ def read_process_chain(pid: int, processes: Processes, said: str = "") -> Proces
     else:
         ids = _identify_contained(chain, pidns, processes)
         chain = chain[: len(ids)]
-    return ProcessChain(chain, ids, tuple(Ancestry(list(chain), readable=True, complete=True).layers()), said)
+    return ProcessChain(chain, ids, tuple(Ancestry(list(chain), readable=True, complete=True).layers()), said, pin)
 
 
 def _identify_contained(chain: tuple[Process, ...], pidns: str, processes: Processes) -> tuple[ProcessId, ...]:
@@ -198,7 +202,7 @@ class Callers:
         *Errors*: :class:`NoSession` if there is none; :class:`Unattested` if that cannot be determined.
         """
         for process, process_id in zip(family.chain, family.ids, strict=True):
-            sessions = self._instances.run_by(process_id)
+            sessions = self._sessions(family, process_id)
             service = None if sessions else self._services.held_by(process_id)
             if (sessions or service) and not self.processes.runs(process_id):
                 raise Unattested(f"the session's process {process.pid} has exited")
@@ -213,6 +217,18 @@ class Callers:
                 )
         raise NoSession("none of its ancestor processes is registered")
 
+    def _sessions(self, family: ProcessChain, process: ProcessId) -> tuple[RegisteredSession, ...]:
+        """Return the sessions of one of the caller's processes that the call may be for, given the self file it names.
+
+        These are the sessions that joined with that file, or else those that pinned none.
+        """
+        sessions = self._instances.run_by(process)
+        pinned = tuple(session for session in sessions if session.pin == family.pin)
+        unpinned = tuple(session for session in sessions if not session.pin)
+        if family.pin is None:
+            return unpinned or sessions
+        return pinned or unpinned
+
     def _runs_several(self, family: ProcessChain, agent: Process) -> bool:
         """Check whether the caller's agent process runs several conversations, by its kind or by its own word."""
         environ, own_pid = environ_at_start(family.pid, self.processes.proc), family.ids[family.chain.index(agent)].pid
@@ -226,7 +242,7 @@ class Callers:
         try:
             owner = self.owner(family)
             if isinstance(owner, str):
-                at = next((at for at, process in enumerate(family.session) if self._instances.run_by(process)), None)
+                at = next((at for at, process in enumerate(family.session) if self._sessions(family, process)), None)
                 return None if at is None else self._pick(family, family.ids[at])
         except Unattested:
             return None
@@ -239,7 +255,7 @@ class Callers:
 
         *Errors*: Unattested.
         """
-        sessions = self._instances.run_by(process)
+        sessions = self._sessions(family, process)
         if not sessions:
             raise Unattested(f"the session of process {process.pid} has ended")
         if any(session.shared and session.harness for session in sessions):
@@ -476,7 +492,7 @@ class Authenticator:
         if process is None or not process.runs():
             raise Unattested("the calling process has exited or is not visible to the node")
         family: ProcessChain = process.family or read_process_chain(
-            process.pid, self.callers.processes, process.conversation
+            process.pid, self.callers.processes, process.conversation, process.pin
         )
         process.family = family
         return family

@@ -85,6 +85,8 @@ class SessionService:
             self._auth.check_container(caller)
             family = self._auth.family(caller)
             process, harness = self._auth.subject(family, request.pid, request.start)
+            is_own_shell = not harness and process in family.session
+            pin = (family.pin or "") if is_own_shell else ""
             must_name = is_shared(harness)  # unlike a program that only gives such a harness's name
             harness = harness if must_name else request.harness or harness
             named = self._auth.callers.conversation(family, process, harness) if is_shared(harness) else ""
@@ -93,7 +95,7 @@ class SessionService:
                 raise Unattested(f"{harness} did not set the conversation ID in the caller's environment")
             shared = shared or (not harness and family.said == f"@{request.handle}")  # a Python program's bus
             return self._recipients.instances.register(
-                harness, conversation, process, request.label, request.handle, cwd=request.cwd, shared=shared
+                harness, conversation, process, request.label, request.handle, cwd=request.cwd, shared=shared, pin=pin
             )
 
         self._router.view.changed()  # a join may have given up another handle

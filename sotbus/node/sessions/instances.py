@@ -32,7 +32,9 @@ REMEMBER_S = 90 * 86_400.0
 _PROGRAMS = "named programs"
 """The key under which programs are counted beside the conversations of each harness."""
 
-_COLUMNS = "uuid, fork, harness, native, own_label, handle, cwd, pid, start, pidns, boot, shared, ended, since, seen"
+_COLUMNS = (
+    "uuid, fork, harness, native, own_label, handle, cwd, pid, start, pidns, boot, shared, ended, since, seen, pin"
+)
 
 
 class Instances:
@@ -145,10 +147,11 @@ class Instances:
         *,
         cwd: str = "",
         shared: bool = False,
+        pin: str = "",
     ) -> RegisteredSession:
         """Add a session, or update a known one, and return it. The result's ``instance`` is the session ID.
 
-        Unless ``shared`` is true, any other conversation that the process ran before is marked as not running.
+        Unless ``shared`` is true, any other conversation that the process ran with this ``pin`` is parked.
 
         :param conversation: the ID that the agent program (``harness``) gave the conversation, or ``""`` if none.
         :param label: None keeps the current label, and ``""`` removes it.
@@ -156,7 +159,7 @@ class Instances:
         :param shared: whether the process also runs other conversations.
         """
         with self._mutex:
-            assigned = self._assign_uuid(harness, conversation, process, shared=shared)
+            assigned = self._assign_uuid(harness, conversation, process, shared=shared, pin=pin)
             own = (
                 known for known in self.run_by(process) if (known.instance.uuid, known.harness) == (assigned, harness)
             )
@@ -173,6 +176,7 @@ class Instances:
                 process=process,
                 shared=shared,
                 seen=now,
+                pin=pin,
             )
             self._save([session, *(replace(other, process=None) for other in self._displaced_by(session))])
             return session
@@ -319,17 +323,14 @@ class Instances:
     def _displaced_by(self, new: RegisteredSession) -> list[RegisteredSession]:
         """Return the sessions that stop running because their process now runs the session ``new``.
 
-        Normally these are all the process's other sessions. If the process runs several conversations at once, only the
-        same conversation under an earlier ID is replaced.
+        Normally these are all the process's other sessions with the same pin. If the process runs several conversations
+        at once, only the same conversation under an earlier ID is replaced.
         """
         running = self.run_by(new.process) if new.process else ()
-        return [
-            session
-            for session in running
-            if session.key != new.key and (not new.shared or session.conversation == new.conversation)
-        ]
+        others = [session for session in running if session.key != new.key and session.pin == new.pin]
+        return [session for session in others if not new.shared or session.conversation == new.conversation]
 
-    def _assign_uuid(self, harness: str, conversation: str, process: ProcessId, *, shared: bool) -> str:
+    def _assign_uuid(self, harness: str, conversation: str, process: ProcessId, *, shared: bool, pin: str) -> str:
         """Choose the UUID for a conversation.
 
         If the agent program's own ID, ``conversation``, is a UUID, use that. Otherwise reuse the UUID that was assigned
@@ -342,9 +343,8 @@ class Instances:
             if shared and not found:  # the ID that its hooks use without a node
                 found = conversation_uuid(harness, conversation)
         else:
-            same = (
-                session for session in self.run_by(process) if (session.harness, session.shared) == (harness, False)
-            )
+            unshared = (session for session in self.run_by(process) if not session.shared)
+            same = (session for session in unshared if session.harness == harness and session.pin == pin)
             found = next((session.instance.uuid for session in same), None)
         return found or str(uuid.uuid4())
 
@@ -442,11 +442,11 @@ def _to_row(session: RegisteredSession) -> tuple[object, ...]:
         session.handle,
         session.cwd,
     )
-    return (*named, *process, session.shared, session.ended, session.since, session.seen)
+    return (*named, *process, session.shared, session.ended, session.since, session.seen, session.pin)
 
 
 def _from_row(row: tuple[Any, ...]) -> RegisteredSession:
-    conversation, fork, harness, native, label, handle, cwd, *process, shared, ended, since, seen = row
+    conversation, fork, harness, native, label, handle, cwd, *process, shared, ended, since, seen, pin = row
     return RegisteredSession(
         Instance(conversation, fork),
         harness,
@@ -459,4 +459,5 @@ def _from_row(row: tuple[Any, ...]) -> RegisteredSession:
         shared=bool(shared),
         since=since,
         seen=seen,
+        pin=pin,
     )

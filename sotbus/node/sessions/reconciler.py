@@ -15,6 +15,7 @@ from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.session import record as records
 from sotbus.comm.session.mailboxes import list_mailboxes
 from sotbus.comm.session.record import Record, Records
+from sotbus.comm.session.session import find_pin
 from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.files import file_version
 from sotbus.label import clean
@@ -248,6 +249,7 @@ class Reconciler:
             shared=record.shared,
             since=record.since,
             seen=record.since,
+            pin=record.pin,
         )
         self._instances.restore(described, is_open=not record.ended)
         if record.given_name:
@@ -325,6 +327,7 @@ def _build_record(handle: str, entry: Entry, process: ProcessId, now_s: float) -
     record.harness = entry.harness
     record.pid, record.start, record.pidns, record.boot = process.pid, process.start, process.pidns, process.boot
     record.shared = entry.is_conversation
+    record.pin = find_pin(entry.slot, entry.host, entry.harness)
     record.conversation = entry.conversation
     record.handle = record.handles[entry.root] = handle
     record.since = now_s - (age_s(entry.joined) or 0)

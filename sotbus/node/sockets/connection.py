@@ -195,6 +195,9 @@ class Connection:
             named = frame.payload.get("conversation")
             if self.process is not None and isinstance(named, str):
                 self.process.conversation = named
+            pin = frame.payload.get("pin")
+            if self.process is not None and isinstance(pin, str):
+                self.process.pin = pin
             await self._send(frame.response(self._wire.hello_response(int(protocol))))
             self._wire.joined(self)
             return True

@@ -167,5 +167,9 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         "ALTER TABLE crossings ADD COLUMN name TEXT NOT NULL DEFAULT ''",
         "CREATE INDEX kept_replies_at ON kept_replies (at)",
     ),
+    (
+        # The self file that a terminal's or script's session has pinned.
+        "ALTER TABLE instances ADD COLUMN pin TEXT NOT NULL DEFAULT ''",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
