@@ -180,6 +180,8 @@ class MountHung(SotbusError):
 class InboxLockHeld(FilingFailed):
     """Timed out waiting for the inbox lock; nothing was appended."""
 
+    subcode = "inbox_locked"
+
 
 class InboxBusy(SotbusError):
     """Timed out waiting for a writer to release the inbox lock; nothing was read."""

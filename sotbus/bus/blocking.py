@@ -1,18 +1,16 @@
-"""The blocking work of a bus, run in its worker threads: sending, reading, following an inbox and staying live.
+"""The blocking work of a bus, run in its worker threads: reading, following an inbox and staying live.
 
 Each object has its own client, which only one thread uses at a time.
 """
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.bus.values import Message, Sent, parse_message
-from sotbus.comm.lock.gate import RECENT_S
+from sotbus.bus.values import Message, parse_message
 from sotbus.comm.mailbox import cursor, reader, shown_replies
 from sotbus.comm.mailbox.blocks import Signature, read_signature
 from sotbus.comm.mailbox.cursor import Cursor, Hint
@@ -22,102 +20,16 @@ from sotbus.comm.mailbox.withdrawals import Withdrawals
 from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.session import service_mark
 from sotbus.comm.session.mail import mailboxes, own_mailboxes, read_claim
-from sotbus.comm.session.outbox import Outbox, touch
-from sotbus.comm.session.relay import Relay
+from sotbus.comm.session.outbox import check_same_handle, touch
 from sotbus.comm.session.subagent_mail import child_mailboxes
-from sotbus.errors import FilingFailed, NotJoined, RegistryUnreadable, SotbusError
+from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.files import is_there
-from sotbus.wire import message
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.mail import Mailbox
-    from sotbus.comm.session.outbox import NoDaemonError
-
-
-class HandleSender:
-    """A sender of messages from one handle. It checks that it still owns the handle whenever the registry changes."""
-
-    def __init__(self, client: Client, handle: str) -> None:
-        self.client = client
-        self.handle = handle
-        self._registry = RegistryFile(client)
-        self._outbox: Outbox | None = None
-        self._clock = client.clock
-        self._for_node: dict[tuple[str, bool], NoDaemonError] = {}
-        self._asked_at = 0.0
-
-    def send(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None]:
-        """Append a message to the recipient's inbox, if this process is allowed to write there.
-
-        Return ``(sent, None)`` if the message was filed. Return ``(sent, alone)`` if nothing was written because a
-        node must append it. The caller then passes ``alone`` to :meth:`hand_over`, which uses it to build the error if
-        no node can be reached.
-
-        *Errors*: those of :meth:`Outbox.file_here`, and :class:`NotJoined`.
-        """
-        outbox = self._verified()
-        now = self._clock()
-        self.client.clock = lambda: now  # give the stored line and the result the same timestamp
-        try:
-            alone = outbox.file_here(to, text, broadcast=broadcast)
-        except OSError as error:  # raised before the append, which converts its own errors
-            raise FilingFailed(f"the append failed: {error.strerror or error}") from error
-        if alone is not None and Relay.chosen(self.client, to, outbox.agents):  # the kept connection is to the node
-            outbox.hand_over(to, text, alone, broadcast=broadcast)
-            alone = None
-        if alone is not None:
-            if time.monotonic() >= self._asked_at + RECENT_S:
-                self._for_node, self._asked_at = {}, time.monotonic()
-            self._for_node[to, broadcast] = alone
-        return Sent(to, message.stamp(now)), alone
-
-    def recent(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None] | None:
-        """Return the result that :meth:`send` would give, if this process is known to be unable to append the message.
-
-        That is known if, within the last ``RECENT_S`` seconds, :meth:`send` found that a node must append mail for
-        ``to``. If it is not known, return None. This method sends nothing and reads no file, so it needs no worker
-        thread.
-        """
-        alone = self._for_node.get((to, broadcast))
-        if alone is None or time.monotonic() >= self._asked_at + RECENT_S:
-            return None
-        message.check_text(text, self.client.settings.max_text_bytes)
-        return Sent(to, message.stamp(self._clock())), alone
-
-    def hand_over(self, to: str, text: str, alone: NoDaemonError, *, broadcast: bool = False) -> None:
-        """Ask a node, over a new connection, to append a message that this process may not append to the inbox itself.
-
-        See :meth:`Outbox.hand_over`.
-
-        :param alone: builds the error to raise if no node can be reached. It comes from :meth:`send`.
-        """
-        self._verified().hand_over(to, text, alone, broadcast=broadcast)
-
-    def others(self, text: str) -> list[str]:
-        """Validate a broadcast's text and return every other handle. *Errors*: as :meth:`send`."""
-        message.check_text(text, self.client.settings.max_text_bytes)
-        return [to for to in self._verified().agents if to != self.handle]
-
-    def _verified(self) -> Outbox:
-        """Return the :class:`Outbox` that sends this session's messages, rebuilt if the registry has changed.
-
-        *Errors*: :class:`NotJoined` if the session no longer has this sender's handle.
-        """
-        if self._registry.changed() or self._outbox is None:
-            self._outbox = None
-            outbox = Outbox(self.client)
-            check_same_handle(outbox.sender.handle, self.handle)
-            self._outbox = outbox
-        return self._outbox
-
-
-def check_same_handle(now: str, handle: str) -> None:
-    """Raise :class:`NotJoined` if the session's current handle, ``now``, is no longer ``handle``."""
-    if now != handle:
-        raise NotJoined(f"this session's handle changed from @{handle} to @{now}", hint="open the bus again")
 
 
 def keep_live(client: Client, handle: str) -> None:

@@ -24,7 +24,6 @@ import trio
 
 from sotbus.bus.asks import Ask, Asks
 from sotbus.bus.blocking import (
-    HandleSender,
     MailboxReader,
     mark_shown,
     pass_over_returned,
@@ -32,7 +31,9 @@ from sotbus.bus.blocking import (
     warn_if_outranked,
 )
 from sotbus.bus.mail import Mail
+from sotbus.bus.mailer import Mailer, may_be_plain
 from sotbus.bus.program import client_maker, not_joined
+from sotbus.bus.refusals import classify
 from sotbus.bus.server import Server, is_served_here
 from sotbus.bus.service import Service, check_arguments
 from sotbus.bus.service_reader import ServiceReader
@@ -47,12 +48,14 @@ from sotbus.bus.values import (
     Sent,
     make_agent,
     make_outcome,
+    make_sent,
     parse_message,
 )
 from sotbus.client.connection import is_stopping
 from sotbus.client.fan_out import gather_replies, send_copies
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.client.waiting import POLL_S, SHORTEST_WAIT_S, Answer, Awaited, is_renewable, no_reply_note
+from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session import join as membership
 from sotbus.comm.session import register
 from sotbus.comm.session.anonymous import default_name
@@ -62,13 +65,14 @@ from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
 from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.record import own_record_path
 from sotbus.comm.session.selection import select
-from sotbus.errors import BadRequest, FolderError, MountHung, NeedsNode, NotJoined, SotbusError
+from sotbus.errors import BadRequest, FolderError, MountHung, NeedsNode, NotJoined, Refused, SotbusError
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.fan_out import SendManyRequest
 from sotbus.wire.message import check_text, stamp, to_valid_unicode, wrong_type
-from sotbus.wire.operations import AckRequest, FileRequest, MessageRequest, SendRequest, TrackRequest
+from sotbus.wire.operations import AckRequest, MessageRequest, SendRequest, TrackRequest
+from sotbus.wire.subcodes import NO_WAY_BACK
 from sotbus.wire.topics import read_topic
 
 if TYPE_CHECKING:
@@ -279,10 +283,10 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
 class Bus(Replier):
     """An open bus, returned by :func:`open_bus`. ``handle`` is this program's handle, without the ``@``.
 
-    An anonymous bus has the handle ``""``, and sends everything through the node. It gets replies only from :meth:`ask`
-    and :meth:`gather`. The methods that need a mailbox or a handle raise NotJoined.
+    An anonymous bus has the handle ``""``. It gets replies only from :meth:`ask` and :meth:`gather`. The methods that
+    need a mailbox or a handle raise NotJoined.
 
-    Any task in the trio run may use it. Direct sends are serialised, and so are reads. Sends through the node run
+    Any task in the trio run may use it. Plain mail is serialised, and so are reads. Sends through the node run
     concurrently, over one connection that stays open until the bus is closed.
 
     *Errors* of every method: RuntimeError outside of a trio task; TypeError for an argument of the wrong type;
@@ -302,7 +306,7 @@ class Bus(Replier):
         settings = sending.settings
         self.handle = handle
         self._script = script  # an anonymous bus's name, which is the ``sender`` of each of its requests
-        self._sender = HandleSender(sending, handle)
+        self._mailer = Mailer(sending, handle)
         self._boxes = boxes
         self._reading = reading
         self._update_presence = partial(update_presence, keeping, handle, partial(is_served_here, keeping, handle))
@@ -363,32 +367,14 @@ class Bus(Replier):
         may then have been filed. A send to an address waits up to 20 s for the node.
         """
         self._check_open()
-        _check_texts(to=to, text=text)
-        has_options = quiet or (id, key, expires_s, expect_s) != (None, None, None, None)
-        if has_options or not (to.startswith("@") and self.handle):
-            return await self._send(_request(to, text, id, key, expires_s, quiet, expect_s), hold)
-        try:
-            return await self._file(to[1:], text)
-        finally:
-            self._used.set()
-
-    async def _file(self, to: str, text: str, *, broadcast: bool = False) -> Sent:
-        """Append a message to a handle's inbox: directly if this process may, otherwise through the node."""
-        found = self._sender.recent(to, text, broadcast=broadcast)
-        if found is None:
-            found = await self._send_worker.run(partial(self._sender.send, to, text, broadcast=broadcast))
-        receipt, alone = found
-        if alone is not None:
-            hand_over = partial(self._sender.hand_over, to, text, alone, broadcast=broadcast)
-            await self._kept.call(FileRequest(self.handle, to, text, broadcast), hand_over)
-        return receipt
+        return await self._send(_request(to, text, id, key, expires_s, quiet, expect_s), hold)
 
     async def _send(self, request: SendRequest, hold: bool) -> Sent:
         ts = stamp(self._reading.clock())
         sent = await self._submit(request, hold)
         if request.expect_s and (note := no_reply_note(sent)):
             self._reading.notify(note)
-        return Sent(sent.to.address, ts, sent.outcome, sent.id)
+        return make_sent(sent, ts)
 
     async def _submit(self, request: SendRequest, hold: bool) -> SendResult:
         if not isinstance(hold, bool):
@@ -396,8 +382,27 @@ class Bus(Replier):
         request.hold = hold
         request.sender = self._script
         check_text(request.text, self._reading.settings.max_text_bytes)
-        self._used.set()
-        return await self._kept.call(request)
+        try:
+            return await self._pass_on(request)
+        except Refused as error:
+            classify(error, request)
+            raise
+        finally:
+            self._used.set()
+
+    async def _pass_on(self, request: SendRequest) -> SendResult:
+        """Do as :meth:`Mailer.send`. While that would only call the node, use the open connection and no thread."""
+        if not may_be_plain(request):
+            return await self._kept.call(request)
+        send = partial(self._mailer.send, request)
+        if self._mailer.prefers_node:
+            try:
+                return await self._kept.call(request, send)
+            except Refused as error:
+                self._mailer.prefers_node = False
+                if not error.unattested:
+                    raise
+        return await self._send_worker.run(send)
 
     async def ask(
         self,
@@ -588,7 +593,9 @@ class Bus(Replier):
         return SendManyRequest(options.replace(hold=hold, sender=self._script).payload(), topic, node, colleagues)
 
     async def reply(self, message: Message, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
-        """Reply to the session that sent a message, or to the sender's handle if the message has no ID.
+        """Reply to the session that sent a message, or else send to its handle.
+
+        The handle is used if the message has no ID, or if no node can carry a reply by ID, as on a compute node.
 
         :param expect_s: as for :meth:`send`.
         :param hold: as for :meth:`send`.
@@ -602,7 +609,13 @@ class Bus(Replier):
             return await self.send(f"@{message.sender}", text, expect_s=expect_s)
         _check_texts(text=text)
         request = SendRequest("", text, re=message.id, expect_s=_whole_seconds("expect_s", expect_s))
-        sent = await self._send(request, hold)
+        try:
+            sent = await self._send(request, hold)
+        except (NeedsNode, Refused) as error:
+            has_no_way = isinstance(error, NeedsNode) or error.unattested or error.subcode == NO_WAY_BACK
+            if not (has_no_way and is_handle(message.sender)):
+                raise
+            sent = await self.send(f"@{message.sender}", text, expect_s=expect_s)
         self._unreplied.discard(message.id)
         return sent
 
@@ -674,7 +687,7 @@ class Bus(Replier):
         return Recipient(found.kind, found.address, found.live)
 
     async def broadcast(self, text: str) -> Filings:
-        """Send a copy of a message to every other handle.
+        """Send a copy of a message to every other handle, as plain mail.
 
         Return each recipient's handle, paired with None on success or with the error that its copy failed with.
 
@@ -683,11 +696,16 @@ class Bus(Replier):
         """
         self._check_joined()
         _check_texts(text=text)
+        check_text(text, self._reading.settings.max_text_bytes)
+
+        def send_copy(to: str) -> None:
+            self._mailer.outbox().send(to, text, broadcast=True)
+
         filings: Filings = []
         try:
-            for to in await self._send_worker.run(partial(self._sender.others, text)):
+            for to in (await self._send_worker.run(self._mailer.outbox)).others():
                 try:
-                    await self._file(to, text, broadcast=True)
+                    await self._send_worker.run(partial(send_copy, to))
                 except SotbusError as error:
                     filings.append((to, error))
                 else:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 from contextlib import closing
 
+from sotbus.bus.mailer import Mailer
 from sotbus.bus.program import client_maker
-from sotbus.bus.values import Sent
-from sotbus.comm.session.anonymous import AnonymousOutbox, handle_for
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.errors import NeedsNode
+from sotbus.bus.refusals import classify
+from sotbus.bus.values import Sent, make_sent
+from sotbus.comm.session.anonymous import handle_for
+from sotbus.errors import NeedsNode, Refused
 from sotbus.label import SCRIPT, clean_script_name
-from sotbus.plugin.own_node import own_node_name
 from sotbus.wire.message import check_text, stamp, wrong_type
 from sotbus.wire.operations import SendRequest
 
@@ -46,15 +46,14 @@ def send(
     client.session.check_named()
     check_text(text, client.settings.max_text_bytes)
     ts = stamp(client.clock())
-    if to.startswith("@") and key is None:
-        client.ensure()
-        with closing(client.writer_gate):
-            AnonymousOutbox(client, label, own_node_name(client), quiet=quiet).send(to[1:], text)
-        return Sent(to[1:], ts)
+    request = SendRequest(to, text, key=key, quiet=quiet, sender=label, hold=hold)
     try:
-        sent = make_node_client(client).call(SendRequest(to, text, key=key, quiet=quiet, sender=label, hold=hold))
+        with closing(client.writer_gate):
+            return make_sent(Mailer(client).send(request), ts)
+    except Refused as error:
+        classify(error, request)
+        raise
     except NeedsNode as error:
         if handle := handle_for(to, client.entries()):
             error.hint = f"without a node, send to '@{handle}' and pass no key; otherwise {error.hint}"
         raise
-    return Sent(sent.to.address, ts, sent.outcome, sent.id)

@@ -14,15 +14,16 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.wire.fan_out import CopyResult
+    from sotbus.wire.sending import SendResult
 
 
 @dataclass(frozen=True)
 class Sent:
     """The result of a send: the message is on disk in the mailbox of ``to``, with the timestamp ``ts`` (UTC).
 
-    ``to`` is a handle, or the recipient's canonical address for a send to an address. In that case ``outcome`` is
-    ``delivered``, or ``queued`` if the recipient will read it later, and ``id`` is the message ID. It is ``held`` if
-    the message is only on this node's disk so far, because the recipient's node is unreachable.
+    For ``@handle``, ``to`` is the handle and ``outcome`` is ``filed``. For an address, ``to`` is its canonical form,
+    and ``outcome`` is ``delivered``, or ``queued`` if the recipient will read it later. It is ``held`` if the message
+    is only on this node's disk so far, because the recipient's node is unreachable. Plain mail has no ``id``.
     """
 
     to: str
@@ -252,11 +253,18 @@ def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> di
     return found | ({"expired": True} if message.is_expired(dict(mail.raw), now) else {})
 
 
+def make_sent(sent: SendResult, ts: str) -> Sent:
+    """Convert the result of a message that was sent at the timestamp ``ts``."""
+    if sent.to.address.startswith("@"):
+        return Sent(sent.to.address[1:], ts, id=sent.id)
+    return Sent(sent.to.address, ts, sent.outcome, sent.id)
+
+
 def make_outcome(copy: CopyResult, ts: str) -> Outcome:
     """Convert the node's result for one copy of a message that was sent at the timestamp ``ts``."""
     if copy.sent is None:
         return Outcome(copy.to, error=copy.refusal(), roams=copy.roams)
-    return Outcome(copy.to, Sent(copy.sent.to.address, ts, copy.sent.outcome, copy.sent.id))
+    return Outcome(copy.to, make_sent(copy.sent, ts))
 
 
 def make_agent(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:

@@ -1,7 +1,6 @@
 """``sotbus send`` and ``sotbus reply``. They print exactly one result line per recipient, even if interrupted.
 
-For a plain send to a handle, this process appends to the inbox itself and avoids slow imports
-(docs/adr/0002-cold-start.md). Every other message goes through the node.
+This module avoids slow imports (docs/adr/0002-cold-start.md).
 """
 
 from __future__ import annotations
@@ -11,11 +10,22 @@ import os
 import sys
 import time
 
+from sotbus.bus.mailer import Mailer, may_be_plain
 from sotbus.cli import context, output
 from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.comm.registry.handles import is_handle
-from sotbus.errors import EX_FAILED, FILE_HINT, BadRequest, NeedsNode, NotHere, Refused, RegistryUnreadable, SotbusError
+from sotbus.errors import (
+    EX_FAILED,
+    EX_TRY_AGAIN,
+    FILE_HINT,
+    BadRequest,
+    NeedsNode,
+    NotHere,
+    Refused,
+    RegistryUnreadable,
+    SotbusError,
+)
 from sotbus.text import UndecodableTextError, decode_text, quoted
 from sotbus.wire import message
 
@@ -24,7 +34,6 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Sequence
 
-    from sotbus.comm.registry.entry import Entry
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.outbox import Outbox
     from sotbus.wire.sending import RecipientNote, SendRequest, SendResult
@@ -62,49 +71,76 @@ def run_send(given: Namespace) -> int:
     """
     with Results(given) as results:
         client = open_client()
-        if given.subcommand == "reply" or not given.broadcast:
-            choose_sender(client, given)
-        if len(given.targets) > 1:
-            _check_recipients(client, given)
-        text = read_text(client, given)
-        outbox: Outbox | None = None
-        notes: list[str] = []
-        appended: list[str] = []
-
-        def send(to: str) -> str:
-            nonlocal outbox
-            if not _is_direct(given, to):
-                return _through_node(client, given, to, text, notes)
-            outbox = outbox or _open_outbox(client, given)
-            line = _append(outbox, given, to, text)
-            appended.append(to[1:])
-            return line
-
-        if _is_direct(given, given.targets[0]):
-            # before attempt(), so that an interrupt still means "nothing was sent"
-            outbox = _open_outbox(client, given)
-        if outbox and given.broadcast:
-            _broadcast(outbox, results, send, as_json=given.json)
-            if not given.script and wants_state(client, given):
-                output.err(BROADCAST_NOTE)
+        mailer = Mailer(client)
+        if given.script or _is_broadcast(given):
+            _send_as_sot_comm(client, mailer, given, results)
         else:
-            results.attempt(given.targets, send)
-        if outbox and _takes_notes(given):
-            notes += _handle_notes(outbox, appended, only_unwakeable=not wants_state(client, given))
-        for note in notes:
-            output.err(output.shown(f"note: {note}"))
-        if given.expect and results.filed and not given.json:
-            from sotbus.comm.session import advice
-
-            output.err(f"note: {advice.for_answer(client, is_subagent=bool(given.child))}")
-        if outbox and given.sender is None:
-            from sotbus.comm.session.outbox import touch
-
-            touch(client, outbox.sender.handle, outbox.agents)
+            _send_to_each(client, mailer, given, results)
+        mailer.touch()
     return results.status
 
 
 run_reply = run_send
+
+
+def _send_to_each(client: Client, mailer: Mailer, given: Namespace, results: Results) -> None:
+    choose_sender(client, given)
+    if len(given.targets) > 1:
+        _check_recipients(client, given)
+    text = read_text(client, given)
+    filed: list[SendResult] = []
+
+    def send(to: str) -> str:
+        sent = _send_to(client, mailer, given, to, text)
+        filed.append(sent)
+        if given.json:
+            shown = {name: value for name, value in sent.items() if name != "recipient"}
+            return json.dumps(shown | {"id": sent.id or None})
+        if _is_for_handle(given, to):
+            return _format_filed(to, is_here=not sent.forwarded)
+        return format_result(sent)
+
+    results.attempt(given.targets, send)
+    for sent in filed:
+        for note in _list_notes(client, given, sent):
+            output.err(output.shown(f"note: {note}"))
+    if given.expect and filed and not given.json:
+        from sotbus.comm.session import advice
+
+        output.err(f"note: {advice.for_answer(client, is_subagent=bool(given.child))}")
+
+
+def _send_as_sot_comm(client: Client, mailer: Mailer, given: Namespace, results: Results) -> None:
+    """Send the plain mail of ``sotbus comm send`` or ``--broadcast``, exactly as sot-comm specifies."""
+    text = read_text(client, given)
+    try:
+        outbox = mailer.outbox()  # before attempt(), so that an interrupt still means "nothing was sent"
+    except SotbusError as error:
+        if given.broadcast and isinstance(error.__cause__, RegistryUnreadable):
+            raise RegistryUnreadable(f"the registry could not be read; {NOTHING_SENT}", hint=error.hint) from error
+        raise
+
+    def send(to: str) -> str:
+        try:
+            is_here = outbox.send(to[1:], text, broadcast=given.broadcast, message_id=given.id)
+        except SotbusError as error:
+            if isinstance(error, NeedsNode):
+                error.hint = error.hint or "run 'sotbus serve' to start the node and send again, or omit --id"
+            elif error.code == NotHere.code and not given.broadcast:
+                error.hint = error.hint or _suggest_handles(client, to[1:])
+            raise
+        if given.json:
+            return json.dumps(
+                {"id": None, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}}
+            )
+        return _format_filed(to, is_here=is_here)
+
+    if not given.broadcast:
+        results.attempt(given.targets, send)
+        return
+    _broadcast(outbox, results, send, as_json=given.json)
+    if not given.script and wants_state(client, given):
+        output.err(BROADCAST_NOTE)
 
 
 def choose_sender(client: Client, given: Namespace) -> None:
@@ -118,9 +154,8 @@ def choose_sender(client: Client, given: Namespace) -> None:
     client.session.check_named()
 
 
-def _takes_notes(given: Namespace) -> bool:
-    """Return whether the output may have notes about the recipient."""
-    return not (given.script or getattr(given, "broadcast", False))
+def _is_broadcast(given: Namespace) -> bool:
+    return getattr(given, "broadcast", False)
 
 
 def wants_state(client: Client, given: Namespace) -> bool:
@@ -131,32 +166,6 @@ def wants_state(client: Client, given: Namespace) -> bool:
     return not given.json and (os.isatty(2) or (given.sender is None and bool(client.session.harness)))
 
 
-def _handle_notes(outbox: Outbox, handles: list[str], *, only_unwakeable: bool) -> list[str]:
-    """Describe the holders of those handles that are in this comm folder, except for the sender's own."""
-    from sotbus.comm.registry.entry import Entry
-
-    notes = []
-    for handle in handles:
-        entry = Entry.find(outbox.agents, handle)
-        if entry is None or handle == outbox.sender.handle:
-            continue
-        if entry.harness or entry.is_service or not only_unwakeable:
-            notes.append(_handle_note(outbox.client, handle, entry, only_unwakeable=only_unwakeable))
-    return list(filter(None, notes))
-
-
-def _handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: bool) -> str:
-    """Describe the holder of a handle: in the node's words if it is an agent, and otherwise by the comm folder."""
-    if entry.harness and not only_unwakeable:
-        from sotbus.comm.session.node_note import ask_node
-
-        if found := ask_node(client, entry.host, entry.instance, f"@{handle}"):
-            return found.note
-    from sotbus.comm.session.recipient_note import handle_note
-
-    return handle_note(client, handle, entry, only_unwakeable=only_unwakeable)
-
-
 def _is_for_handle(given: Namespace, to: str) -> bool:
     """Return whether this is ``sotbus send`` to an ``@handle``, or a broadcast to all handles.
 
@@ -165,84 +174,52 @@ def _is_for_handle(given: Namespace, to: str) -> bool:
     return given.subcommand == "send" and (given.broadcast or to.startswith("@"))
 
 
-def _is_direct(given: Namespace, to: str) -> bool:
-    """Return whether this process can write the message to the recipient's inbox without the node.
-
-    That requires a handle as the recipient, and no option that only the node implements. A session's ``--quiet`` is
-    such an option, because its message then gets an ID and an attested sender. So is a script's ``--id``, because the
-    node drops the origin of a message that an outbox hands to it.
-    """
-    needs_node = given.quiet if given.sender is None else given.id is not None
-    needs_node |= {given.key, given.child, given.expires, given.expect} != {None}
-    return _is_for_handle(given, to) and not needs_node
-
-
-def _open_outbox(client: Client, given: Namespace) -> Outbox:
-    from sotbus.comm.session.outbox import Outbox
-
-    client.ensure()
-    if given.sender is not None:
-        from sotbus.comm.session.anonymous import AnonymousOutbox
-        from sotbus.plugin.own_node import own_node_name
-
-        return AnonymousOutbox(client, given.sender, own_node_name(client), quiet=given.quiet)
+def _send_to(client: Client, mailer: Mailer, given: Namespace, to: str, text: str) -> SendResult:
+    """Send one message, anonymously if the caller is in no session. *Errors*: as :func:`send_request`."""
     try:
-        return Outbox(client)
-    except SotbusError as error:
-        if given.broadcast and isinstance(error.__cause__, RegistryUnreadable):
-            raise RegistryUnreadable(f"the registry could not be read; {NOTHING_SENT}", hint=error.hint) from error
-        raise
-
-
-def _append(outbox: Outbox, given: Namespace, to: str, text: str) -> str:
-    try:
-        here = outbox.send(to[1:], text, message_id=given.id, broadcast=given.broadcast)
-    except SotbusError as error:
-        if isinstance(error, NeedsNode):
-            error.hint = error.hint or "run 'sotbus serve' to start the node and send again, or omit --id"
-        elif error.code == NotHere.code and not given.broadcast:
-            error.hint = error.hint or _describe_former(outbox.client, given, to) or _suggest_handles(to[1:], outbox)
-        raise
-    if to[1:] == outbox.sender.handle:
-        _note_own_handle(given, to)
-    if given.json:
-        return json.dumps(
-            {"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}}
-        )
-    return f"  filed -> {to}" if here else f"filed -> {to}"
-
-
-def _note_own_handle(given: Namespace, to: str) -> None:
-    if not given.script:
-        output.err(f"note: mail to your own {to} does not count as unread, and wakes nobody; send to {to[1:]} instead")
-
-
-def _through_node(client: Client, given: Namespace, to: str, text: str, notes: list[str]) -> str:
-    """Send through the node and return the result line. Add the recipient's state to ``notes``, if it was asked for."""
-    try:
-        sent = send_request(client, given, to, text)
+        return send_request(client, given, to, text, mailer=mailer)
     except NeedsNode as error:
-        error.hint = _hint_without_node(client, given, to, error.hint)
+        if given.id is not None or not may_be_plain(build_request(given, to, text)):
+            error.hint = _hint_without_node(client, given, to, error.hint)
         raise
     except Refused as error:
-        if not error.no_session or given.subcommand != "send" or given.child or given.expect or to[:1] == "@":
+        if not error.no_session or given.subcommand != "send" or given.child or given.expect:
             raise
-        sent = _send_as_script(client, given, to, text)
-    if to.startswith("@") and given.sender is None and not given.child and to[1:] == _own_handle(client):
-        _note_own_handle(given, to)
-    elif sent.recipient is not None:
+    return _send_as_script(client, given, to, text)
+
+
+def _list_notes(client: Client, given: Namespace, sent: SendResult) -> list[str]:
+    """Return what the sender should know about a message that was sent."""
+    notes = []
+    if sent.unreachable and not given.json:
+        notes.append(f"{', '.join(sent.unreachable)} could not be asked, and may also have this ID")
+    if sent.recipient is not None:
         notes.append(sent.recipient.note)
+    elif not sent.id:
+        notes.append(_describe_holder(client, sent.to.address[1:], only_unwakeable=not wants_state(client, given)))
     if given.expect and sent.no_reply:
         from sotbus.client.waiting import no_reply_note
 
         notes.append(no_reply_note(sent))
-    if given.json:
-        return json.dumps({name: value for name, value in sent.items() if name != "recipient"})
-    if _is_for_handle(given, to):
-        return f"filed -> {to}"
-    if sent.unreachable:
-        output.err(output.shown(f"note: {', '.join(sent.unreachable)} could not be asked, and may also have this ID"))
-    return format_result(sent)
+    return list(filter(None, notes))
+
+
+def _describe_holder(client: Client, handle: str, *, only_unwakeable: bool) -> str:
+    """Describe the recipient of plain mail by the comm folder, or return ``""``. This never raises."""
+    try:
+        entry = client.registry.find(handle)
+        if entry is None or (only_unwakeable and not (entry.harness or entry.is_service)):
+            return ""
+        from sotbus.comm.session.recipient_note import handle_note
+
+        return handle_note(client, handle, entry, only_unwakeable=only_unwakeable)
+    except (SotbusError, OSError):
+        return ""  # the message is filed
+
+
+def _format_filed(to: str, *, is_here: bool) -> str:
+    """Return the result line for a handle, which is indented if this box's folder took the message (sot-comm v1)."""
+    return f"  filed -> {to}" if is_here else f"filed -> {to}"
 
 
 def format_result(sent: SendResult) -> str:
@@ -298,38 +275,43 @@ def build_request(given: Namespace, to: str, text: str, sender: str | None = Non
         quiet=given.quiet,
         sender=sender or given.sender,
         expect_s=given.expect or 0,
-        describe=_takes_notes(given),
+        describe=True,
         hold=not given.no_hold,
         wait_s=wait_s,
     )
 
 
 def send_request(
-    client: Client, given: Namespace, to: str, text: str, sender: str | None = None, *, wait_s: float = 0
+    client: Client,
+    given: Namespace,
+    to: str,
+    text: str,
+    sender: str | None = None,
+    *,
+    wait_s: float = 0,
+    mailer: Mailer | None = None,
 ) -> SendResult:
-    """Ask the node to send a message or a reply, and return the node's result.
+    """Send a message or a reply with :meth:`Mailer.send`, and return its result.
 
     :param sender: send anonymously under this name, as with ``--from``.
     :param wait_s: how long the caller will wait for the reply, in seconds.
 
     *Errors*: SotbusError. Nothing was sent, unless the error's ``outcome_unknown`` is set.
     """
-    from sotbus.comm.session.autostart import make_node_client
-
     request = build_request(given, to, text, sender, wait_s=wait_s)
     try:
         if given.subcommand == "reply":
             from sotbus.cli.message_ids import whole_id
 
             request = request.replace(to="", re=whole_id(client, to))
-        sent = make_node_client(client).call(request)
-    except Refused as error:
+        sent = (mailer or Mailer(client)).send(request)
+    except SotbusError as error:
         from sotbus.cli import hints
-        from sotbus.comm.session.relay import explain
 
         if error.code == "not_found" and "@" not in to:
             error.hint = hints.find(given.subcommand, [to], hints.UNKNOWN_NAMES) or error.hint
-        explain(client, to, error)
+        elif error.code == NotHere.code:
+            error.hint = error.hint or _suggest_handles(client, to[1:])
         raise
     if sent.recipient is not None and not (is_out_of_reach(sent.recipient) or wants_state(client, given)):
         del sent["recipient"]
@@ -360,18 +342,11 @@ def _check_recipients(client: Client, given: Namespace) -> None:
             raise Refused(f"{found.detail}, so nothing was sent to any recipient", found.error, hint=hint)
 
 
-def _describe_former(client: Client, given: Namespace, to: str) -> str:
-    """Ask a running node whose an unknown handle was. Return ``""`` if it cannot say."""
-    from sotbus.cli.named_mail import ask_for_bearers
-
-    return "" if given.script else ask_for_bearers(client, to[1:]).hint
-
-
-def _suggest_handles(to: str, outbox: Outbox) -> str:
+def _suggest_handles(client: Client, to: str) -> str:
     """Return the hint for an unknown handle, suggesting similar handles if there are any."""
     from difflib import get_close_matches
 
-    close = get_close_matches(to, outbox.agents, n=3)
+    close = get_close_matches(to, client.entries(), n=3)
     if not close:
         return "run 'sotbus list' to list handles"
     return f"did you mean {' or '.join(f'@{name}' for name in close)}? Run 'sotbus list' to list handles"
@@ -551,10 +526,16 @@ class Results:
             error = SotbusError(f"{output.describe_os_error(error)}; {NOTHING_SENT}")
         error = sandbox.explained(error, cause, is_script=self._given.script)
         with watchdog:
-            status = EX_FAILED if _is_direct(self._given, self._open[0]) else error.exit_status
+            status = self._exit_status(self._open[0], error)
             self.status = max(self.status, status)
             self._print_failure(self._next(), error)
         return status
+
+    def _exit_status(self, to: str, error: SotbusError) -> int:
+        """Return the exit status of a failure. For a handle it is sot-comm's 1, unless the node says to retry."""
+        is_sot_comm = self._given.script or _is_broadcast(self._given)
+        may_retry = error.exit_status == EX_TRY_AGAIN and not is_sot_comm
+        return EX_FAILED if _is_for_handle(self._given, to) and not may_retry else error.exit_status
 
     def add_failure(self, to: str, error: SotbusError) -> None:
         """Print a failure for one of the recipients or boxes that ``--all`` or ``--topic`` stands for."""
@@ -579,7 +560,7 @@ class Results:
         """
         if self._given.id is not None or self._given.key is not None:
             return "it is safe to run the same command again: the message is filed only once"
-        if getattr(self._given, "broadcast", False) or self._given.subcommand == "human":
+        if _is_broadcast(self._given) or self._given.subcommand == "human":
             return ""
         return "sending again may file a second copy; to make a retry safe, pass --key KEY on the first attempt"
 

@@ -7,20 +7,18 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.blocking import pass_over
+from sotbus.bus.mailer import Mailer
 from sotbus.client.fan_out import no_recipient, send_copies_blocking
 from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.record import load_own_record
-from sotbus.comm.session.relay import Relay, explain
 from sotbus.comm.session.topics import set_topics
-from sotbus.errors import BadRequest, Refused
-from sotbus.machine import system
+from sotbus.errors import BadRequest
 from sotbus.mcp import mail
 from sotbus.wire.fan_out import CopyResult, SendManyRequest
 from sotbus.wire.message import check_text
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest, TrackRequest
-from sotbus.wire.results import Addressed, SendResult
+from sotbus.wire.results import SendResult
 from sotbus.wire.surface import FLAG, OPERATIONS, SENT, Argument, json_schema
 
 if TYPE_CHECKING:
@@ -70,18 +68,10 @@ class Call:
     def send(self) -> SendResult:
         """Send the message in the call's arguments. *Errors*: SotbusError."""
         check_text(self.given["text"], self.client.settings.max_text_bytes)  # the node would accept an empty reply
-        to = self.given.get("to", "")
-        is_plain = not self.wait_s and self.given.keys() == {"to", "text"} and to.startswith("@")
-        if is_plain and (not system.may_run_node() or Relay.chosen(self.client, to[1:], self.client.entries())):
-            outbox = Outbox(self.client)
-            outbox.send(to[1:], self.given["text"])
-            touch(self.client, outbox.sender.handle)
-            return SendResult(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
-        try:
-            return self.node.call(self._request())
-        except Refused as error:
-            explain(self.client, to, error)
-            raise
+        mailer = Mailer(self.client, registers=True)
+        sent = mailer.send(self._request())
+        mailer.touch()
+        return sent
 
     def send_to_many(self, topic: str | None) -> dict[str, Any]:
         """Send the message to a topic, or with None to all agents. *Errors*: SotbusError, also if nobody is found."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 import trio
 
-from sotbus.address import Address, AtHandle, Name, Subagent
+from sotbus.address import Address, Name, Subagent
 from sotbus.errors import MountHung
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import USER, clean, shown
@@ -208,10 +208,10 @@ class Sender(NamedTuple):
     def name_for(self, to: ResolvedTarget) -> str:
         """Return the ``from`` field of this sender's message to a recipient. That is usually :attr:`name`.
 
-        Readers do not count a line whose ``from`` equals its ``to``. That is right only for mail from a handle to the
-        same ``@handle``, so other mail to a mailbox of the handle's name shows the sender's address instead.
+        Readers do not count a line whose ``from`` equals its ``to``. Mail to oneself must wake, so it shows the
+        sender's address instead. Plain mail stays as sot-comm specifies.
         """
-        if self.handle != to.mailbox or self.kind == CLAIMED or isinstance(to.address, AtHandle):
+        if self.handle != to.mailbox or self.kind == CLAIMED:
             return self.name
         return shown(self.label, str(Address(self.recipient, self.node)))
 
@@ -347,6 +347,8 @@ class Dispatch(NamedTuple):
         more: dict[str, Any] = {"waits": self.waits} if self.waits else {}
         if unreachable:
             more["unreachable"] = list(unreachable)
+        if self.address.startswith("@") and self.node != HERE:
+            more["forwarded"] = True
         outcome = HELD if self.is_held else "queued" if self.waits else "delivered"
         return SendResult(outcome=outcome, id=self.message_id, to=to, **more)
 

@@ -52,7 +52,8 @@ class RecipientNote(Result):
 class SendResult(Result):
     """The result of a send. ``no_reply`` says why no reply can return, if that is certain.
 
-    ``notified`` tells another node of the same user that the filing node notifies the person.
+    ``notified`` tells another node of the same user that the filing node notifies the person. ``forwarded`` is
+    true if mail for an ``@handle`` was left to another box or daemon.
     """
 
     outcome: str
@@ -63,6 +64,7 @@ class SendResult(Result):
     recipient: RecipientNote | None = None
     no_reply: str = ""
     notified: bool = False
+    forwarded: bool = False
 
 
 class SendRequest(Request[SendResult], op="send", is_mail=True):

@@ -122,8 +122,8 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
         without=("sotbus.comm.registry.registry", "sotbus_nfs", "sotbus.wire.results"),
     )
     run("send", "--quiet", "--expires", "2h", "--json", "sender", "-", expect="delivered")
-    run("send", "@sender", TEXT, expect="filed")
-    run("send", "--json", "@sender", TEXT, expect="delivered", without=("socket",))  # only the note asks the node
+    run("send", "@sender", TEXT, expect="filed", without=("sotbus.comm.registry.registry", "sotbus.wire.results"))
+    run("comm", "send", "@sender", TEXT, expect="filed", without=("socket",))
     run(*TURN_END, without=("socket",))
     for poll in (["poll"], ["comm", "poll"], ["poll", "--json"], ["poll", "--ack"]):
         desk.send(conversation(1), TEXT)
@@ -135,7 +135,7 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
     run("ack", message_id)
     run("status", "working", "on it", expect="[working]")
     run("recipients", expect="sender")
-    unlisted = cold.run("send", "@elsewhere", TEXT, under=("sh", "-c", '! "$@"', "sh"))[1]
+    unlisted = cold.run("comm", "send", "@elsewhere", TEXT, under=("sh", "-c", '! "$@"', "sh"))[1]
     assert "sotbus.config.peers" not in unlisted
     assert cold.run("list")[1] & SLOW == set()
 
@@ -195,10 +195,11 @@ def test_a_backlog_that_has_held_a_turn_is_not_read_again(desk: Desk, cold: Cold
 @pytest.mark.never_rerun
 def test_a_send_syncs_its_line_once_and_through_the_node_nothing(cold: Cold) -> None:
     cold.run("send", "@sender", "creates the inbox")
-    line, *stamp = synced(cold.calls("send", "@sender", "x"))
+    line, *stamp = synced(cold.calls("comm", "send", "@sender", "x"))
     assert line == "sender.jsonl"
     assert all("registry" in name for name in stamp)
     assert synced(cold.calls("send", "sender", "x")) == []
+    assert synced(cold.calls("send", "@sender", "x")) == []
 
 
 @pytest.mark.slow_variants

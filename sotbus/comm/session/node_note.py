@@ -14,7 +14,7 @@ ASK_S = 1.0
 """Seconds for which a command waits for the node's word on a session."""
 
 
-def ask_node(client: Client, host: str, instance: str, name: str = "") -> RecipientNote | None:
+def ask_node(client: Client, host: str, instance: str) -> RecipientNote | None:
     """Ask this box's node about a session of ``host``. Return None if it cannot tell at once. This starts no node."""
     if not instance or host.lower() != client.box.declared_host.lower() or not NodePresence(client, host).runs:
         return None
@@ -22,6 +22,6 @@ def ask_node(client: Client, host: str, instance: str, name: str = "") -> Recipi
     from sotbus.wire.sending import DescribeRequest
 
     try:
-        return make_node_client(client, starts=False).call(DescribeRequest(instance, name), ASK_S)
+        return make_node_client(client, starts=False).call(DescribeRequest(instance), ASK_S)
     except SotbusError:
         return None

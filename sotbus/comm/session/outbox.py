@@ -212,6 +212,12 @@ class Outbox:
         return [to for to in self.agents if to != self.sender.handle]
 
 
+def check_same_handle(now: str, handle: str) -> None:
+    """Raise :class:`NotJoined` if the session's current handle, ``now``, is no longer ``handle``."""
+    if now != handle:
+        raise NotJoined(f"this session's handle changed from @{handle} to @{now}", hint="open the bus again")
+
+
 def touch(client: Client, handle: str, agents: Mapping[str, Any] | None = None) -> None:
     """Update a handle's ``last_seen``, at most once per second. Best effort (sot-comm v1, Bounds).
 

@@ -1,6 +1,7 @@
 """The choice between this box's node and another daemon, such as sot-comm's ``sotd``, for mail (docs/sot-comm.md).
 
-The daemon is chosen before anything is sent, and its answer is final (sot-comm v1, The wire).
+The daemon is chosen before anything is sent, and its answer is final (sot-comm v1, The wire). Every send to an
+``@handle`` calls :meth:`Relay.find`, so what only the rest needs is imported where it is used.
 """
 
 from __future__ import annotations
@@ -10,15 +11,11 @@ import os
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import RELAY_ENDPOINT, SOCKET, NodeClient, is_sotd_socket
 from sotbus.client.served_folder import OtherFolderError, is_same_folder, read_served_folder
-from sotbus.comm.lock.gate import determine_role
-from sotbus.comm.registry import handles
-from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.settings import GUEST, HUB, LINK, LINKED
 from sotbus.errors import FolderError, NeedsNode, NotHere, Refused, SotbusError
 from sotbus.machine.processes import environ_at_start
 from sotbus.machine.runtime_folder import check_private_folder, peer_credentials, sotd_socket_path
-from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -62,6 +59,9 @@ class Relay:
 
         :param agents: the registry's entries.
         """
+        from sotbus.comm.lock.gate import determine_role
+        from sotbus.comm.registry.entry import Entry
+
         relay, is_listed = cls.find(client), bool(Entry.find_or_empty(agents, handle).host)
         if relay is None or (is_listed and determine_role(client.folder, client.box, client.topology) != GUEST):
             return None
@@ -141,6 +141,8 @@ def _file_by(daemon: NodeClient, request: FileRequest) -> None:
 
     *Errors*: as :meth:`NodeClient.call`; Refused if that daemon would drop the message's ID, or wake for quiet mail.
     """
+    from sotbus.comm.registry import handles
+
     is_plain = request.message_id is None and not request.more.get("quiet")
     if not (is_plain and handles.is_handle(request.sender)) and daemon.is_other_program(request):
         if not is_plain:
@@ -154,12 +156,6 @@ def _file_by(daemon: NodeClient, request: FileRequest) -> None:
     daemon.call(request)
 
 
-def explain(client: Client, to: str, error: SotbusError) -> None:
-    """Add a hint to the node's error for the target ``to``, if plain mail for it would have gone to another daemon."""
-    if error.code == NotHere.code and to.startswith("@") and Relay.chosen(client, to[1:], {}):
-        error.hint = f"the node has not asked the daemon that takes this box's mail; {ONLY_PLAIN.format(to[1:])}"
-
-
 def _own_environ(client: Client) -> Mapping[str, str]:
     """Return the client's environment, without a ``$SOT_SOCKET`` that is empty or only names the local ``sotd``."""
     named = client.environ.get(SOCKET, "")
@@ -170,6 +166,8 @@ def _own_environ(client: Client) -> Mapping[str, str]:
 
 def _own_status(client: Client) -> NodeStatus | None:
     """Return the status of this box's node, or None if no sotbus node answers."""
+    from sotbus.wire.operations import StatusRequest
+
     try:
         return make_node_client(client, environ=_own_environ(client)).call(StatusRequest(), STATUS_S).status
     except SotbusError:

@@ -93,8 +93,8 @@ class NameHints:
 
     async def add_to(self, error: SotbusError, to: str, deadline: float, *, is_for_peer: bool = False) -> None:
         """Give the error for an unknown name a better hint, if there is one. This never raises."""
-        if not isinstance(error, NotFound | NotHere):
-            return  # another node's refusal has its own
+        if not isinstance(error, NotFound) and error.code != NotHere.code:
+            return  # another node's refusal of an address has its own
         with suppress(SotbusError), trio.move_on_at(min(deadline - GRACE_S, trio.current_time() + LOOK_S)):
             target = parse_target(to)
             address = Address(Name(target.name)) if isinstance(target, AtHandle) else target

@@ -1,0 +1,180 @@
+"""The choice of how a message travels, for the command line, MCP and Python (docs/adr/0012-send-pipeline.md).
+
+Modules for plain mail are imported where they are used, because a send through the node needs none of them.
+"""
+
+from __future__ import annotations
+
+import time
+
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.client import NO_HANDLE
+from sotbus.comm.session.relay import ONLY_PLAIN, Relay
+from sotbus.errors import CannotAppend, FilingFailed, NeedsNode, NotHere, NotJoined, Refused
+from sotbus.wire.sending import Addressed, SendResult
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.registry.registry import RegistryFile
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.outbox import Outbox
+    from sotbus.wire.sending import SendRequest
+
+PLAIN_FIELDS = frozenset({"to", "text", "sender", "tool", "describe", "hold"})
+"""The fields of a request that plain mail carries, or that it can do without."""
+
+ABSENT_S = 0.1
+"""Seconds for which a node that was not found is not sought again. The search costs more than an append."""
+
+
+def may_be_plain(request: SendRequest) -> bool:
+    """Check whether a message could be sent as plain mail: it is for an ``@handle``, and no option needs the node.
+
+    A script's line can be marked as quiet. A session's ID can be handed to a daemon, which would drop a script's name.
+    """
+    own_field = "id" if request.sender is None else "quiet"
+    return request.to.startswith("@") and request.payload().keys() - {own_field} <= PLAIN_FIELDS
+
+
+class Mailer:
+    """A blocking sender of messages, for one thread at a time.
+
+    ``prefers_node`` is true if the node has taken the last message, and the box has no other daemon for mail. A program
+    may then offer the next one to the node on a connection of its own, and call :meth:`send` if that fails.
+
+    :param handle: the handle that the session must still have to send plain mail, or ``""`` for any.
+    :param registers: the caller registers with the node and sends again if the node cannot identify it.
+    """
+
+    def __init__(self, client: Client, handle: str = "", *, registers: bool = False) -> None:
+        self._client = client
+        self._handle = handle
+        self._registers = registers
+        self._outbox: Outbox | None = None
+        self._registry: RegistryFile | None = None
+        self._absent_until = 0.0
+        self.prefers_node = False
+
+    def send(self, request: SendRequest) -> SendResult:
+        """Send a message through this box's node, which is started if need be.
+
+        A message that :func:`may_be_plain` is sent as plain mail instead, in three cases:
+
+        - Another daemon, such as a ``sotd``, takes this box's mail for that handle.
+        - No node of this comm folder can be reached. Only then does this process append to the inbox itself.
+        - The caller has a handle, but the node cannot identify it, so that a reply by ID could never reach it.
+
+        *Durability*: when this returns the message is on disk.
+        *Errors*: SotbusError. Nothing was sent, unless the error has ``outcome_unknown``.
+        """
+        self.prefers_node = False
+        if not may_be_plain(request):
+            return self._call_node(request)
+        if time.monotonic() < self._absent_until:
+            return self._send_plain(request)
+        has_relay = Relay.find(self._client) is not None
+        if has_relay and self._is_for_relay(request.to[1:]):
+            return self._send_plain(request)
+        try:
+            sent = self._call_node(request)
+        except NeedsNode:
+            self._absent_until = time.monotonic() + ABSENT_S
+            return self._send_plain(request)
+        except Refused as refusal:
+            if not refusal.unattested or self._registers or not self._has_joined():
+                raise
+            return self._send_plain(request, by_node=True)
+        self.prefers_node = not has_relay
+        return sent
+
+    def _call_node(self, request: SendRequest) -> SendResult:
+        is_for_handle = request.to.startswith("@")
+        try:
+            return make_node_client(self._client, self._handle).call(request)
+        except Refused as error:
+            if error.code == NotHere.code and is_for_handle and Relay.chosen(self._client, request.to[1:], {}):
+                only_plain = ONLY_PLAIN.format(request.to[1:])
+                error.hint = f"the node has not asked the daemon that takes this box's mail; {only_plain}"
+            raise
+
+    def _is_for_relay(self, handle: str) -> bool:
+        if self._is_filed_here(handle):
+            return False
+        return Relay.chosen(self._client, handle, self._client.entries()) is not None
+
+    def _is_filed_here(self, handle: str) -> bool:
+        """Check whether a handle is in this comm folder, and this box may append to its inbox."""
+        if handle not in self._client.entries():
+            return False
+        try:
+            self._client.writer_gate.manager()
+        except CannotAppend:
+            return False
+        return True
+
+    def _has_joined(self) -> bool:
+        """Check whether the caller has a handle. *Errors*: NotJoined if it may not use the one that it has."""
+        try:
+            self.outbox()
+        except NotJoined as error:
+            if error.subcode != NO_HANDLE:
+                raise
+            return False
+        return True
+
+    def _send_plain(self, request: SendRequest, *, by_node: bool = False) -> SendResult:
+        """Send plain mail by the rules of sot-comm. With ``by_node``, this process does not append it itself."""
+        handle = request.to[1:]
+        outbox = self._open_outbox(request)
+        try:
+            if by_node:
+                is_here = self._is_filed_here(handle)
+                outbox.hand_over(handle, request.text, _node_stopped, message_id=request.id)
+            else:
+                is_here = outbox.send(handle, request.text, message_id=request.id)
+        except OSError as error:  # raised before the append, which converts its own errors
+            raise FilingFailed(f"the append failed: {error.strerror or error}") from error
+        to = Addressed(kind="handle", address=request.to, live=True)
+        sent = SendResult(outcome="delivered", id=request.id or "", to=to)
+        if not is_here:
+            sent["forwarded"] = True
+        return sent
+
+    def _open_outbox(self, request: SendRequest) -> Outbox:
+        if request.sender is None:
+            return self.outbox()
+        from sotbus.comm.session.anonymous import AnonymousOutbox
+        from sotbus.plugin.own_node import own_node_name
+
+        self._client.ensure()
+        return AnonymousOutbox(self._client, request.sender, own_node_name(self._client), quiet=request.quiet)
+
+    def outbox(self) -> Outbox:
+        """Return the session's sender of plain mail. Its identity is checked again whenever the registry has changed.
+
+        *Errors*: NotJoined, GateRefused; FolderError.
+        """
+        from sotbus.comm.registry.registry import RegistryFile
+        from sotbus.comm.session.outbox import Outbox, check_same_handle
+
+        if self._registry is None:
+            self._client.ensure()
+            self._registry = RegistryFile(self._client)
+        if self._registry.changed() or self._outbox is None:
+            self._outbox = None
+            outbox = Outbox(self._client)
+            if self._handle:
+                check_same_handle(outbox.sender.handle, self._handle)
+            self._outbox = outbox
+        return self._outbox
+
+    def touch(self) -> None:
+        """Refresh the sender's ``last_seen`` if it has sent plain mail. The node does so for the sessions it knows."""
+        if self._outbox is not None:
+            from sotbus.comm.session.outbox import touch
+
+            touch(self._client, self._outbox.sender.handle, self._outbox.agents)
+
+
+def _node_stopped() -> NeedsNode:
+    return NeedsNode("the node has just stopped; nothing was sent")
