@@ -1,24 +1,21 @@
 """The choice of how a message travels, for the command line, MCP and Python (docs/adr/0012-send-pipeline.md).
 
-Modules for plain mail are imported where they are used, because a send through the node needs none of them.
+Modules are imported where they are used, because plain mail and a send through the node need different ones.
 """
 
 from __future__ import annotations
 
 import time
 
-from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import NO_HANDLE
-from sotbus.comm.session.relay import ONLY_PLAIN, Relay
 from sotbus.errors import CannotAppend, FilingFailed, NeedsNode, NotHere, NotJoined, Refused
-from sotbus.wire.sending import Addressed, SendResult
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.registry.registry import RegistryFile
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.outbox import Outbox
-    from sotbus.wire.sending import SendRequest
+    from sotbus.wire.sending import SendRequest, SendResult
 
 PLAIN_FIELDS = frozenset({"to", "text", "sender", "tool", "describe", "hold"})
 """The fields of a request that plain mail carries, or that it can do without."""
@@ -72,7 +69,7 @@ class Mailer:
             return self._call_node(request)
         if time.monotonic() < self._absent_until:
             return self._send_plain(request)
-        has_relay = Relay.find(self._client) is not None
+        has_relay = self._has_relay()
         if has_relay and self._is_for_relay(request.to[1:]):
             return self._send_plain(request)
         try:
@@ -88,16 +85,25 @@ class Mailer:
         return sent
 
     def _call_node(self, request: SendRequest) -> SendResult:
-        is_for_handle = request.to.startswith("@")
+        from sotbus.comm.session.autostart import make_node_client
+
         try:
             return make_node_client(self._client, self._handle).call(request)
         except Refused as error:
-            if error.code == NotHere.code and is_for_handle and Relay.chosen(self._client, request.to[1:], {}):
-                only_plain = ONLY_PLAIN.format(request.to[1:])
-                error.hint = f"the node has not asked the daemon that takes this box's mail; {only_plain}"
+            if error.code == NotHere.code and request.to.startswith("@"):
+                from sotbus.comm.session.relay import explain
+
+                explain(self._client, request.to[1:], error)
             raise
 
+    def _has_relay(self) -> bool:
+        from sotbus.comm.session.relay import Relay
+
+        return Relay.find(self._client) is not None
+
     def _is_for_relay(self, handle: str) -> bool:
+        from sotbus.comm.session.relay import Relay
+
         if self._is_filed_here(handle):
             return False
         return Relay.chosen(self._client, handle, self._client.entries()) is not None
@@ -124,6 +130,8 @@ class Mailer:
 
     def _send_plain(self, request: SendRequest, *, by_node: bool = False) -> SendResult:
         """Send plain mail by the rules of sot-comm. With ``by_node``, this process does not append it itself."""
+        from sotbus.wire.sending import Addressed, SendResult
+
         handle = request.to[1:]
         outbox = self._open_outbox(request)
         try:

@@ -156,6 +156,12 @@ def _file_by(daemon: NodeClient, request: FileRequest) -> None:
     daemon.call(request)
 
 
+def explain(client: Client, handle: str, error: SotbusError) -> None:
+    """Add a hint to the node's error for an unknown handle, if plain mail for it would have gone to another daemon."""
+    if Relay.chosen(client, handle, {}):
+        error.hint = f"the node has not asked the daemon that takes this box's mail; {ONLY_PLAIN.format(handle)}"
+
+
 def _own_environ(client: Client) -> Mapping[str, str]:
     """Return the client's environment, without a ``$SOT_SOCKET`` that is empty or only names the local ``sotd``."""
     named = client.environ.get(SOCKET, "")

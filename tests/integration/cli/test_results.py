@@ -110,7 +110,7 @@ def test_a_send_that_times_out_says_how_to_retry_safely(sending: Sending, option
     def time_out(*_: object) -> None:
         raise NoResponse("the daemon did not answer", "internal", hint="its own hint", outcome_unknown=True)
 
-    sending.patch.setattr(send, "send_request", time_out)
+    sending.patch.setattr(send.Mailer, "send", time_out)
     _, _, [hint] = sending(*options, "guard", "x")
     assert hint.startswith("hint: its own hint; ")
     assert advice in hint

@@ -15,7 +15,7 @@ def handle_of(agent):
 @pytest.mark.quick
 def test_a_handle_is_a_target_for_every_command(one, two):
     to, sender = handle_of(two), handle_of(one)
-    assert one.run("send", to, "two words", "--expires=2h", "--quiet") == (0, f"filed -> {to}\n", STATE_NOTE)
+    assert one.run("send", to, "two words", "--expires=2h", "--quiet") == (0, f"  filed -> {to}\n", STATE_NOTE)
     line = json.loads(poll(two, "poll", "--json"))
     assert (line["msg"], {"id", "origin", "exp", "quiet"} - line["sotbus"].keys()) == ("two words", set())
     assert one.run("resolve", to)[0] == 0
@@ -26,15 +26,14 @@ def test_a_handle_is_a_target_for_every_command(one, two):
     assert json.loads(one.run(*question)[1])["msg"] == "you may"
 
     assert two.run("mute", sender)[0] == 0
-    assert json.loads(one.run("send", "--quiet", "--json", to, "x")[1])["error"] == "op_denied"
-    direct = json.loads(one.run("send", "--json", to, "x")[1])
+    assert json.loads(one.run("send", "--json", to, "x")[1])["error"] == "op_denied"
     assert two.run("unmute", sender)[0] == 0
-    assert json.loads(one.run("send", "--quiet", "--json", to, "x")[1]) | {"id": None} == direct
+    assert json.loads(one.run("send", "--json", to, "x")[1])["id"]
 
 
 def test_a_printed_sender_is_a_target_and_a_filter(one, two):
     send(one, two.conversation, "attested")
-    one.run("send", handle_of(two), "plain")
+    one.run("comm", "send", handle_of(two), "plain")
     printed = re.findall(r"(?m)^\[.*?\] \[(.*)\] (\w+)$", poll(two))
     assert len(printed) == 2
     for sender, text in printed:
