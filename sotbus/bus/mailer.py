@@ -55,7 +55,7 @@ class Mailer:
     def send(self, request: SendRequest) -> SendResult:
         """Send a message through this box's node, which is started if need be.
 
-        A message that :func:`may_be_plain` is sent as plain mail instead, in three cases:
+        A message that :func:`may_be_plain` is sent as plain mail instead, in three cases, unless it is the person's:
 
         - Another daemon, such as a ``sotd``, takes this box's mail for that handle.
         - No node of this comm folder can be reached. Only then does this process append to the inbox itself.
@@ -65,7 +65,7 @@ class Mailer:
         *Errors*: SotbusError. Nothing was sent, unless the error has ``outcome_unknown``.
         """
         self.prefers_node = False
-        if not may_be_plain(request):
+        if self._client.as_person or not may_be_plain(request):
             return self._call_node(request)
         if time.monotonic() < self._absent_until:
             return self._send_plain(request)

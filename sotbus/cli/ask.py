@@ -111,16 +111,13 @@ def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Not
     try:
         return send_request(client, given, given.targets[0], text, wait_s=wait_s)
     except Refused as error:
-        if not error.no_session or given.child:
+        if not error.no_session or given.child or client.as_person:
             raise
     from sotbus.comm.session.anonymous import default_name
 
     given.sender = default_name(client)
     sent = send_request(client, given, given.targets[0], text, wait_s=wait_s)
-    note = f"this command is in no session, so it asks anonymously as '{given.sender}'; --from NAME sets the name"
-    if not client.session.harness:  # an agent must not write as the person
-        note += ". To write as yourself, run 'sotbus human send NAME TEXT'"
-    notes.add(note)
+    notes.add(f"this command is in no session, so it asks anonymously as '{given.sender}'; --from NAME sets the name")
     return sent
 
 

@@ -594,8 +594,12 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
         parser.parse(words)  # prints the help, or names an unknown option
         target = "a target" if rest[0] == "send" else "the number of a message"
         raise _not_sent(parser, f"give {target} and a text", MESSAGE_FORMS[f"human {rest[0]}"])
+    elif rest[0] == "reply":
+        given = _read_addressed(parser, "human reply", [*before, *between], after[:1], after[1:])
     else:
-        given = _read_addressed(parser, f"human {rest[0]}", [*before, *between], after[:1], after[1:])
+        given = _read_addressed(parser, "human send", [*before, *between], *_split_targets(after))
+        if len(given.targets) > 1:
+            given.module = "send"
     if given.n is not None and given.action != "log":
         raise UsageError("sotbus human: -n works only with log and feed", hint="run 'sotbus human log -n COUNT'")
     _check_only_for_many(given)
@@ -791,8 +795,8 @@ def _ask(parser: Parser) -> None:
         "Send a message, wait for the first reply, and print it. A service does not begin a request after its wait "
         "has ended or was interrupted. A reply that arrives after the timeout is delivered "
         "as ordinary mail. In a coding agent's session, it also stops waiting if the recipient is waiting for that "
-        "agent's reply; 'sotbus send --expect' does not wait at all. A script can ask without joining, and is then "
-        "anonymous.\n\n"
+        "agent's reply; 'sotbus send --expect' does not wait at all. At a terminal that has not joined, you ask as "
+        "'human'. A script is anonymous.\n\n"
         "With --all or --topic in place of the target, it prints each recipient's reply as it comes, and at the "
         "timeout names those that have not answered.",
         "  sotbus ask --wait 10m guard 'may I deploy?'\n"
@@ -825,8 +829,9 @@ def _reply(parser: Parser) -> None:
 def _send(parser: Parser) -> None:
     parser.describe(
         "Send a message, and print one result line per recipient: 'delivered' (it is on disk), 'queued' (the "
-        "conversation is parked), 'held' (its node is unreachable; see 'sotbus held') or 'FAILED'. A script can send "
-        "without joining. To send to several recipients, list them before --. "
+        "conversation is parked), 'held' (its node is unreachable; see 'sotbus held') or 'FAILED'. At a terminal that "
+        "has not joined, you send as 'human', and 'sotbus poll' shows the answer. A script is anonymous. "
+        "To send to several recipients, list them before --. "
         "Options go before the target, or after a text of one argument, so quote the text.\n\n"
         "@handle is sot-comm's form of a target. Its result is 'filed' or 'FAILED', and nothing is queued or retried. "
         "The sender must have joined, or give --from. It needs no node, except with --id, --key, --as, --expect, "
@@ -858,7 +863,8 @@ def _send(parser: Parser) -> None:
 @command(MESSAGES, "poll", "read your new messages")
 def _poll(parser: Parser) -> None:
     parser.describe(
-        "Show new messages, oldest first, and mark them as read. In a coding agent's session, the text is limited to "
+        "Show new messages, oldest first, and mark them as read. At a terminal that has not joined, that is your "
+        "inbox. In a coding agent's session, the text is limited to "
         "16,000 bytes: further messages stay unread, and a longer message is shown in parts. --raw and --json have no "
         "limit.",
         "  sotbus poll                show new mail\n"
@@ -877,8 +883,9 @@ def _human(parser: Parser) -> None:
     parser.describe(
         "Show the new mail in your inbox, which agents reach as 'human', and mark it as read. You can also answer it, "
         "or write to an agent, whose reply then arrives in the inbox. 'feed' shows all mail that this box has filed or "
-        "sent away, also of ended sessions, and marks nothing as read. This works in any folder and terminal, without "
-        "joining. It is for you, so setup gives agents no permission to run it.",
+        "sent away, also of ended sessions, and marks nothing as read. At a terminal that has not joined, 'send', "
+        "'poll' and 'reply' act as you too; this command also does in a script or a joined terminal. It is for you, so "
+        "setup gives agents no permission to run it.",
         "  sotbus human                            read what is new\n"
         "  sotbus human reply 3 'yes, go ahead'    answer the message #3\n"
         "  sotbus human send api-vm 'stop at six'  write to an agent\n"
@@ -965,7 +972,8 @@ def _add_job_options(parser: Parser) -> None:
 def _run(parser: Parser) -> None:
     parser.describe(
         "Start a command in the background, and print its job ID and log file. When it ends, this session gets one "
-        "message with its outcome and last lines, which wakes an idle agent. The job outlives the session and the "
+        "message with its outcome and last lines, which wakes an idle agent. At a terminal that has not joined, your "
+        "inbox gets it. The job outlives the session and the "
         "node. For sbatch, also over ssh to a configured cluster, the submitted job is tracked instead. If an agent's "
         "script leaves batch jobs behind, one more message sums them up.",
         "  sotbus run --expect 2h -- python train.py --lr 0.05\n"
@@ -1209,8 +1217,8 @@ def _resume(parser: Parser) -> None:
 def _whoami(parser: Parser) -> None:
     parser.describe(
         "Show this session's handle, ID and unread count, its comm folder, and what identifies it among other "
-        "sessions.",
-        "  sotbus whoami\n  sotbus whoami --json\n\nexit status: 0 joined, 1 not joined",
+        "sessions. At a terminal that has not joined, 'person' is the address of your inbox.",
+        "  sotbus whoami\n  sotbus whoami --json\n\nexit status: 0 joined or the person, 1 not joined",
     )
     parser.flag("--json", "print one JSON object")
 

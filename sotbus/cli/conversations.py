@@ -6,7 +6,7 @@ import json
 import os
 
 from sotbus.cli import messages, output
-from sotbus.cli.context import open_client, sending_child
+from sotbus.cli.context import open_caller, open_client, sending_child
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def run_ack(given: Namespace) -> int:
-    client = open_client()
+    client = open_caller()
     make_node_client(client).call(
         AckRequest([whole_id(client, given.id)], " ".join(given.note), sending_child(client, given.child) or "")
     )
@@ -42,7 +42,7 @@ def run_message(given: Namespace) -> int:
         raise UsageError("sotbus message: --within needs --wait")
     if given.body and (given.json or given.wait is not None):
         raise UsageError("sotbus message: --body cannot be combined with --json or --wait")
-    client = open_client()
+    client = open_caller()
     try:
         given.id = whole_id(client, given.id)
         return _print_message(client, given)

@@ -86,8 +86,7 @@ class Report:
         if not recipient:
             return
         has_obstacle = recipient.status is not None or bool(recipient.paused)
-        is_told = self._given.subcommand == "human" or wants_state(self._client, self._given)
-        if is_out_of_reach(recipient) or (has_obstacle and is_told):
+        if is_out_of_reach(recipient) or (has_obstacle and wants_state(self._client, self._given)):
             self.note(recipient.note)
 
 
@@ -99,8 +98,7 @@ def run_send(given: Namespace) -> int:
     """Send a copy to each recipient, and print its result as it comes."""
     with Results(given) as results:
         client = open_client()
-        if given.subcommand != "human":
-            choose_sender(client, given)
+        choose_sender(client, given)
         text = read_text(client, given)
         report = Report(client, given, results, _print_note)
         send = partial(send_copies_blocking, make_node_client(client).call, take=report.add)
@@ -131,26 +129,19 @@ def _run_as_caller(
     """Run the send as the caller's session, or anonymously if it is in none. *Errors*: SotbusError, also for nobody."""
     message = build_request(given, "", text, wait_s=wait_s)
     request = SendManyRequest(message.payload(), given.topic, given.node or "", given.colleagues)
-    request.as_person = given.subcommand == "human"
     try:
         run(request)
     except Refused as error:
-        if not error.no_session or request.as_person or given.sender is not None or given.child or given.expect:
+        if not error.no_session or client.as_person or given.sender is not None or given.child or given.expect:
             raise
         from sotbus.comm.session.anonymous import default_name
 
         given.sender = default_name(client)
-        report.note(_describe_anonymous(client, given))
+        note = f"this command is in no session, so it sends anonymously as '{given.sender}'"
+        report.note(f"{note}; --from NAME sets the name")
         run(request.replace(message=message.replace(sender=given.sender).payload()))
     if not report.recipients:
-        raise no_recipient(request)
-
-
-def _describe_anonymous(client: Client, given: Namespace) -> str:
-    note = f"this command is in no session, so it sends anonymously as '{given.sender}'; --from NAME sets the name"
-    if not client.session.harness:  # an agent must not write as the person
-        note += f". To write as yourself, run 'sotbus human send {given.targets[0]} TEXT'"
-    return note
+        raise no_recipient(request, is_person=client.as_person)
 
 
 class Answers:

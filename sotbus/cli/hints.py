@@ -37,9 +37,7 @@ HINTS = {
     "me|id|name": "run 'sotbus whoami'; 'sotbus join NAME' takes a name",
     "login|rename|nick": "run 'sotbus join NAME'",
     "logout|quit|exit|unregister": "run 'sotbus leave'",
-    "read|recv|receive|get|fetch|mail|messages": (
-        "run 'sotbus poll' to read this session's mail, or 'sotbus human' to read your own inbox"
-    ),
+    "read|recv|receive|get|fetch|mail|messages": "run 'sotbus poll' to read your mail",
     "wait|listen|follow|tail|subscribe|peek": (
         "run 'sotbus poll --wait' to wait for mail, or 'sotbus watch --unread' to follow it without marking it read"
     ),
@@ -71,7 +69,7 @@ HINTS = {
     "status --topic|--expertise": "run 'sotbus status --topics LIST'",
     "status busy|away": "run 'sotbus status working TEXT' or 'sotbus status idle'",
     "status": "this sets a session's work state; run 'sotbus top' to see all sessions, or 'sotbus node' for the node",
-    "inbox": "this reads a subagent's mail; run 'sotbus poll' for this session's, or 'sotbus human' for your own inbox",
+    "inbox": "this reads a subagent's mail; run 'sotbus poll' for your own",
     "message": "this shows a delivery status; run 'sotbus send NAME TEXT' to send, or 'sotbus log' to see the IDs",
     # Actions and arguments that do not exist
     "jobs|held|service|plugins|mutes|recipients|human|node list|ls|show|status|info|read": "run 'sotbus {command}'",

@@ -8,14 +8,13 @@ from typing import TYPE_CHECKING
 
 from sotbus.cli import other_boxes, output
 from sotbus.cli.context import open_client
-from sotbus.cli.message_ids import whole_id
 from sotbus.cli.messages import CONTINUATION, Ages, as_json
-from sotbus.cli.send import format_result, read_text
+from sotbus.cli.send import choose_sender, format_result, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.inbox import InboxClient
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.display import caller
-from sotbus.errors import SotbusError
+from sotbus.errors import BadRequest, SotbusError
 from sotbus.label import ANONYMOUS
 from sotbus.times import local_stamp
 from sotbus.top.needs import dismissal_line, pasteable_text
@@ -25,6 +24,7 @@ from sotbus.wire.operations import DismissRequest
 
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
+    from sotbus.comm.session.client import Client
     from sotbus.wire.results import InboxMessage
 
 LOG_COUNT = 20
@@ -43,17 +43,7 @@ def run_human(given: Namespace) -> int:
         return max(_dismiss(node, name, given) for name in (given.target, *given.text))
     inbox, ages = InboxClient(make_node_client(client)), Ages(client.clock())
     if given.action in ("send", "reply"):
-        text = read_text(client, given)
-        watchdog.stop()  # another node may take longer than a file system; the request has its own deadline
-        if given.action == "send":
-            sent = inbox.send(given.target, text)
-        elif isinstance(given.target, int):
-            sent = inbox.reply(given.target, text)
-        else:
-            sent = inbox.reply(whole_id(client, given.target, as_person=True), text)
-        output.answer(json.dumps(sent) if given.json else format_result(sent))
-        if sent.recipient is not None and not given.json:
-            output.err(output.shown(f"note: {sent.recipient.note}"))
+        _send(client, inbox, given)
     elif given.action == "log":
         page = inbox.latest(given.n or LOG_COUNT)
         for message in page.messages:
@@ -65,6 +55,25 @@ def run_human(given: Namespace) -> int:
         if not given.json:
             other_boxes.note_needs(client)
     return 0
+
+
+def _send(client: Client, inbox: InboxClient, given: Namespace) -> None:
+    """Send one message or reply as ``sotbus send`` does for the person, and print the result."""
+    choose_sender(client, given)
+    text = read_text(client, given)
+    watchdog.stop()  # another node may take longer than a file system; the request has its own deadline
+    to = _find_id(inbox, given.target) if isinstance(given.target, int) else given.target
+    sent = send_request(client, given, to, text)
+    output.answer(json.dumps(sent) if given.json else format_result(sent))
+    if sent.recipient is not None and not given.json:
+        output.err(output.shown(f"note: {sent.recipient.note}"))
+
+
+def _find_id(inbox: InboxClient, number: int) -> str:
+    message_id = inbox.find(number).id
+    if not message_id:
+        raise BadRequest(f"message {number} has no verified sender", hint="use 'sotbus human send NAME TEXT'")
+    return message_id
 
 
 def _dismiss(node: NodeClient, name: str, given: Namespace) -> int:

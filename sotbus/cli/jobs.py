@@ -7,7 +7,7 @@ import os
 from typing import TYPE_CHECKING
 
 from sotbus.cli import context, other_boxes, output, sandbox
-from sotbus.cli.context import open_client
+from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session import advice
@@ -42,7 +42,7 @@ def run_run(given: Namespace) -> int:
             f"{control.NOT_STARTED}",
             hint="ask your user to approve this one command outside the sandbox",
         )
-    client = open_client()
+    client = open_caller()
     command = control.JobCommand(
         given.command, _job_environ(client), context.umask, given.name, given.to, given.expect or 0, given.stdin
     )
@@ -71,7 +71,7 @@ def _job_environ(client: Client) -> dict[str, str]:
 
 
 def run_track(given: Namespace) -> int:
-    client = open_client()
+    client = open_caller()
     request = submission.track_request(client, given.job, given.name, given.to, given.expect or 0)
     _announce(client, "tracking", make_node_client(client).call(request), given)
     return 0
@@ -95,7 +95,7 @@ def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
             output.answer(f"If it has not ended in {duration(given.expect)}, one more message says so.")
     if not (job.owner or to):
         output.err("note: you are in no session, so nobody is told when it ends; 'sotbus jobs' will show the result")
-        output.err("hint: --to ADDRESS sends the result of a job, for example to your inbox: --to human@NODE")
+        output.err("hint: --to ADDRESS sends the result of a job, for example to your inbox: --to human")
     if job.trouble:
         output.err(output.shown(f"warning: {job.trouble}"))
 

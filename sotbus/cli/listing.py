@@ -6,7 +6,7 @@ import json
 import os
 
 from sotbus.cli import output
-from sotbus.cli.context import open_client
+from sotbus.cli.context import open_caller, open_client
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.session.mail import own_mailboxes
 from sotbus.comm.session.record import load_own_record
@@ -121,10 +121,11 @@ def _table(rows: list[dict[str, Any]]) -> None:
 
 
 def run_whoami(given: Namespace) -> int:
-    client = open_client()
+    client = open_caller()
     problem: NotJoined | None = None
     try:
-        own = _own_facts(client)  # first, since it finds the project of an agent that has changed directory
+        # First, since it finds the project of an agent that has changed directory.
+        own = _person_facts(client) if client.as_person else _own_facts(client)
     except NotJoined as error:
         own, problem = {}, error
     facts: dict[str, Any] = {
@@ -146,6 +147,13 @@ def run_whoami(given: Namespace) -> int:
                 text = {True: "yes", False: "no"}[value] if isinstance(value, bool) else str(value)
                 output.out(f"{name.replace('_', ' ') + ':':<12} {output.shown(text)}")
     return output.report(problem) if problem else 0
+
+
+def _person_facts(client: Client) -> dict[str, Any]:
+    """Return the ``whoami`` field that has the address of the person's inbox. *Errors*: NeedsNode, ConfigError."""
+    from sotbus.comm.session.person_mail import find_inbox
+
+    return {"person": find_inbox(client).address}
 
 
 def _own_facts(client: Client) -> dict[str, Any]:

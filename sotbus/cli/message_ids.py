@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 
-def whole_id(client: Client, typed: str, *, as_person: bool = False) -> str:
+def whole_id(client: Client, typed: str) -> str:
     """Return the ID that a typed text stands for, among the messages that the caller may see.
 
     Any other text is returned as it is, so that the command's own request reports what is wrong.
@@ -23,7 +23,7 @@ def whole_id(client: Client, typed: str, *, as_person: bool = False) -> str:
     from sotbus.wire.history import WholeIdRequest
 
     try:
-        return make_node_client(client).call(WholeIdRequest(typed, as_person)).id
+        return make_node_client(client).call(WholeIdRequest(typed)).id
     except Refused as error:
         if error.code == "ambiguous":
             raise

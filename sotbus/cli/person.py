@@ -1,4 +1,4 @@
-"""The slower parts of :func:`sotbus.cli.context.is_person`, and the mailbox that the person's commands read."""
+"""The slower parts of :func:`sotbus.cli.context.is_person`."""
 
 from __future__ import annotations
 
@@ -7,19 +7,16 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from sotbus.cli.not_joined import list_self_files
-from sotbus.client.inbox import InboxClient
-from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
 from sotbus.comm.session import autostart
 from sotbus.comm.session.job_identity import list_agent_variables
-from sotbus.comm.session.mail import SERVICE_VARIABLE, Mailbox, Mailboxes
+from sotbus.comm.session.mail import SERVICE_VARIABLE
 from sotbus.comm.session.record import Records
-from sotbus.errors import ConfigError, NeedsNode
+from sotbus.errors import NeedsNode
 from sotbus.machine import confinement, shells
 from sotbus.machine.runtime_folder import peer_credentials
 
 if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
-    from sotbus.wire.results import InboxPage
 
 
 def is_plain_terminal(client: Client) -> bool:
@@ -66,21 +63,3 @@ def _may_start_node(client: Client) -> bool:
         return not (autostart.refusal(client) or autostart.caller_refusal(client))
     except autostart.RECORD_ERRORS:
         return False
-
-
-def find_inbox(client: Client) -> InboxPage:
-    """Ask the node where the person's inbox is. *Errors*: NeedsNode; ConfigError if there is no inbox."""
-    inbox = InboxClient(autostart.make_node_client(client)).status()
-    if inbox.trouble:
-        raise ConfigError(inbox.trouble, hint=inbox.hint)
-    return inbox
-
-
-def person_mailboxes(client: Client) -> Mailboxes:
-    """Return the person's mailbox on this box. *Errors*: see :func:`find_inbox`.
-
-    If the inbox is on another box, this has only the answers to what the person did on this one.
-    """
-    name = find_inbox(client).address.partition("@")[0]
-    state, _ = find_state_folder(client)
-    return Mailboxes([Mailbox(client.with_folder(StateMail(state, "service")), name.lower())])

@@ -6,7 +6,7 @@ import gc
 import json
 
 from sotbus.cli import messages, output, poll_page
-from sotbus.cli.context import open_client
+from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.session.mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
 from sotbus.comm.session.outbox import touch
@@ -25,14 +25,29 @@ if TYPE_CHECKING:
 
 def run_poll(given: Namespace) -> int:
     """Print the new messages, and mark them as read only afterwards, so that a failure loses no mail."""
-    client = open_client()
+    client = open_caller()
     if given.rest is not None:
         return _show_rest(client, given)
     if client.session.subagent:
         return _show_subagent(client, client.session.subagent, given)
     boxes = own_mailboxes(client, adopt=True, waits=given.wait is not None)
     client.folder.ensure()
-    return show(client, boxes, given)
+    status = show(client, boxes, given)
+    if client.as_person and not given.json:
+        _note_inbox_elsewhere(client)
+    return status
+
+
+def _note_inbox_elsewhere(client: Client) -> None:
+    """Tell the person how to read the rest of their mail, if their inbox is on another box."""
+    from sotbus.comm.session.person_mail import find_inbox
+    from sotbus.wire.boxes import command_on
+
+    inbox = find_inbox(client)
+    if not inbox.is_here:
+        command = command_on(inbox.address.partition("@")[2], "poll")
+        note = f"this box has only the answers to what you did here; for your whole inbox, run '{command}'"
+        output.err(output.shown(f"note: {note}"))
 
 
 def _show_rest(client: Client, given: Namespace) -> int:
@@ -301,7 +316,7 @@ def run_unread(given: Namespace) -> int:
 
     If counting fails, nothing is printed on standard output.
     """
-    client = open_client()
+    client = open_caller()
     boxes = messages.named_mailboxes(client, given.handle)
     total, count = boxes.totals(output.err)
     if given.json:

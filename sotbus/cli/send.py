@@ -80,7 +80,7 @@ def run_send(given: Namespace) -> int:
     return results.status
 
 
-run_reply = run_send
+run_reply = run_human = run_send
 
 
 def _send_to_each(client: Client, mailer: Mailer, given: Namespace, results: Results) -> None:
@@ -144,9 +144,14 @@ def _send_as_sot_comm(client: Client, mailer: Mailer, given: Namespace, results:
 
 
 def choose_sender(client: Client, given: Namespace) -> None:
-    """Check the name from ``--from``, or else set ``given.child`` to the subagent that sends. *Errors*: SotbusError."""
+    """Check the name from ``--from``, or else find out whether the person or a subagent sends. *Errors*: SotbusError.
+
+    The result is in ``client.as_person`` and ``given.child``.
+    """
     if given.sender is None:
-        given.child = sending_child(client, given.child)
+        client.as_person = given.subcommand == "human" or context.is_person(client)
+        if not client.as_person:
+            given.child = sending_child(client, given.child)
         return
     from sotbus.label import clean_script_name
 
@@ -163,6 +168,8 @@ def wants_state(client: Client, given: Namespace) -> bool:
 
     Agents and terminals are told. Programs are told only if nothing can wake the recipient, or it is down.
     """
+    if given.subcommand == "human":
+        return True
     return not given.json and (os.isatty(2) or (given.sender is None and bool(client.session.harness)))
 
 
@@ -179,11 +186,11 @@ def _send_to(client: Client, mailer: Mailer, given: Namespace, to: str, text: st
     try:
         return send_request(client, given, to, text, mailer=mailer)
     except NeedsNode as error:
-        if given.id is not None or not may_be_plain(build_request(given, to, text)):
+        if client.as_person or given.id is not None or not may_be_plain(build_request(given, to, text)):
             error.hint = _hint_without_node(client, given, to, error.hint)
         raise
     except Refused as error:
-        if not error.no_session or given.subcommand != "send" or given.child or given.expect:
+        if not error.no_session or client.as_person or given.subcommand != "send" or given.child or given.expect:
             raise
     return _send_as_script(client, given, to, text)
 
@@ -300,7 +307,7 @@ def send_request(
     """
     request = build_request(given, to, text, sender, wait_s=wait_s)
     try:
-        if given.subcommand == "reply":
+        if getattr(given, "action", given.subcommand) == "reply":
             from sotbus.cli.message_ids import whole_id
 
             request = request.replace(to="", re=whole_id(client, to))
@@ -556,7 +563,7 @@ class Results:
     def _retry_hint(self) -> str:
         """Return advice on how to retry a send whose outcome is unknown.
 
-        Return ``""`` for a broadcast or the person, who cannot use ``--key`` to make a retry safe.
+        Return ``""`` for a broadcast or ``human send``, which cannot use ``--key`` to make a retry safe.
         """
         if self._given.id is not None or self._given.key is not None:
             return "it is safe to run the same command again: the message is filed only once"

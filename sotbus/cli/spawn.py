@@ -7,7 +7,7 @@ import shutil
 from argparse import Namespace
 
 from sotbus.cli import output
-from sotbus.cli.context import open_client, sending_child
+from sotbus.cli.context import open_caller, open_client, sending_child
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.session import register
 from sotbus.comm.session.autostart import make_node_client
@@ -40,13 +40,13 @@ def run_spawn(given: Namespace) -> int:
     folder = os.path.abspath(given.folder)
     if not os.path.isdir(folder):
         raise UsageError(f"sotbus spawn: no such folder: {given.folder}")
-    handle = _spawn(open_client(), folder, given.command, given.name, given.task)
+    handle = _spawn(open_caller(), folder, given.command, given.name, given.task)
     output.answer(f"Started @{handle} in {output.shown(folder)}.")
     return 0
 
 
 def _resume(given: Namespace) -> int:
-    client = open_client()
+    client = open_caller()
     found = Resumable(client, given.resume, given.command)
     texts = ([] if found.prompt in found.command else [found.prompt]) + ([] if given.task is None else [given.task])
     name = given.name if given.name is not None else found.handle or None

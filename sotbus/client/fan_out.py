@@ -26,7 +26,7 @@ LAST_LOOK_S = 0.2
 """Minimum seconds to wait for each reply, which may be there already although the result of its copy came late."""
 
 
-def no_recipient(request: SendManyRequest) -> Refused:
+def no_recipient(request: SendManyRequest, *, is_person: bool = False) -> Refused:
     """Build the error for a message that has found nobody, for the interfaces on which that is a failure."""
     if request.topic is None:
         who = "running agent"
@@ -34,7 +34,7 @@ def no_recipient(request: SendManyRequest) -> Refused:
     else:
         who = "running session with this topic"
         hint = "'sotbus recipients' shows the topics; a session sets its own with 'sotbus status --topics LIST'"
-    if not request.as_person:
+    if not is_person:
         who = f"other {who}"
     why = f"no {who} was found"
     if request.node:

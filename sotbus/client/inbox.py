@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.wire.operations import InboxRequest, InboxSendRequest
+from sotbus.wire.operations import InboxRequest, SendRequest
 
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
-    from sotbus.wire.results import InboxPage, SendResult
+    from sotbus.wire.results import InboxMessage, InboxPage, SendResult
 
 PAGE = 100
 """Default number of messages to ask for. A page holds fewer if they are long."""
@@ -17,12 +17,12 @@ PAGE = 100
 class InboxClient:
     """A blocking, thread-safe client of the person's inbox on this box's node.
 
-    *Errors* of all methods: those of :meth:`NodeClient.call`. All but :meth:`status` are refused, with the remedy, if
+    *Errors* of all methods: those of :meth:`NodeClient.call`. Those that read mail are refused, with the remedy, if
     the inbox is not on this node.
     """
 
     def __init__(self, node: NodeClient) -> None:
-        self._node = node
+        self._node = node.as_person()
 
     def status(self) -> InboxPage:
         """Return the inbox's address, whether it is on this node, and its unread count, without any messages."""
@@ -40,12 +40,14 @@ class InboxClient:
         """Mark the messages up to this number as read, after showing them. Return the new :meth:`status`."""
         return self._node.call(InboxRequest(read_to=number))
 
-    def send(self, to: str, text: str) -> SendResult:
-        """Send a message from the inbox to an address or an ``@handle``."""
-        return self._node.call(InboxSendRequest(text, to=to))
+    def find(self, number: int) -> InboxMessage:
+        """Return the message with this number."""
+        return self._node.call(InboxRequest(number=number)).messages[0]
 
-    def reply(self, message: int | str, text: str) -> SendResult:
-        """Reply to a message in the inbox, given by its number or its ID."""
-        if isinstance(message, int):
-            return self._node.call(InboxSendRequest(text, number=message))
-        return self._node.call(InboxSendRequest(text, re=message))
+    def send(self, to: str, text: str) -> SendResult:
+        """Send a message as the person to an address or an ``@handle``."""
+        return self._node.call(SendRequest(to, text, describe=True))
+
+    def reply(self, message_id: str, text: str) -> SendResult:
+        """Reply as the person to a message in the inbox."""
+        return self._node.call(SendRequest("", text, re=message_id, describe=True))

@@ -106,7 +106,7 @@ class NodeClient:
         self._comm_home = comm_home
         self._start = start
         self._start_hint = start_hint
-        self._session = {"conversation": to_valid_unicode(conversation)} if conversation else {}
+        self._session: dict[str, object] = {"conversation": to_valid_unicode(conversation)} if conversation else {}
         if pin is not None:
             self._session["pin"] = pin
         self._hello = {
@@ -128,6 +128,17 @@ class NodeClient:
         """
         endpoint = environ.get(RELAY_ENDPOINT)
         return cls({**environ, SOCKET: endpoint}, host, name=name) if endpoint else None
+
+    def as_person(self) -> NodeClient:
+        """Return a client of the same node whose requests are made as the person, and not as the caller's session.
+
+        Only the person's own commands may use this: no MCP tool, and no command that an agent is allowed to run.
+        """
+        from copy import copy
+
+        person = copy(self)
+        person._session = {"as_person": True}
+        return person
 
     @property
     def path(self) -> str:

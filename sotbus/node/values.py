@@ -488,6 +488,7 @@ class Caller:
     :param disconnected: returns once the caller has closed its connection.
     :param pid: the pid of a client of either socket, or 0. ``host`` is the host name that it has given.
     :param peer_charge: what the request costs a node that has a rate limit.
+    :param as_person: a client of ``agent.sock`` has asked, in its ``hello``, to act as the person.
     """
 
     kind: str
@@ -500,6 +501,7 @@ class Caller:
     pid: int = 0
     host: str = ""
     peer_charge: RateCharge | None = None
+    as_person: bool = False
 
 
 Handler = Callable[[S, R, Caller, float], Awaitable[dict[str, Any] | None]]

@@ -632,7 +632,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         sessions=_build_session_service(state, bus, auth, notes),
         jobs=_build_job_service(state, bus, auth, supervision.stalls),
         inbox=inbox,
-        fan_out=FanOutService(agents=agents, inbox=inbox, router=router, roster=roster),
+        fan_out=FanOutService(agents=agents, router=router, roster=roster),
         names=ServiceNames(auth=auth, router=router, client=state.setup.make_client()),
         dismissals=DismissalService(auth=auth, router=router, stalls=supervision.stalls),
         held=HeldService(auth=auth, held=bus.held, receipts=state.receipts, returns=bus.returns, nodes=router.nodes),

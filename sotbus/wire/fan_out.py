@@ -49,14 +49,12 @@ class SendManyRequest(Request[Copies], op="send_many", is_mail=True):
     :param message: the payload of a ``send`` request with an empty ``to``, and without ``id`` and ``re``.
     :param node: only on the matching nodes.
     :param colleagues: also on other users' nodes.
-    :param as_person: send from the person's inbox.
     """
 
     message: dict[str, "Any"]
     topic: str | None = None
     node: str = ""
     colleagues: bool = False
-    as_person: bool = False
 
 
 class CopiesRequest(Request[Copies], op="copies"):

@@ -102,8 +102,7 @@ class WholeId(Result):
 class WholeIdRequest(Request[WholeId], op="whole_id"):
     """A request for the ID with this ``ending``, among the messages that the caller may see.
 
-    With ``as_person``, those are the messages of the person's inbox. If none matches, the result is ``ending``.
+    If none matches, the result is ``ending``.
     """
 
     ending: str
-    as_person: bool = False

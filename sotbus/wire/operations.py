@@ -416,23 +416,13 @@ class InboxRequest(Request[results.InboxPage], op="inbox"):
 
     :param latest: return the latest messages, read or not, instead of the oldest unread ones.
     :param read_to: first mark the messages up to this number as read.
+    :param number: return only the message with this number.
     """
 
     count: int = 0
     latest: bool = False
     read_to: int = 0
-
-
-class InboxSendRequest(Request[results.SendResult], op="inbox_send", is_mail=True):
-    """A request to send as the person: to the target ``to``, or in reply to the message with this ID or number."""
-
-    text: str
-    to: str = ""
-    re: str = ""
     number: int = 0
-
-    def may_cross(self) -> bool:
-        return not self.to.startswith("@")
 
 
 class DismissRequest(Request[results.Dismissal], op="dismiss"):

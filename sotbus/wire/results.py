@@ -605,10 +605,12 @@ class InboxPage(Result):
 
     ``is_here`` is false if the inbox at ``address`` is on another node. If there is no inbox, ``address`` is empty,
     ``trouble`` says why and ``hint`` gives the remedy. ``configured`` is the node's setting ``human.inbox``.
+    ``mailbox`` names the person's mailbox on this node. If the inbox is elsewhere, that has only answers.
     """
 
     address: str
     is_here: bool
+    mailbox: str = ""
     configured: str = ""
     unread: int = 0
     messages: list[InboxMessage] = []

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
 def for_job(client: Client) -> str:
     """Tell a job's owner how it gets the result."""
+    if client.as_person:
+        return "Your inbox will get one message when it ends; read it with 'sotbus poll --wait'."
     if client.session.subagent:
         return "Your parent session will get one message when it ends. Do not wait or poll for it."
     if load_own_record(client).paused == MANUAL:

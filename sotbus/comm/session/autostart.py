@@ -93,7 +93,7 @@ def make_node_client(
 
     settings = client.settings
     named = (client.environ.get(name, "") for name in harnesses.shared_variables())
-    return NodeClient(
+    node = NodeClient(
         client.environ if environ is None else environ,
         client.box.declared_host,
         socket=settings.node_socket,
@@ -109,6 +109,7 @@ def make_node_client(
         elsewhere=lambda: [*settings.possible_sockets, *_sockets_of_login_session(client)],
         possible_agent_socket=settings.possible_agent_socket,
     )
+    return node.as_person() if client.as_person else node
 
 
 def _start_for_request(client: Client, wait_s: float) -> bool:

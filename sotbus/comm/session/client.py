@@ -252,6 +252,8 @@ class Client(Context):
         """
         from sotbus.comm.registry.entry import Entry
 
+        if self.as_person:
+            raise _without_handle(NotJoined("Not joined: you act as the person, who has no handle"))
         if agents is None:
             try:
                 agents = self.registry.agents()

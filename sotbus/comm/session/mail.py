@@ -204,8 +204,10 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
     :param waits: True if the caller will wait for mail. The mailboxes that the node keeps are then included even if no
         node has run yet, since one may start during the wait.
 
-    *Errors*: NotJoined if the session has no mailbox; GateRefused.
+    *Errors*: NotJoined if the session has no mailbox; GateRefused. For the person, those of :func:`find_inbox`.
     """
+    if client.as_person:
+        return _person_mailboxes(client)
     try:
         handle = client.identity(adopt=adopt, reads=True).handle
     except GateRefused:
@@ -222,6 +224,14 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
     if not found:
         raise found.missing or client.not_joined(client)
     return found
+
+
+def _person_mailboxes(client: Client) -> Mailboxes:
+    from sotbus.comm.session.person_mail import find_inbox  # slow to import
+
+    name = find_inbox(client).mailbox.lower()
+    state, _ = find_state_folder(client)
+    return Mailboxes([Mailbox(client.with_folder(StateMail(state, "service")), name)])
 
 
 def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:

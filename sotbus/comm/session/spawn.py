@@ -23,6 +23,7 @@ from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.session.register import register_session
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
+from sotbus.label import SPAWN
 from sotbus.wire import message
 from sotbus.wire.message import stamp
 from sotbus.wire.operations import SendRequest
@@ -34,9 +35,6 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.session import Project
-
-ANONYMOUS = "sotbus-spawn"
-"""The sender name on a spawned session's first message, if the caller has no handle and no node delivers it."""
 
 
 class Spawn:
@@ -142,7 +140,7 @@ class Spawn:
         self._task = digest(outbox.sender.handle, text)
         self.record(0, "")  # first, so that the task can be withdrawn even if this process is killed
         try:
-            self._send_through_node(text, child)
+            self._send_through_node(text, child, has_handle=outbox.sender.handle != SPAWN)
         except SotbusError as error:
             if error.outcome_unknown:
                 raise
@@ -150,10 +148,11 @@ class Spawn:
                 self._client.notify(f"note: the task has no ID, so it cannot be answered with 'reply': {error}")
             outbox.send(self.handle, text)
 
-    def _send_through_node(self, text: str, child: str) -> None:
+    def _send_through_node(self, text: str, child: str, *, has_handle: bool) -> None:
         """Send the spawned session its first message through the node.
 
         If the node does not know the calling session, register it and send again. That gives it an address for replies.
+        A script that has not joined sends anonymously instead, and the person gets the replies.
         """
         node, request = make_node_client(self._client), SendRequest(f"@{self.handle}", text, child=child)
         try:
@@ -161,7 +160,10 @@ class Spawn:
         except SotbusError as error:
             if not getattr(error, "unattested", False):
                 raise
-            register_session(self._client)
+            if has_handle or self._client.session.harness:
+                register_session(self._client)
+            else:
+                request = request.replace(sender=SPAWN)
             sent = node.call(request)
         self._task = digest(None, sent.id)
         self.record(0, "")
@@ -356,7 +358,7 @@ def _record_path(client: Client, handle: str) -> str:
 
 
 class TaskOutbox(Outbox):
-    """The sender of a spawned session's first message. If the caller has no handle, it sends as ``ANONYMOUS``.
+    """The sender of a spawned session's first message. If the caller has no handle, it sends as ``SPAWN``.
 
     *Errors* of the constructor: GateRefused, RegistryUnreadable.
     """
@@ -368,7 +370,7 @@ class TaskOutbox(Outbox):
             raise
         except NotJoined:
             project = self.client.project
-            return self.client.registry.agents(), SelfFile(ANONYMOUS, project.repo, project.root)
+            return self.client.registry.agents(), SelfFile(SPAWN, project.repo, project.root)
 
 
 def digest(sender: object, text: object) -> str:

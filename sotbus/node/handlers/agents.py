@@ -15,6 +15,7 @@ from sotbus.node.handlers.authentication import NoSession, Unattested
 from sotbus.node.messages.lines import ULID
 from sotbus.node.messages.messages import MessageQueries, decode_line
 from sotbus.node.messages.service_mailbox import ServiceMailbox
+from sotbus.node.passing_on import find_author
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import is_probe
 from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
@@ -25,7 +26,7 @@ from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTa
 from sotbus.wire import results
 from sotbus.wire.history import WholeId
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import ASK
+from sotbus.wire.message import ASK, NOTICE_SENDER
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -100,6 +101,8 @@ class AgentService:
             except SotbusError as error:  # the pipeline reports its own failures
                 if request.re and (far := await self._moved.ask_former_nodes(request, caller, error, deadline)):
                     return far
+                if request.re and error.code == NotFound.code and caller.as_person:
+                    error.hint = self._recipients.person.advise_reply(request.re) or error.hint
                 if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
@@ -180,10 +183,18 @@ class AgentService:
 
             replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
             sender = _as_addressed(sender, replied_to)
+            if caller.as_person and (author := await self._find_quoted_author(replied_to, bound_s)):
+                return Outgoing.of_send(request.replace(to=author, re=""), sender, deadline)
         new = Outgoing.of_send(request, sender, deadline, replied_to)
         if caller.kind == HTTP and request.expires_s:  # HTTP has no other way to say that its client will wait
             new.fields = {**new.fields, ASK: True}
         return new
+
+    async def _find_quoted_author(self, got: Indexed, bound_s: float) -> str:
+        """Return the author of the answer that another box has passed on in this message, or ``""``."""
+        if got.sender != NOTICE_SENDER:
+            return ""
+        return find_author(await in_thread(partial(self._receipts.index.line_of, got), bound_s, self._searching) or b"")
 
     async def resolve(self, request: ops.ResolveRequest, caller: Caller, bound_s: float) -> results.Resolved:
         """Resolve an address and report each step, without sending anything."""
@@ -336,9 +347,6 @@ class AgentService:
 
     async def whole_id(self, request: WholeIdRequest, caller: Caller, bound_s: float) -> WholeId:
         """Return the ID that an ending stands for, among the messages that the caller may see."""
-        if request.as_person:
-            await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
-            caller = replace(caller, sender=self._recipients.person.sender)
         sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
         return WholeId(
             id=await in_thread(partial(self._messages.whole_id, sender, request.ending), bound_s, self._searching)

@@ -342,7 +342,7 @@ class Authenticator:
         raises those errors.
         """
         keys = self._own(sender)
-        if caller.sender is None and sender.kind != SUBAGENT and (session := self.callers.session(self.family(caller))):
+        if _has_session(caller, sender) and (session := self.callers.session(self.family(caller))):
             agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
             # Without an entry, only the current record says whether the session has left the handle.
             keys |= {(kind, key) for kind, key in self._mail.keys(session, agents) if kind != HANDLE or key in agents}
@@ -367,7 +367,7 @@ class Authenticator:
         if sender.kind == INSTANCE:
             former = await in_thread(partial(self._list_former, str(sender.recipient)), bound_s, self._threads)
             sender = sender._replace(former=former)
-        if caller.sender is not None or sender.kind == SUBAGENT:
+        if not _has_session(caller, sender):
             return sender._replace(mailboxes=frozenset(own))
         family, deadline = self.family(caller), trio.current_time() + bound_s
         session = self.callers.session(family)
@@ -410,7 +410,7 @@ class Authenticator:
         return [name for process in family.ids for name in held_by(process) if process in near or name == running]
 
     async def sender(self, caller: Caller, bound_s: float, child: str = "", tool: str = "") -> Sender:
-        """Identify the sender of a call: the caller's session or service, or a subagent of that session.
+        """Identify the sender of a call: the caller's session or service, a subagent of that session, or the person.
 
         :param child: the subagent that the request names as its sender, or ``""``.
         :param tool: the ID of the agent's tool call that made the request. Without ``child``, the sender is the
@@ -421,6 +421,11 @@ class Authenticator:
         """
         if caller.sender is not None:
             return caller.sender
+        if caller.as_person:
+            await in_thread(partial(self.check_on_host, caller), bound_s, self._threads)
+            if child:
+                raise Refused("the person has no subagents; nothing was sent", "op_denied", hint="omit --as")
+            return self._recipients.person.sender
         if caller.process is not None and caller.process.family is not None:
             owner = self._owner(caller)
         else:  # reading a process's command line may block
@@ -550,6 +555,11 @@ class Authenticator:
             f"process {pid} is not in the caller's session or a descendant of the caller; nothing was registered",
             "op_denied",
         )
+
+
+def _has_session(caller: Caller, sender: Sender) -> bool:
+    """Check whether a sender may also use the other mailboxes of the calling process's session."""
+    return caller.sender is None and sender.kind != SUBAGENT and not caller.as_person
 
 
 def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str, Any]) -> Sender:

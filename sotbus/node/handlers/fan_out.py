@@ -28,7 +28,6 @@ from sotbus.wire.topics import read_topic
 if TYPE_CHECKING:
     from sotbus.node.handlers.agents import AgentService
     from sotbus.node.handlers.audience import Addressee
-    from sotbus.node.handlers.inbox import InboxService
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Caller, Outgoing
@@ -71,9 +70,8 @@ class FanOut:
 class FanOutService:
     """The handlers of ``send_many`` and ``copies``. Trio thread only."""
 
-    def __init__(self, agents: AgentService, inbox: InboxService, router: Router, roster: Roster) -> None:
+    def __init__(self, agents: AgentService, router: Router, roster: Roster) -> None:
         self._agents = agents
-        self._inbox = inbox
         self._router = router
         self._roster = roster
         self._sends: dict[str, FanOut] = {}
@@ -93,8 +91,6 @@ class FanOutService:
         if request.topic is not None:
             request.topic = read_topic(request.topic)
         check_text(options.text, self._router.view.client.settings.max_text_bytes)
-        if request.as_person:
-            caller = await self._inbox.as_person(caller, bound_s)
         template = await self._agents.outgoing(options, caller, bound_s, trio.current_time() + bound_s)
         IdempotencyKey.of(template)  # rejects an invalid key
         template.fields = {**template.fields, MANY: True}

@@ -7,8 +7,6 @@ or command that ``sotbus setup`` allows may call them.
 from __future__ import annotations
 
 import json
-from dataclasses import replace
-from functools import partial
 from itertools import count, islice
 from typing import TYPE_CHECKING
 
@@ -21,18 +19,16 @@ from sotbus.node.messages.messages import PAGE_BYTES
 from sotbus.node.values import in_thread
 from sotbus.resolve.errors import NotFound
 from sotbus.wire import message
-from sotbus.wire.operations import SendRequest
 from sotbus.wire.results import InboxMessage, InboxPage
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator
+    from collections.abc import Iterable, Iterator
 
     from sotbus.comm.session.client import Client
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.sessions.person import PersonInbox
-    from sotbus.node.values import Caller, Sender
+    from sotbus.node.values import Caller
     from sotbus.wire import operations as ops
-    from sotbus.wire.results import SendResult
 
 MAX_TEXT_JSON = 900_000
 """Maximum size of a message's text as JSON, in bytes. A longer one would not fit in a response, and is cut."""
@@ -41,13 +37,13 @@ NumberedLine = tuple[int, bytes]
 
 
 class InboxService:
-    """The handlers of the requests that read the person's inbox and send from it.
+    """The handler of the request that reads the person's inbox by its messages' numbers.
 
     A message's number is its line number in the mailbox, which never changes.
 
     :param client: a client of the folder that holds the services' mailboxes.
 
-    *Errors* of every operation: SotbusError if the inbox is not on this node, or cannot be read.
+    *Errors*: SotbusError if the inbox is not on this node, or cannot be read.
     """
 
     def __init__(self, auth: Authenticator, person: PersonInbox, client: Client) -> None:
@@ -61,42 +57,19 @@ class InboxService:
         """Move the cursor if the request asks for it, and return the unread count and a page of messages."""
         if min(request.count, request.read_to) < 0:
             raise BadRequest("inbox: 'count' and 'read_to' must not be negative")
-        if not self._person.name and not (request.count or request.read_to):
+        if not self._person.name and not (request.count or request.read_to or request.number):
             return self._status()
 
         def work() -> InboxPage:
-            self._authenticate(caller)
+            self._auth.check_on_host(caller)
+            self._person.check_is_here()
             if request.read_to:
                 self._mark_read(request.read_to)
+            if request.number:
+                return self._page_with(request.number)
             return self._page(request.count, latest=request.latest)
 
         return await in_thread(work, bound_s, self._thread)
-
-    async def send(
-        self,
-        request: ops.InboxSendRequest,
-        caller: Caller,
-        bound_s: float,
-        send: Callable[[SendRequest, Caller, float], Awaitable[SendResult]],
-    ) -> SendResult:
-        """Send a message or a reply from the inbox, by passing it to the ordinary handler ``send``."""
-        if [bool(request.to), bool(request.re), bool(request.number)].count(True) != 1:
-            raise BadRequest("inbox_send: give exactly one of 'to', 're' and 'number'")
-        person = await self.as_person(caller, bound_s)
-        re = request.re
-        if request.number:
-            re = await in_thread(partial(self._message_id, request.number), bound_s, self._thread)
-        ordinary = SendRequest(request.to, request.text, re=re, describe=True)
-        return await send(ordinary, person, bound_s)
-
-    async def as_person(self, caller: Caller, bound_s: float) -> Caller:
-        """Return the caller with the inbox as its identity."""
-        return replace(caller, sender=await in_thread(partial(self._authenticate, caller), bound_s, self._thread))
-
-    def _authenticate(self, caller: Caller) -> Sender:
-        self._auth.check_on_host(caller)
-        self._person.check_is_here()
-        return self._person.sender
 
     def _unread(self) -> reader.Snapshot:
         return reader.look_at(self._client, self._key, lambda _warning: None)
@@ -119,6 +92,7 @@ class InboxService:
     def _status(self) -> InboxPage:
         person = self._person
         page = InboxPage(address=person.address, is_here=bool(person.name), configured=person.configured)
+        page["mailbox"] = person.mailbox
         if person.trouble:
             page.update(trouble=str(person.trouble), hint=person.trouble.hint)
         return page
@@ -148,13 +122,14 @@ class InboxService:
                 return
             yield data
 
-    def _message_id(self, number: int) -> str:
-        line = next((line for at, line in self._backwards(self._unread()) if at == number), b"")
-        if (mail := parse_message(line, self._key)) is None:
+    def _page_with(self, number: int) -> InboxPage:
+        seen = self._unread()
+        lines = islice((found for found in self._backwards(seen) if found[0] == number), 1)
+        page = self._status()
+        page["messages"] = list(self._fitting(lines, seen.offset))
+        if not page.messages:
             raise self._unknown(number)
-        if not mail.id:
-            raise BadRequest(f"message {number} has no verified sender", hint="use 'sotbus human send NAME TEXT'")
-        return mail.id
+        return page
 
     @staticmethod
     def _unknown(number: int) -> NotFound:

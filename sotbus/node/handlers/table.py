@@ -318,12 +318,6 @@ class NodeService:
         """Read the person's inbox."""
         return await self.handlers.inbox.read(request, caller, bound_s)
 
-    async def send_from_inbox(
-        self, request: ops.InboxSendRequest, caller: Caller, bound_s: float
-    ) -> results.SendResult:
-        """Send a message as the person."""
-        return await self.handlers.inbox.send(request, caller, bound_s, self.handlers.agents.send)
-
     async def moved(self, request: peer_ops.PeerMoved, caller: Caller, bound_s: float) -> dict[str, Any]:
         """Act for a conversation that has moved to or from this node."""
         agents = self.handlers.agents
@@ -392,7 +386,6 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.WaitRequest, AGENTS, NodeService.wait, math.inf),
         _own(ops.NodeRequest, AGENTS | {HTTP}, NodeService.node),
         _own(ops.InboxRequest, AGENTS, NodeService.read_inbox),
-        _own(ops.InboxSendRequest, AGENTS, NodeService.send_from_inbox),
         _own(ops.DismissRequest, AGENTS, lambda service, *arguments: service.handlers.dismissals.dismiss(*arguments)),
         _of_sessions(ops.WakesRequest, SessionService.check_wakes, CLIENTS),
         _of_sessions(ops.DescribeRequest, SessionService.describe),

@@ -17,6 +17,7 @@ from sotbus.label import HUMAN
 from sotbus.node.values import Sender
 from sotbus.resolve.local import HERE, SERVICE, ResolvedTarget
 from sotbus.resolve.nodes import select
+from sotbus.text import bounded
 from sotbus.wire.boxes import command_on
 from sotbus.wire.message import PERSON
 
@@ -108,6 +109,11 @@ class PersonInbox:
         if not self.name:
             hint = f"run 'sotbus human' on that box, or '{command_on(self._target.node, 'human')}' here"
             raise ConfigError(f"your inbox is {self.address}, on another node", hint=hint)
+
+    def advise_reply(self, message_id: str) -> str:
+        """Say how to answer a message of the inbox if that is on another node. Otherwise return ``""``."""
+        command = command_on(self._target.node, f"reply {bounded(message_id)} TEXT")
+        return "" if self.name else f"if it is in your inbox, which is on another box, run '{command}'"
 
     def give_up_name(self) -> None:
         """Leave the default name to the session or service that has it. Call this before :meth:`open`."""

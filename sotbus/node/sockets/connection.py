@@ -220,6 +220,7 @@ class Connection:
             wire.requests[op if op in OPERATIONS and kind in OPERATIONS[op].callers else "unknown"] += 1
             caller = Caller(kind, self.name, bound_s, bound_s, self.process, disconnected=self.disconnected)
             caller.pid, caller.host = self._stream.peer.pid, str(self.hello.get("host", ""))
+            caller.as_person = kind == AGENT and self.hello.get("as_person") is True
             payload = await wire.service.respond(op, frame.payload, caller, elapsed_s() - since)
             try:
                 response = frame.response(payload)

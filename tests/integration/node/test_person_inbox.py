@@ -60,7 +60,7 @@ def test_the_person_answers_a_question_and_gets_the_reply_after_a_restart(nodes,
     assert text == ["    may I?", "    #9 from \\x1b[2Jguard"]
     assert "no message 2" in human(nodes, "reply", "2", "yes", status=1)
     assert "not the number" in human(nodes, "reply", "yes", "do", status=1)
-    assert "for several recipients" in human(nodes, "send", "one", "two", "--", "stop", status=1)
+    assert "nothing was sent to any" in human(nodes, "send", "one", "two", "--", "stop", status=1)
     human(nodes, "reply", "1", "--", "yes,", "--json", "is fine")
     until(lambda: ended.exists() and ended.read_text() == "0")
     assert f"[human@{NODE}] yes, --json is fine" in answer.read_text()
@@ -241,7 +241,7 @@ def test_no_mcp_tool_reads_the_inbox_or_sends_as_it(nodes, place):
 
 @pytest.mark.parametrize("caller", ["http", "session", "daemon", "hub", "linked", "guest", "peer"])
 def test_the_operations_of_the_inbox_are_served_only_on_the_agent_socket(caller):
-    for name in ("inbox", "inbox_send", "history", "feed", "stored_mail", "session_name", "bearers", "whole_id"):
+    for name in ("inbox", "history", "feed", "stored_mail", "session_name", "bearers", "whole_id"):
         with pytest.raises(Refused):
             operation_for(name, caller)
 

@@ -33,9 +33,6 @@ ONLY_ON_THE_HOST = [
     ("pause", {"action": "pause", "everyone": True}),
     ("dismiss", {"name": "web"}),
     ("inbox", {}),
-    ("inbox_send", {"text": "text", "to": U}),
-    ("send_many", {"message": {"to": "", "text": "text"}, "topic": "gpu", "as_person": True}),
-    ("whole_id", {"ending": "12345678", "as_person": True}),
     ("history", {"address": U}),
     ("feed", {}),
     ("stored_mail", {"kind": "kept", "position": 0}),
@@ -43,6 +40,12 @@ ONLY_ON_THE_HOST = [
     ("first_reply", {"id": "question", "sender": "cron"}),
     ("message", {"id": "question", "sender": "cron"}),
     ("service", {"action": "register", "name": "web", "token": True}),
+]
+
+AS_PERSON = [
+    ("send", {"text": "text", "to": U}),
+    ("send_many", {"message": {"to": "", "text": "text"}, "topic": "gpu"}),
+    ("whole_id", {"ending": "12345678"}),
 ]
 
 RIGHTS = ("send", "reply", "list", "forward")
@@ -84,6 +87,13 @@ async def test_a_container_is_refused_what_concerns_the_whole_host(night, nurser
     nursery.start_soon(night.parts.handlers.fan_out.run)
     assert await list_refused(night, make_caller(night, is_contained=True), ONLY_ON_THE_HOST) == ONLY_ON_THE_HOST
     assert await list_refused(night, make_caller(night, is_contained=False), ONLY_ON_THE_HOST) == []
+
+
+async def test_a_container_cannot_act_as_the_person(night, nursery):
+    nursery.start_soon(night.parts.handlers.fan_out.run)
+    for is_contained, refused in ((True, AS_PERSON), (False, [])):
+        caller = replace(make_caller(night, is_contained=is_contained), as_person=True)
+        assert await list_refused(night, caller, AS_PERSON) == refused
 
 
 async def test_a_container_cannot_track_a_process_of_the_host(night):
