@@ -1,4 +1,4 @@
-"""A reply arrives although a disk on its way is full when its handler returns."""
+"""A reply or a message arrives although a disk on its way is full."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -7,6 +7,7 @@ import pytest
 from faults.full_disk import FullDisk
 from support.bus.serving import serving
 from support.federation import Federation
+from support.held import until_drained
 from support.world import until
 
 __all__ = ["serving"]
@@ -55,3 +56,20 @@ def test_a_reply_outlasts_a_full_disk(sites, serving, box_tmpfs, tmp_path, full,
         disk.free()
         assert asking.result() == str(gate)
     assert program.lines().count(f"wait {gate}") == 1
+
+
+@pytest.mark.parametrize("full", ["hub"])
+@pytest.mark.parametrize("options", [(), ("--key", "k")], ids=["plain", "key"])
+def test_mail_is_held_while_the_hubs_disk_is_full(sites, box_tmpfs, options):
+    _, desk, rig = sites.values()
+    writer, reader = rig.agent("writer"), desk.agent("reader")
+    disk = FullDisk(box_tmpfs)
+    disk.fill(leave=0)
+    assert writer.send("reader@desk", "never", "--no-hold")["error"] == "internal"
+    sent = writer.send("reader@desk", "one", *options)
+    assert (sent.get("outcome"), "ann.hub cannot pass it on" in sent.get("waits", "")) == ("held", True), sent
+    assert writer.send("reader@desk", "two")["outcome"] == "held"
+    until(lambda: "full" in why_held(rig))
+    disk.free()
+    until_drained(rig)
+    assert [line["msg"] for line in reader.mail()] == ["one", "two"]

@@ -19,7 +19,7 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.held_table import NO_ATTEMPT, Attempt, HeldRecord, ReturnRecord
 from sotbus.node.messages.lines import id_on_links
 from sotbus.node.peers.status import link_remedy
-from sotbus.node.send.outages import is_unreachable
+from sotbus.node.send.outages import is_relay_failure, is_unreachable
 from sotbus.node.send.remote import describe
 from sotbus.plugin.protocols import NotSentError
 from sotbus.runtime.threads import run_in_thread
@@ -209,6 +209,8 @@ class HeldMail:
         why = f"{node} did not answer" if failure.outcome_unknown else f"{node} is unreachable"
         if failure.subcode == subcodes.INBOX_AWAY or not is_unreachable(failure, sent.node, node):
             why = f"{node} cannot reach the inbox"
+        elif is_relay_failure(failure, sent.node, node) and not failure.outcome_unknown:
+            why = f"{failure.raised_by} cannot pass it on"
         elif node != sent.node and isinstance(failure, NotSentError):
             why = f"{node} is not a peer of this node, and {sent.node}, which may know it, is unreachable"
         try:

@@ -15,11 +15,21 @@ NO_VERDICT = frozenset({OutcomeUnknownError.code, FilingFailed.code, SotbusError
 def is_unreachable(error: SotbusError, peer: str, node: str) -> bool:
     """Check whether an error means that a request for ``node`` did not get there through ``peer``, or got no answer."""
     if error.code == NotSentError.code:  # also the code for a service that is down
-        is_from_node = node == peer or may_select(node, error.raised_by)
-        return not (isinstance(error, Refused) and is_from_node)
+        return not isinstance(error, Refused) or _is_from_relay(error, peer, node)
     if error.code == Busy.code or error.subcode == subcodes.EXPIRED:  # the node has just woken up
         return True
+    if is_relay_failure(error, peer, node):
+        return True
     return error.outcome_unknown and (error.code in NO_VERDICT or not isinstance(error, Refused))
+
+
+def is_relay_failure(error: SotbusError, peer: str, node: str) -> bool:
+    """Check whether a node on the way to ``node`` has reported a failure of its own, such as a full disk."""
+    return error.code in NO_VERDICT and _is_from_relay(error, peer, node)
+
+
+def _is_from_relay(error: SotbusError, peer: str, node: str) -> bool:
+    return isinstance(error, Refused) and node != peer and not may_select(node, error.raised_by)
 
 
 def is_unanswered(error: SotbusError, peer: str, node: str) -> bool:

@@ -5,10 +5,11 @@ import random
 import pytest
 from support.babel_plugin import word_error
 
-from sotbus.errors import Busy, FilingFailed, Refused
+from sotbus.errors import Busy, FilingFailed, MountHung, Refused
 from sotbus.node.peers import public
 from sotbus.node.peers.links import read_result
 from sotbus.node.send.outages import is_unreachable
+from sotbus.node.store.database import StoreError
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.resolve.errors import NotFound, ServiceDown
 from sotbus.wire import subcodes
@@ -53,6 +54,11 @@ def test_the_words_of_an_error_decide_nothing():
         (lambda: OutcomeUnknownError("secret hung up"), False, True),
         (lambda: Busy("secret is busy"), False, True),
         (expired, True, True),
+        (lambda: StoreError("the disk of /secret is full"), False, True),
+        (lambda: MountHung("/secret does not respond"), False, True),
+        (lambda: FilingFailed("cannot append to /secret for a guest"), False, True),
+        (lambda: Refused("no forwarding", "op_denied"), False, False),
+        (lambda: StoreError("the disk of /secret is full"), True, False),
         (lambda: FilingFailed("cannot open /secret"), True, False),
         (lambda: Refused("secret", "of_a_later_release"), True, False),
         (lambda: ServiceDown("queue"), True, False),
