@@ -51,6 +51,11 @@ class Addressee(NamedTuple):
     owner: str
     home: str = ""
 
+    @property
+    def retry_name(self) -> str:
+        """The name under which a repeated send knows this recipient. Unlike a handle, a session's ID never moves."""
+        return f"{self.session}@{self.owner}" if self.session else self.identity
+
 
 class Audience:
     """The search for the recipients of one message. Trio thread only.

@@ -140,7 +140,8 @@ class FanOutService:
 
     async def _send_copy(self, fan_out: FanOut, addressee: Addressee) -> CopyResult:
         to = addressee.address
-        copy = replace(fan_out.template, to=to, retry_to=addressee.identity, deadline=trio.current_time() + FEDERATED_S)
+        deadline = trio.current_time() + FEDERATED_S
+        copy = replace(fan_out.template, to=to, retry_to=addressee.retry_name, deadline=deadline)
         try:
             with trio.move_on_at(copy.deadline + GRACE_S):
                 return CopyResult(to=to, sent=await self._agents.submit(copy, fan_out.options.expect_s))

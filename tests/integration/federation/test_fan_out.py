@@ -83,6 +83,28 @@ def test_a_hung_box_is_named_and_a_retry_reaches_only_it(star):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("audience", [("--topic", "gpu"), ("--all",)], ids=["topic", "all"])
+def test_a_key_follows_a_session_whose_handle_has_moved(star, audience):
+    hub, gpu, rig = star
+    lead = gpu.agent("lead")
+    listeners = {site: site.agent(f"web-{site.host}") for site in (gpu, hub, rig)}
+    for listener in listeners.values():
+        listener.ok("status", "--topics", "gpu")
+    assert outcomes(lead, *audience, "--key", "k", "stop")[0] == 0
+    assert [texts(listener) for listener in listeners.values()] == [["stop"]] * 3
+
+    heirs = []
+    for site, listener in listeners.items():
+        listener.ok("join", f"new-{site.host}", "--expertise", "gpu")
+        heirs.append(site.agent(f"web-{site.host}"))
+        heirs[-1].ok("status", "--topics", "gpu")
+    status, out, errors = lead.run("send", *audience, "--key", "k", "stop")
+    assert (status, len(out.splitlines())) == (0, 6), errors
+    assert [texts(listener) for listener in listeners.values()] == [[]] * 3
+    assert [texts(heir) for heir in heirs] == [["stop"]] * 3
+
+
+@pytest.mark.slow
 def test_a_reply_is_printed_while_a_hung_box_is_still_awaited(star):
     hub, gpu, rig = star
     lead, web = hub.agent("lead"), gpu.agent("web")
