@@ -50,11 +50,12 @@ def _lines(peer: PeerStatus) -> Iterator[str]:
         only = "" if peer.targets is None else f"; only for {', '.join(peer.targets) or 'nobody'}"
         rows["its rights"] = (", ".join(peer.allow) or "nothing") + only
         rows["our rights"] = "unknown" if peer.state == "down" else ", ".join(peer.granted or ()) or "nothing"
-        rows["bare names"] = "looked up there" if peer.in_view else "not looked up there"
+        outside = "looked up there last, and only among handles" if peer.same_user else "not looked up there"
+        rows["bare names"] = "looked up there" if peer.in_view else outside
     if peer.all_boxes or peer.all_boxes_granted:
         rows["all boxes"] = _describe_all_boxes(peer)
     if peer.blocks_bare_names:
-        why = "it is down" if peer.state == "down" else "it does not grant the 'list' right"
+        why = "it is down and was never listed" if peer.state == "down" else "it does not grant the 'list' right"
         rows["bare names"] = f"BLOCKED, because {why}; add @node to addresses, or set view = false for it"
     if peer.clock_ahead_s is not None and abs(peer.clock_ahead_s) >= 1:
         rows["clock"] = clock_difference(peer.clock_ahead_s)

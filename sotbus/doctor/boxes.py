@@ -179,7 +179,7 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
 
 
 def roaming_remedy(nodes: Sequence[str], hub: str) -> str:
-    """Return the two ways to keep absent nodes from blocking bare names on the node ``hub``."""
+    """Return the two ways to tell the node ``hub`` that these nodes are often absent."""
     name = nodes[0] if len(nodes) == 1 else "NAME"
     return f"link it again from there with --roaming, or on {hub} run 'sotbus keys trust {name} --no-view'"
 

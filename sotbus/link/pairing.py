@@ -242,8 +242,6 @@ class Pairing:
             return
         notes = self._change(halves, inbox, transport, (way if transport else None) or second.ssh)
         self.say(f"Linked {first.facts.name} and {second.facts.name}. Check it at any time with 'sotbus peers'.")
-        if transport and transport.method.dial and changes[1].entry.view:
-            notes.append("- If this box sleeps or travels, link again with --roaming, or bare names fail meanwhile.")
         self._show(notes)
 
     def _show_plan(self, halves: Sequence[tuple[Side, Change]], inbox: SingleInbox | None) -> None:

@@ -117,7 +117,9 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     yield from grants.describe(box, [entry])
     route = "; mail for other nodes is routed through it" if entry.default_route else ""
     selector = entry.name if entry.is_colleague else entry.host
-    apart = f"not looked up there, so they work while it is unreachable; use NAME@{entry.nickname or selector}"
+    apart = f"not looked up there; use NAME@{entry.nickname or selector}"
+    if entry.same_user:
+        apart = "looked up there last, and only among handles"
     yield "names", f"bare names are {'looked up there' if entry.view else apart}{route}"
     yield from addresses.describe(box, [entry])
     if entry.hold_s:

@@ -173,6 +173,7 @@ class Node:
                 state = await steps.run(lambda: load_state(setup, self.store, sessions, client, self.log))
                 await steps.run(lambda: self.links.daemons.load(self.store, self.log))
                 await steps.run(lambda: self.links.known_spokes.load(state_folder))
+                await steps.run(lambda: self.links.known_names.load(state_folder, self.links.federated))
                 record = setup_record(setup.environ, host)
                 variables = await steps.run(lambda: setup.plugins.node_variables(setup.config))
                 self._logins = LoginVariables(variables, record, self.log)
@@ -250,6 +251,9 @@ class Node:
                     sockets.connections.run,
                     self.reloading.run,
                     router.nodes.spokes.keep_current,
+                    router.nodes.names.keep_listing,
+                    router.nodes.names.keep_announcing,
+                    self.links.known_names.keep_saved,
                     PoolFollower(setup, self.log, self.reloading.request, self._retire).run,
                     *self.parts.tasks(),
                     self._logins.run,
@@ -421,9 +425,10 @@ class Node:
             self.inbound.greet(peer)
 
     async def _greet(self, peer: str) -> None:
-        """Ask a connected peer which role it gives this node, and log a warning if the two nodes' roles conflict."""
+        """Ask a connected peer for its names and the role that it gives this node. Log a warning if roles conflict."""
         with contextlib.suppress(SotbusError):  # the link is down again
             await self.links.greet(peer)
+        self.parts.bus.pipeline.router.nodes.names.request_list(peer)
         self.parts.retry_mail()
         clash = self.links.clash(peer)
         if clash:

@@ -9,22 +9,27 @@ from sotbus.address import Address, Instance, Name, Recipient, Subagent
 from sotbus.errors import SotbusError
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable
-from sotbus.resolve.local import ENDED_HANDLE, FORKS, PARKED, rank
+from sotbus.resolve.local import BY_SERVICE, ENDED_HANDLE, FORKS, HANDLE, LIVE_HANDLE, PARKED, PARKED_HANDLE, rank
 from sotbus.text import bounded
 
 OWN_USER = ""
+
+HANDLE_RULES = (LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE)
 
 
 class Answer(NamedTuple):
     """One node's candidates for a name or an ID, or the ``failure`` that kept it from answering.
 
     :param user: ``OWN_USER``, or a key that identifies the other user who owns the node.
+    :param had: for a failure, whether the node was last seen to have a handle or a service of that name; None if it has
+        never been listed.
     """
 
     node: str
     user: str
     claims: Sequence[Claim] = ()
     failure: str = ""
+    had: bool | None = None
 
 
 class Decision(NamedTuple):
@@ -77,12 +82,17 @@ def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decis
 def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
     """Choose the recipient from the nodes' answers.
 
+    Every node must have answered, unless the recipient is a handle and the node was last seen without that name.
+
     :param answers: one for each node that was asked, including this node, whose name is ``here``.
     """
     if (own := decide_own(wanted, here, answers)) is not None:
         return own
     rule, best = _rank(wanted, answers)
-    if failed := [answer for answer in answers if answer.failure]:
+    if rule in HANDLE_RULES:
+        if failed := _possible_holders(answers):
+            return Decision(_unavailable(wanted, failed, best), "every node that may have the handle must answer")
+    elif failed := [answer for answer in answers if answer.failure]:
         return Decision(_unavailable(wanted, failed, best), "every node in view must answer")
     if not best:
         return Decision(NotFound(f"unknown recipient {bounded(str(wanted))}"), "no node lists it")
@@ -96,6 +106,34 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
             )
             return Decision(error, "different users list the ID", best)
     return Decision(choose(wanted, here, rule, best), rule, best)
+
+
+def is_lacking(name: Name, answers: Sequence[Answer]) -> bool:
+    """Check whether the view has no recipient for a name, as far as is known. A handle without a session is none."""
+    rule, _ = _rank(name, answers)
+    return rule in ("", ENDED_HANDLE) and not _possible_holders(answers)
+
+
+def decide_beyond(name: Name, here: str, view: Sequence[Answer], beyond: Sequence[Answer]) -> Decision:
+    """Choose the recipient of a name that the view lacks, among the handles of the user's other boxes.
+
+    A registered service or a label there is not chosen, but the error names it. Such a service still outranks handles.
+    """
+    rule, best = _rank(name, beyond)
+    is_missing_holder = bool(_possible_holders(beyond))
+    if rule in (LIVE_HANDLE, PARKED_HANDLE) or (is_missing_holder and rule != BY_SERVICE):
+        handles = [answer._replace(claims=[c for c in answer.claims if c.kind == HANDLE]) for answer in beyond]
+        return decide(name, here, [*view, *handles])
+    decision = decide(name, here, view)
+    if isinstance(decision.outcome, SotbusError) and rule not in ("", ENDED_HANDLE):
+        addresses = " or ".join(str(Address(name, claim.node)) for claim in best)
+        decision.outcome.hint = f"outside this node's view, only a handle is found by its bare name; use {addresses}"
+    return decision
+
+
+def _possible_holders(answers: Sequence[Answer]) -> list[Answer]:
+    """Return the failed answers of the nodes that may have the name as a handle or a service."""
+    return [answer for answer in answers if answer.failure and answer.had is not False]
 
 
 def choose(wanted: Recipient, here: str, rule: str, best: Sequence[Claim]) -> Claim | SotbusError:
@@ -119,8 +157,11 @@ def _ambiguous(text: str, wanted: Recipient, claims: Sequence[Claim]) -> Ambiguo
 
 def _unavailable(wanted: Recipient, failed: Sequence[Answer], best: Sequence[Claim]) -> Unavailable:
     why = "; ".join(f"cannot query {answer.node} ({answer.failure})" for answer in failed)
+    last_seen = [str(Address(wanted, answer.node)) for answer in failed if answer.had]
     if known := [str(claim_address(claim, wanted)) for claim in best if claim.live or claim.parked]:
-        hint = f"add the node: {' or '.join(dict.fromkeys(known))}"
+        hint = f"add the node: {' or '.join(dict.fromkeys([*known, *last_seen]))}"
+    elif last_seen:
+        hint = f"it was last seen as {' or '.join(last_seen)}; mail for that address can wait for the box"
     else:
         hint = f"use {Address(wanted, failed[0].node)} if it is there; no reachable node has it"
     error = Unavailable(f"{why}, so {bounded(str(wanted))} cannot be resolved; nothing was sent", hint=hint)

@@ -119,7 +119,8 @@ class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=Fa
     """A request that another node list its own recipients, omitting the first ``skip`` of them.
 
     If ``to`` is given, only the recipients with that name or ID are listed. A guest leaves its comm folder's handles to
-    the folder's owner, unless ``named`` says that the address names this node.
+    the folder's owner, unless ``named`` says that the address names this node or that a first search has failed. The
+    node then also looks for renamed sessions before it reports no match.
 
     ``status``, ``name``, ``down`` and ``topic`` filter the list; see :class:`sotbus.wire.listing.Filter`. If
     ``states`` is true, each entry includes its ``harness`` and ``state``, and ``to`` if its label resolves to it.
@@ -158,3 +159,17 @@ class PeerAllRecipients(Request[results.Recipients], op="all_recipients", for_ag
 
 class PeerSpokes(Request[results.Spokes], op="spokes", for_agents=False):
     """A spoke's request that its hub name the user's other spokes."""
+
+
+class PeerSpokeMatches(Request[results.Recipients], op="spoke_matches", for_agents=False):
+    """A spoke's request that its hub ask the user's other spokes for their best matches for the name ``to``.
+
+    In the result, ``nodes`` has each spoke with a match, and each that cannot be asked but was last seen to have the
+    name.
+    """
+
+    to: str
+
+
+class PeerNamesChanged(Request[Result], op="names_changed", for_agents=False):
+    """A node's word to another node of its user that its handles or services have changed."""

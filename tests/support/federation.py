@@ -63,6 +63,14 @@ class Site(NodeWorld):
         """Wait until the links to these nodes, or to all, are up or down."""
         until(lambda: all(one["up"] == up for one in self.state()["links"] if not names or one["node"] in names))
 
+    def known_names(self) -> dict[str, list[str]]:
+        """The names of other nodes that this one has stored."""
+        path = self.base / "state" / "sotbus" / "names.json"
+        return {one["node"]: one["names"] for one in json.loads(path.read_text())["nodes"]} if path.exists() else {}
+
+    def until_listed(self, *others: Site) -> None:
+        until(lambda: all(other.name in self.known_names() for other in others))
+
     def trust(self, other: Site, **keys: Any) -> None:
         """Write the entry for another node, and have a running node read it. One end of each pair dials."""
         dialled = other.relay_address or other.address

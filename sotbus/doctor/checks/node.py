@@ -44,8 +44,8 @@ MAX_CLOCK_DIFFERENCE_S = 30.0
 def node(place: Place) -> Check:
     """Check that the node runs or could start, and that its peers file is valid.
 
-    Also check the links to the peers on which a name without ``@node`` is looked up. While one of those peers is down,
-    every send to such a name fails. That is only a warning for a colleague's node, which the user cannot start.
+    Also check the links to the peers in the view. One that is down is only a warning if it is a colleague's node, which
+    the user cannot start.
     """
     if misnamed := next((link for link in place.node.links if link.misnamed), None):
         problem, _, remedy = misnamed.why.rpartition("; ")
@@ -61,7 +61,7 @@ def node(place: Place) -> Check:
         others = ", ".join(link.node for link in down if f" {link.node} " not in found.text)
         return fault(f"{found.text}; also down: {others}", found.remedy) if others else found
     if down:
-        return _blocks_bare_names(place, down)
+        return _report_down(place, down)
     if stuck := next((link for link in place.node.links if link.hint), None):  # a colleague's
         return warning(f"running (pid {place.node.pid}), link to {stuck.node} down: {stuck.why}", stuck.hint)
     away = [f"{link.node} ({link.why})" for link in place.node.links if link.role == LINK and not link.up]
@@ -73,17 +73,13 @@ def node(place: Place) -> Check:
     return found
 
 
-def _blocks_bare_names(place: Place, down: list[LinkStatus]) -> Check:
+def _report_down(place: Place, down: list[LinkStatus]) -> Check:
     """Report the peers in the view that are down."""
     names = [link.node for link in down]
     reasons = "; ".join(dict.fromkeys(link.why or "no link" for link in down))
-    text = (
-        f"running (pid {place.node.pid}), but bare names fail while {', '.join(names)} "
-        f"{'are' if names[1:] else 'is'} down: {reasons}"
-    )
+    text = f"running (pid {place.node.pid}), but {', '.join(names)} {'are' if names[1:] else 'is'} down: {reasons}"
     if all(_is_colleague(place, name) for name in names):
-        name = names[0] if len(names) == 1 else "NAME"
-        return warning(text, f"run 'sotbus keys trust {name} --no-view', and send to a colleague as NAME@NODE")
+        return warning(text, "run 'sotbus peers' for advice on each link")
     return fault(
         text,
         "start each one's node, and run 'sotbus doctor' there; if a box is often switched off, "

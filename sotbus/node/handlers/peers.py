@@ -51,8 +51,10 @@ if TYPE_CHECKING:
         PeerAllRecipients,
         PeerHolder,
         PeerMessage,
+        PeerNamesChanged,
         PeerRecipients,
         PeerSend,
+        PeerSpokeMatches,
         PeerSpokes,
     )
 
@@ -136,6 +138,22 @@ class PeerService:
         """Name the user's other spokes, for one of them."""
         await trio.lowlevel.checkpoint()
         return self._relay.names(self._links.peers[caller.name])
+
+    async def spoke_matches(self, request: PeerSpokeMatches, caller: Caller, bound_s: float) -> results.Recipients:
+        """Look up a name on the user's other spokes, for one of them."""
+        wanted = parse(request.to).recipient
+        if not isinstance(wanted, Name):
+            raise BadRequest("spoke_matches: 'to' must be a name")
+        return await self._relay.matches(self._links.peers[caller.name], wanted.text, trio.current_time() + bound_s)
+
+    async def names_changed(self, _: PeerNamesChanged, caller: Caller, __: float) -> None:
+        """List another node of this user again."""
+        await trio.lowlevel.checkpoint()
+        peer = self._links.peers.get(caller.name)
+        if peer is None or not peer.same_user:
+            raise Refused("only this user's own nodes report changed names", "op_denied")
+        self._router.nodes.names.request_list(peer.name)
+        self._router.view.changed()  # the two may share a comm folder
 
     async def send(self, request: PeerSend, caller: Caller, bound_s: float) -> results.SendResult:
         """Deliver a peer's message or reply to a local mailbox, or forward it; see :meth:`Pipeline.send`."""

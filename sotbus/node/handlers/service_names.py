@@ -39,6 +39,8 @@ class ServiceNames:
 
     async def answer(self, request: ServiceRequest, caller: Caller, bound_s: float) -> results.Services:
         """Carry out a request's action. *Errors*: SotbusError."""
+        if request.action in ("register", "release"):
+            self._router.view.changed()
         if request.action == "register":
             return await in_thread(partial(self._register, request, caller), bound_s, self._threads)
         if request.action == "release":

@@ -440,6 +440,8 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_peers(peer_ops.PeerRecipients, PeerService.recipients),
         _of_peers(peer_ops.PeerAllRecipients, PeerService.all_recipients),
         _of_peers(peer_ops.PeerSpokes, PeerService.spokes),
+        _of_peers(peer_ops.PeerSpokeMatches, PeerService.spoke_matches),
+        _of_peers(peer_ops.PeerNamesChanged, PeerService.names_changed),
         _of_boxes(PeerBox, NODES, BoxService.box),
         _of_boxes(PeerSpokeBoxes, NODES, BoxService.spoke_boxes),
         _of_peers(peer_ops.PeerAck, PeerService.ack),

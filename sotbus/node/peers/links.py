@@ -15,6 +15,7 @@ from sotbus.node.log.log import Rate
 from sotbus.node.peers.clocks import PeerClocks
 from sotbus.node.peers.daemons import Daemons, LinkedDaemon
 from sotbus.node.peers.greetings import Greetings
+from sotbus.node.peers.known_names import KnownNames
 from sotbus.node.peers.known_spokes import KnownSpokes
 from sotbus.node.process import drop_tracebacks
 from sotbus.node.standstill import elapsed_s
@@ -32,8 +33,10 @@ from sotbus.wire.peer_operations import (
     PeerHolder,
     PeerMessage,
     PeerMoved,
+    PeerNamesChanged,
     PeerRecipients,
     PeerSend,
+    PeerSpokeMatches,
     PeerSpokes,
 )
 from sotbus.wire.response import Response, read_response, refusal_payload
@@ -59,12 +62,14 @@ DEADLINES_S = {
     PeerRecipients.op: LIST_S,
     PeerAllRecipients.op: LIST_S,
     PeerSpokes.op: LIST_S,
+    PeerSpokeMatches.op: LIST_S,
     PeerBox.op: LIST_S,
     PeerSpokeBoxes.op: LIST_S,
     PeerAck.op: FOLLOW_UP_S,
     PeerMessage.op: FOLLOW_UP_S,
     PeerHolder.op: FOLLOW_UP_S,
     PeerNameHint.op: FOLLOW_UP_S,
+    PeerNamesChanged.op: FOLLOW_UP_S,
 }
 """The timeout of each operation on a peer, in seconds."""
 
@@ -98,6 +103,7 @@ class Links:
     - ``colleagues``: by user, the hubs with which this node has linked all boxes.
     - ``hellos``: each peer's last response to ``hello``, unchecked.
     - ``clocks``: the peers' clocks, as those responses gave them.
+    - ``known_names``: the handles and services that the peers were last seen to have.
     - ``known_spokes``: on a spoke, its hub's last list of the other spokes.
     - ``awaits_peers``: whether peers appear by themselves, as the hosts of a login pool do.
     """
@@ -121,6 +127,7 @@ class Links:
         self.up: dict[str, dict[str, float]] = {}
         self.clocks = PeerClocks()
         self.hellos: dict[str, Mapping[str, object]] = {}
+        self.known_names = KnownNames()
         self.known_spokes = KnownSpokes()
         self.called: dict[str, str] = {}
         self.asked: dict[str, Rate] = {}
@@ -136,6 +143,7 @@ class Links:
         self.hub = next((name for name, peer in self.peers.items() if peer.role == HUB), None)
         self.federated = {name: peer for name, peer in self.peers.items() if peer.is_federated}
         self.in_view = {name: peer for name, peer in self.peers.items() if peer.in_view}
+        self.known_names.keep_only(self.federated)
         self.default_route = next((name for name, peer in self.federated.items() if peer.default_route), None)
         self.colleagues = {peer.user: peer for peer in self.peers.values() if peer.all_boxes}
         self.hellos = {name: hello for name, hello in self.hellos.items() if name in self.peers}

@@ -51,12 +51,14 @@ class Listing(NamedTuple):
     """The recipients that one node listed. ``rows`` is empty unless the status is ``OK``.
 
     ``colleague`` names the node's hub, which may be the node itself, if it was listed over a link for all boxes.
+    ``is_denied`` is true if the node does not grant the right to list it.
     """
 
     answer: NodeAnswer
     rows: list[Listed]
     omitted: int = 0
     colleague: str = ""
+    is_denied: bool = False
 
     def claims(self) -> list[Claim]:
         named = ((listed, parse(listed.address).recipient) for listed in self.rows)
@@ -92,18 +94,20 @@ async def list_nodes(
     is_enough: Callable[[dict[str, Listing]], object] = lambda _: False,
     wanted: Filter = EVERYBODY,
     states: bool = False,
+    named: bool = False,
 ) -> dict[str, Listing]:
     """Ask these nodes concurrently for their recipients, for at most ``LIST_S`` seconds.
 
     :param to: list only the recipients that answer to this name or ID.
     :param is_enough: called after each answer; once it is true, the other nodes are not waited for.
     :param states: ask for each row's details too; see :class:`PeerRecipients`.
+    :param named: see :class:`PeerRecipients`.
     """
     found: dict[str, Listing] = {}
     deadline = min(deadline, trio.current_time() + LIST_S)
 
     async def ask(node: str) -> None:
-        found[node] = await list_node(links, node, deadline, to, wanted, states)
+        found[node] = await list_node(links, node, deadline, to, wanted, states, named=named)
         if is_enough(found):
             nursery.cancel_scope.cancel()
 
@@ -156,7 +160,8 @@ def failed(node: str, error: SotbusError, via: str = "") -> Listing:
     """Build the listing of a node that could not be queried, directly or through the hub ``via``."""
     detail = str(error).removeprefix(f"{via}: ").removeprefix(f"{node}: ").removeprefix(f"{node} is ")
     detail = detail.removesuffix("; nothing was sent").removesuffix("; the outcome is unknown") or "no reason given"
-    return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
+    answer = NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL])
+    return Listing(answer, [], is_denied=error.code == "op_denied")
 
 
 def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:

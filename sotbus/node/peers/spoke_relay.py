@@ -12,10 +12,11 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.node.peers import rights
 from sotbus.node.peers.links import LIST_S
 from sotbus.node.peers.listing import OK, Listing, failed, list_node
+from sotbus.node.peers.lookup import ROAMING_S, ask_own_boxes
 from sotbus.resolve.errors import Unavailable, UnknownNode
 from sotbus.resolve.local import HANDLE
 from sotbus.text import bounded, seconds
-from sotbus.wire.results import Spoke, Spokes
+from sotbus.wire.results import Recipients, Spoke, Spokes
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,12 +25,6 @@ if TYPE_CHECKING:
     from sotbus.node.peers.links import Links
     from sotbus.wire.listing import Filter
     from sotbus.wire.results import Listed
-
-ROAMING_S = 1.0
-"""Seconds in which a spoke outside the hub's view must answer a hello to be listed.
-
-Such a spoke is usually a laptop, whose link still looks up for a while after it falls asleep.
-"""
 
 
 class SpokeRelay:
@@ -72,6 +67,18 @@ class SpokeRelay:
             raise Unavailable(f"on its hub, run 'sotbus keys trust {node} {lacks}'")
         found = await list_spoke(self._links, spoke, deadline, wanted, states=states)
         return found if caller.targets is None else Listing(found.answer, _within_targets(caller, found.rows))
+
+    async def matches(self, caller: Peer, name: str, deadline: float) -> Recipients:
+        """Return the other spokes' matches for a name that ``caller`` may send to; see :class:`PeerSpokeMatches`."""
+        spokes = [node for node, spoke in other_spokes(self._links, caller).items() if not lacking_options(spoke)]
+        found = Recipients(recipients=[], nodes=[])
+        for listing in await ask_own_boxes(self._links, spokes, name, deadline):
+            rows = _within_targets(caller, listing.rows)
+            is_blocking = listing.answer.status != OK and rights.may_reach(caller, HANDLE, name)
+            if rows or is_blocking:
+                found.recipients.extend(rows)
+                found.nodes.append(listing.answer)
+        return found
 
 
 async def list_spoke(links: Links, spoke: Peer, deadline: float, wanted: Filter, *, states: bool) -> Listing:

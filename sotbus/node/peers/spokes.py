@@ -1,7 +1,7 @@
 """The nodes behind hubs: the user's other spokes, and colleagues' boxes (docs/links.md, Forwarding).
 
-A spoke asks its hub for their names, and then for the recipients of each. The lists are only shown: bare names are
-never looked up on these nodes.
+A spoke asks its hub for their names, and then for the recipients of each. The lists are only shown:
+:mod:`sotbus.node.peers.lookup` finds bare names on these nodes.
 """
 
 from __future__ import annotations

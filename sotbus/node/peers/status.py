@@ -126,6 +126,7 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
         detail = f"it sent an invalid response ({error})"
     granted = None if hello.allow is None else [right for right in RIGHTS if right in hello.allow]
     diagnosis = diagnose(links, peer.name) if trip_s is None else Diagnosis()
+    is_never_listed = not links.known_names.is_listed(peer.name)
     return PeerStatus(
         node=peer.name,
         nickname=peer.nickname or "",
@@ -144,7 +145,7 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
         same_user=peer.same_user,
         default_route=peer.default_route,
         in_view=peer.in_view,
-        blocks_bare_names=peer.in_view and LIST not in (granted or ()),
+        blocks_bare_names=peer.in_view and (is_never_listed if trip_s is None else LIST not in (granted or ())),
         clock_ahead_s=None if trip_s is None else _clock_ahead_s(hello, trip_s),
         all_boxes=peer.all_boxes,
         all_boxes_granted=hello.all_boxes,

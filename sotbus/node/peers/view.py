@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import trio
@@ -11,13 +12,14 @@ from sotbus.config.all_boxes import is_named_for
 from sotbus.errors import SotbusError
 from sotbus.node.peers.colleagues import missing_grant
 from sotbus.node.peers.links import LIST_S
-from sotbus.node.peers.listing import OK, Listing, list_node, list_nodes
+from sotbus.node.peers.listing import OK, list_node
+from sotbus.node.peers.lookup import Lookup
 from sotbus.node.peers.spokes import OtherSpokes
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
-from sotbus.resolve.local import HANDLE, LIST_HINT, REMOTE, ResolvedTarget, ResolveResult, rank
+from sotbus.resolve.local import LIST_HINT, REMOTE, ResolvedTarget, ResolveResult, rank
 from sotbus.resolve.nodes import KnownNode, select
-from sotbus.resolve.view import OWN_USER, Answer, choose, claim_address, decide, decide_own, looked_up
+from sotbus.resolve.view import choose, claim_address, looked_up
 from sotbus.text import bounded
 
 if TYPE_CHECKING:
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 
     from sotbus.address import Recipient
     from sotbus.node.peers.links import Links
+    from sotbus.node.peers.name_exchange import NameExchange
 
 CACHED_S = 60.0
 """Seconds for which this node remembers which peer runs a session, so that sends to its ID skip the lookup.
@@ -51,7 +54,8 @@ def remote(address: Address, peer: str) -> ResolvedTarget:
 class View:
     """The resolver for addresses on other nodes. Use it in the trio thread; deadlines use trio's clock."""
 
-    def __init__(self, own: KnownNode, links: Links) -> None:
+    def __init__(self, own: KnownNode, links: Links, names: NameExchange) -> None:
+        self.names = names
         self._own = own
         self._links = links
         self._cache: dict[str, tuple[ResolvedTarget, float]] = {}
@@ -198,45 +202,24 @@ class View:
     async def decide(
         self, wanted: Recipient, claims: Sequence[Claim], deadline: float, is_guest: bool
     ) -> tuple[ResolveResult, bool]:
-        """Resolve a name or ID that has no ``@node``, by asking the peers that are configured for such lookups.
+        """Resolve a name or ID that has no ``@node``, by asking other nodes.
 
         This node's own recipients are candidates too. Return the result, and whether all the best matches are on this
         node. If they are, the caller makes the final choice by resolving the name locally.
 
-        :param claims: the matching recipients of this node.
-        :param is_guest: true if this box mounts the registry of another box. If that is the hub, both nodes list the
-            same handles, which must be counted only once.
+        ``claims`` and ``is_guest`` are as for :class:`Lookup`.
         """
-        here, links = self._own.name, self._links
-        # A node's name does not prove its user. So without a certificate, each key counts as a separate user.
-        users = {
-            name: OWN_USER if one.same_user else one.owner or one.public_key or name
-            for name, one in links.in_view.items()
-        }
-        own = {name for name, user in users.items() if user == OWN_USER}
-
-        def answers(found: dict[str, Listing]) -> list[Answer]:
-            hub = found.get(links.hub or "") if is_guest else None
-            handles = {c.recipient for c in claims if c.kind == HANDLE}
-            twice = [c for c in hub.claims() if c.kind == HANDLE and c.recipient in handles] if hub else []
-            owner = twice[0].node if twice else here
-            several = [Answer(here, OWN_USER, [c._replace(node=owner) if c.kind == HANDLE else c for c in claims])]
-            for node, listing in sorted(found.items()):
-                listed = [claim for claim in listing.claims() if claim not in twice]
-                several.append(Answer(node, users[node], listed, listing.answer.detail))
-            return several
-
-        def is_decided(found: dict[str, Listing]) -> bool:
-            is_id = not isinstance(wanted, Name)
-            return is_id and own <= found.keys() and decide_own(wanted, here, answers(found)) is not None
-
-        # do not reveal a local ID to other users' nodes
-        asked = own if decide_own(wanted, here, answers({})) else users
-        heard = answers(await list_nodes(links, asked, deadline, str(looked_up(wanted)), is_decided))
-        decision = decide(wanted, here, heard)
+        lookup = Lookup(self._links, self.spokes.hub, self._own.name, wanted, claims, deadline, is_guest=is_guest)
+        decision = await lookup.run()
+        heard = lookup.answers
+        for answer in heard:
+            if not (answer.failure or self._links.known_names.is_listed(answer.node)):
+                self.names.request_list(answer.node)  # the attempt when its link came up has failed
         steps = [_step(one.node, one.claims, one.failure) for one in heard] + [("rule", decision.rule)]
         found = _resolution(wanted, decision.outcome, steps)
         found.unreachable = decision.unreachable
+        if isinstance(found.outcome, ResolvedTarget) and found.outcome.node not in self._links.federated:
+            found.outcome = replace(found.outcome, node=self.spokes.hub)
         chosen = [decision.outcome] if isinstance(decision.outcome, Claim) else decision.best
         return found, bool(chosen) and all(one in heard[0].claims for one in chosen)
 
@@ -245,10 +228,9 @@ class View:
         links = self._links
         if links.default_route is None and len(links.in_view) == len(links.federated):
             return LIST_HINT
-        text = bounded(str(wanted))
-        has_handles = isinstance(wanted, Name) and (links.hub or links.linked())
-        others = f"@{text} or {text}@NODE" if has_handles else f"{text}@NODE"
-        return f"if it is outside this node's view, use {others}; {LIST_HINT}"
+        if isinstance(wanted, Name):
+            return f"if it is on a box that is off or is not yours, use {bounded(wanted.text)}@NODE; {LIST_HINT}"
+        return f"if it is outside this node's view, use {bounded(str(wanted))}@NODE; {LIST_HINT}"
 
     def cached(self, to: str) -> ResolvedTarget | None:
         """Return the cached destination of a session ID that was recently found running on a peer, or None."""

@@ -22,6 +22,7 @@ from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import HUMAN, SPAWN
 from sotbus.node.messages.mutes import WILDCARDS, NotOneSender
 from sotbus.node.peers import colleagues, rights
+from sotbus.node.peers.name_exchange import NameExchange
 from sotbus.node.peers.view import View, remote
 from sotbus.node.sessions.registry_view import UNREADABLE
 from sotbus.node.values import ANONYMOUS, FIRST_HOP
@@ -139,7 +140,7 @@ class Router:
         self.view = view
         self.links = links
         self.recipients = recipients
-        self.nodes = View(recipients.own, links)
+        self.nodes = View(recipients.own, links, NameExchange(links, view, recipients))
         self._sees_alive = sees_alive
         self._first_prompts = first_prompts
         self._renames = renames
@@ -255,13 +256,14 @@ class Router:
     async def _over_view(
         self, target: Address, found: ResolveResult, snapshot: RegistrySnapshot, deadline: float
     ) -> ResolveResult:
-        """Resolve an address without ``@node`` on this node and on the peers that are configured for such lookups.
+        """Resolve an address without ``@node`` on this node and on others.
 
         :param found: the result of resolving it on this node alone. If that says that the session has ended, and no
             peer has a match, that error is returned instead of "not found".
         """
         wanted = target.recipient
-        if self.links.in_view:
+        may_be_beyond = isinstance(wanted, Name) and isinstance(found.outcome, SotbusError)
+        if self.links.in_view or may_be_beyond:
             claims = claims_on(looked_up(wanted), self.recipients.directory(snapshot.agents, self.is_live))
             local = found.outcome
             found, is_local = await self.nodes.decide(wanted, claims, deadline, snapshot.guest)
@@ -270,7 +272,7 @@ class Router:
                 return ResolveResult(fresh.outcome, found.steps + fresh.steps, unreachable=found.unreachable)
             if isinstance(found.outcome, NotFound) and isinstance(local, Gone):
                 found.outcome = local
-        if isinstance(found.outcome, NotFound):
+        if isinstance(found.outcome, NotFound) and found.outcome.hint in ("", LIST_HINT):
             found.outcome.hint = self.nodes.not_found_hint(wanted)
         return found
 

@@ -72,10 +72,18 @@ class FolderView:
         self._seen: RegistrySnapshot | None = None
         self._looked: trio.Event | None = None
         self._changed_at = -math.inf
+        self._change = trio.Event()
 
     def changed(self) -> None:
         """Invalidate the cached snapshot, because a session has reported a change."""
         self._changed_at = trio.current_time()
+        self._change.set()
+
+    def next_change(self) -> trio.Event:
+        """Return an event that is set at the next call of :meth:`changed`."""
+        if self._change.is_set():
+            self._change = trio.Event()
+        return self._change
 
     def _oldest(self) -> float:
         age_s = RECENT_S if self._looked is None else 2 * RECENT_S

@@ -173,7 +173,7 @@ def test_a_file_server_with_a_new_machine_id_is_named_everywhere(federation, lab
     boxes(gpu)
 
 
-def test_plain_doctor_names_every_box_that_blocks_bare_names(federation):
+def test_plain_doctor_names_every_box_that_is_down(federation):
     hub, *spokes = (federation.site(f"ann.box{number}") for number in range(8))
     federation.star(hub, *spokes)
     hub.start()

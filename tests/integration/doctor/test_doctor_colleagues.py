@@ -64,8 +64,8 @@ def test_a_colleague_in_the_view_who_is_away_is_a_warning_that_hides_no_fault(fe
     hub.process.until_said("READY=1")
     (found,) = findings(hub).values()
     assert found["status"] == "ok"
-    assert "bare names fail while bob.fs" in found["text"]
-    assert "keys trust bob.fs --no-view" in found["remedy"]
+    assert "bob.fs is down" in found["text"]
+    assert "sotbus peers" in found["remedy"]
     assert hub.command("doctor", "--all").returncode == 0
     hub.trust(spoke, same_user=True)
     assert findings(hub)["node"]["status"] == "fault"

@@ -100,8 +100,8 @@ def test_boxes_on_one_comm_folder_converse_with_each_other_and_with_a_linked_box
             assert member.send(to)["outcome"] == "delivered"
     hub.process.end()
     one.until_links(up=False)
-    assert first.send("second")["hint"] == "add the node: second@ann.one"
-    assert first.send("second@ann.one")["outcome"] == "delivered"
+    for to in ("second", "second@ann.one"):
+        assert first.send(to)["outcome"] == "delivered"
 
 
 def test_ask_waits_for_a_reply_from_another_node(star, tmp_path):
@@ -185,9 +185,9 @@ def test_forwarding_needs_both_grants_and_replies_need_neither(star):
     hub, left, right = star
     asker, worker = left.agent("asker"), right.agent("worker")
     assert asker.send("worker@nowhere")["error"] == "unknown_node"
-    missed = asker.send("worker")
-    assert (missed["error"], "@worker or worker@NODE" in missed["hint"]) == ("not_found", True)
     hub.trust(left, role="linked")
+    missed = asker.send("worker")
+    assert (missed["error"], "worker@NODE" in missed["hint"]) == ("not_found", True)
     assert "'forward'" in asker.send(worker.address)["detail"]
     hub.trust(left, role="linked", allow=(*TALK, "forward"))
     right.trust(hub, role="hub")
@@ -283,6 +283,8 @@ def test_a_node_that_is_down_is_a_certain_failure_and_is_named(pair):
     a, b = pair
     sender, worker = a.agent("sender"), b.agent("worker")
     sent = sender.send("worker@beta", "first", "--key", "k")
+    a.until_listed(b)
+    sender.ok("resolve", "worker")
     b.process.end()
     a.until_links(up=False)
     refused = sender.send(worker.address, "second", "--no-hold")
@@ -293,13 +295,11 @@ def test_a_node_that_is_down_is_a_certain_failure_and_is_named(pair):
         "worker@bob.beta",
         ["filed", "unknown"],
     )
-    refused = sender.send("sender")
-    assert (refused["nodes"], refused["hint"]) == (["bob.beta"], "add the node: sender@ann.alpha")
+    refused = sender.send("worker")
+    assert (refused["nodes"], "worker@bob.beta" in refused["hint"]) == (["bob.beta"], True)
     peer = sender.json("peers")
-    assert (peer["state"], peer["blocks_bare_names"]) == ("down", True)
-    assert "bare names fail while bob.beta is down" in a.command("doctor").stdout
-    a.trust(b, view=False)
-    assert sender.send("sender")["outcome"] == "delivered"
+    assert (peer["state"], peer["blocks_bare_names"]) == ("down", False)
+    assert "bob.beta is down" in a.command("doctor").stdout
     with open(a.peers_file, "a") as file:
         file.write("colour = true\n")
     assert "has no key 'colour'" in a.command("doctor").stdout

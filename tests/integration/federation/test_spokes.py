@@ -36,7 +36,6 @@ def test_another_spoke_is_listed_with_addresses_that_work_and_named_when_missing
     for to, reader in (("worker@right", worker), ("guard@right", guard)):
         me.ok("send", to, to)
         assert [line["msg"] for line in reader.mail()] == [to]
-    assert me.send("worker")["error"] == "not_found"
     assert "worker" in me.ok("top", "--once")
 
     hub.trust(right, role="linked", allow=(*TALK, "forward"), same_user=True, view=False)
