@@ -1056,11 +1056,17 @@ def _log(parser: Parser) -> None:
         "exit status: 0 success, 1 not joined or no such handle, 75 the inbox is locked; try again",
     )
     much = parser.add_mutually_exclusive_group()
-    parser.add("-n", "show the last N messages (default: 20)", type=_count, default=20, metavar="N", group=much)
+    parser.add(
+        "-n",
+        "show the last N messages (default: 20, or all with --since or --thread)",
+        type=_count,
+        metavar="N",
+        group=much,
+    )
     parser.flag("--all", "show all messages that have not been pruned", group=much)
     parser.add("handle", NAMED_HELP, "handle", nargs="?", metavar="NAME")
     _add_filters(parser)
-    parser.add("--thread", "show only the thread that began with this message", metavar="ID")
+    parser.add("--thread", "show only the thread of this message", metavar="ID")
     _add_form(parser)
 
 
@@ -1080,7 +1086,7 @@ def _watch(parser: Parser) -> None:
     _add_form(parser)
 
 
-@command(MESSAGES, "conversations", "show a message and its replies")
+@command(MESSAGES, "log", "show a message and its replies")
 def _thread(parser: Parser) -> None:
     parser.describe(
         "Show a thread, oldest first: a message that you sent or received, and all its replies on this node.",

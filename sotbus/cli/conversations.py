@@ -6,7 +6,7 @@ import json
 import os
 
 from sotbus.cli import messages, output
-from sotbus.cli.context import open_caller, open_client, sending_child
+from sotbus.cli.context import open_caller, sending_child
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
@@ -114,18 +114,6 @@ def print_body(text: str) -> None:
         output.out(shown_text(text).removesuffix("\n"))
     else:
         output.out_lines(text.encode("utf-8", "backslashreplace"))
-
-
-def run_thread(given: Namespace) -> int:
-    client = open_client()
-    try:
-        lines = make_node_client(client).thread(whole_id(client, given.id))
-    except Refused as error:
-        _name_feed(client, error, given.id)
-        raise
-    for text in format_lines(lines, given, client):
-        output.out(text)
-    return 0
 
 
 def format_lines(lines: list[str], given: Namespace, client: Client) -> list[str]:

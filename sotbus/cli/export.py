@@ -6,18 +6,16 @@ import html
 import os
 import re
 from argparse import Namespace
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
+from collections.abc import Iterable
 
 from sotbus.bus.values import parse_message
 from sotbus.cli import messages, output
-from sotbus.cli.context import open_client
-from sotbus.cli.message_ids import whole_id
+from sotbus.cli.context import open_caller
+from sotbus.cli.reading import MailView
 from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
+from sotbus.feed.entry import FeedEntry
+from sotbus.feed.reader import SessionReader
 from sotbus.machine import system
 from sotbus.times import local_stamp
 from sotbus.wire import message
@@ -35,26 +33,18 @@ LIST_NUMBER = re.compile(r"^\d+(?=[.)](\s|$))")
 
 
 def run_export(given: Namespace) -> int:
-    client = open_client()
-    with ExitStack() as opened:
-        if given.thread is not None:
-            thread = make_node_client(client).thread(whole_id(client, given.thread))
-            lines: Iterable[bytes] = [line.encode() for line in thread if line]
-        else:
-            lines = _own_messages(client, opened)
-        parts = map(as_markdown, lines) if given.format == "md" else (line + b"\n" for line in lines)
-        count = _write(given.file, parts)
+    view = MailView(open_caller())
+
+    def encode(entry: FeedEntry) -> bytes:
+        return as_markdown(entry.line, view.format_sender(entry.value)) if given.format == "md" else entry.line + b"\n"
+
+    if given.thread is not None:
+        count = _write(given.file, map(encode, filter(None, view.read_thread(given.thread))))
+    else:
+        with SessionReader(view.find_scope(None), output.err).search(lambda _: True, None) as found:
+            count = _write(given.file, map(encode, found))
     output.out(f"{count} message{'' if count == 1 else 's'} -> {output.shown(given.file)}")
     return 0
-
-
-def _own_messages(client: Client, opened: ExitStack) -> Iterator[bytes]:
-    """Return the stored lines of all this session's messages, oldest first. *Errors*: InboxBusy, SotbusError."""
-    histories = own_mailboxes(client).histories(opened, output.err)
-    several = [
-        (line for line in history.forwards(0, history.end) if message.parse(line) is not None) for history in histories
-    ]
-    return merged_lines(several)
 
 
 def _write(path: str, parts: Iterable[bytes]) -> int:
@@ -85,11 +75,14 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
     return count
 
 
-def as_markdown(line: bytes) -> bytes:
-    """Render a stored message as Markdown. The text is quoted, so that it cannot look like another message."""
+def as_markdown(line: bytes, name: str = "") -> bytes:
+    """Render a stored message as Markdown. The text is quoted, so that it cannot look like another message.
+
+    :param name: the sender's name, to show instead of its address.
+    """
     parsed = parse_message(line, "")
     assert parsed is not None
-    sender = message.attested_sender(parsed.raw) or f"{parsed.sender}:{parsed.repo}"
+    sender = name or message.attested_sender(parsed.raw) or f"{parsed.sender}:{parsed.repo}"
     when = ", id ".join([local_stamp(parsed.ts), *filter(message.is_token, messages.attested_ids(dict(parsed.raw)))])
     lines = message.shown_text(parsed.text).split("\n")
     text = "\n".join(f"> {_escaped(part)}".rstrip() for part in lines)

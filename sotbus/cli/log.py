@@ -1,134 +1,90 @@
-"""``sotbus log``: the mail that a session has received."""
+"""``sotbus log`` and ``sotbus thread``: the mail that a session has received, and one conversation."""
 
 from __future__ import annotations
 
 import json
 import os
-from contextlib import ExitStack
 
-from sotbus.cli import feed_hints, messages, named_mail, output
-from sotbus.cli.context import open_client
-from sotbus.cli.message_filter import MessageFilter
+from sotbus.cli import feed_hints, messages, output
+from sotbus.cli.context import open_caller
+from sotbus.cli.reading import MailView, choose_count
 from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
-from sotbus.comm.session.mail import merged
 from sotbus.comm.session.mailboxes import INSTANCE
-from sotbus.config.nicknames import Nicknames
-from sotbus.errors import GateRefused, NotHere, NotJoined
-from sotbus.wire import message
-from sotbus.wire.id_endings import choose_id
+from sotbus.errors import GateRefused, NotHere, NotJoined, Refused
+from sotbus.feed.reader import SessionReader
+from sotbus.feed.scope import ask_for_bearers
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Iterable, Iterator, Sequence
-    from typing import Any
 
-    from sotbus.comm.mailbox.reader import History
     from sotbus.comm.session.client import Client
-    from sotbus.comm.session.mail import Mailboxes
+    from sotbus.feed.entry import FeedEntry
+    from sotbus.feed.scope import Scope
 
 
 def run_log(given: Namespace) -> int:
     """Print a session's past messages, without marking any as read."""
-    client = open_client()
-    nicknames = Nicknames(client)
-    sender = given.sender and nicknames.expand(given.sender)
-    boxes = _find_mailboxes(client, given)
+    view = MailView(open_caller())
+    scope = _find_scope(view, given)
+    reader, most = SessionReader(scope, output.err), choose_count(given)
     number = 0
-    with ExitStack() as opened:
-        histories = boxes.histories(opened, output.err)
-        thread = given.thread and choose_id(given.thread, _list_ids(histories))
-        wanted = MessageFilter(given.grep, sender, message.stamp(given.since) if given.since else "", thread)
-        for key, new, line, value in _all(histories, wanted) if given.all else _last(histories, given.n, wanted):
+    with reader.search(view.build_filter(given, reader, None), most) as found:
+        for entry in found:
             number += 1
-            _show(key, new, line, value, given, nicknames)
+            output.out(_format(view, entry, given))
     if number == 0 and not given.json:
         output.out("No messages.")
-    if given.all or number < given.n:
-        _note_earlier_conversations(client, given, boxes)
+    if number != most:
+        _note_other_sessions(view.client, given, scope)
     return 0
 
 
-def _find_mailboxes(client: Client, given: Namespace) -> Mailboxes:
+def _find_scope(view: MailView, given: Namespace) -> Scope:
     try:
-        return named_mail.find_mailboxes(client, given.handle)
+        return view.find_scope(given.handle)
     except (NotJoined, NotHere) as error:
         is_inbox = (given.handle or "").startswith("@")
         if not (is_inbox or isinstance(error, GateRefused)):
             name = [given.handle] if given.handle else []
-            feed_hints.add_feed_hint(client, error, *name, *feed_hints.list_log_options(given))
+            feed_hints.add_feed_hint(view.client, error, *name, *feed_hints.list_log_options(given))
         raise
 
 
-def _list_ids(histories: Sequence[History]) -> Iterator[str]:
-    """Yield the ID and the thread of each message."""
-    for history in histories:
-        for _, _, _, value in _read_all(history):
-            more = value.get("sotbus")
-            for key in ("id", "thread"):
-                if isinstance(more, dict) and isinstance(more.get(key), str):
-                    yield more[key]
+def _format(view: MailView, entry: FeedEntry, given: Namespace) -> str:
+    if given.json:
+        flags = f'"unread": {json.dumps(entry.is_unread)}, "new": {json.dumps(entry.is_new)}'
+        return f'{{{flags}, "message": {messages.as_json(entry.line)}}}'
+    mark = output.colour("*", output.YELLOW) if entry.is_unread else "+" if entry.is_new else " "
+    return f"{mark} {view.format(entry.value, raw=given.raw)}"
 
 
-def _note_earlier_conversations(client: Client, given: Namespace, boxes: Mailboxes) -> None:
-    """Name the feed if other sessions have had the name, and their mail is not in these mailboxes."""
-    name = given.handle or boxes[0].owner
+def _note_other_sessions(client: Client, given: Namespace, scope: Scope) -> None:
+    """Name the feed if other sessions have had the name, and their mail is not in this scope."""
+    name = given.handle or scope.polled[0].owner
     if not name or name.startswith("@") or given.json or not feed_hints.is_for_person(client):
         return
     folder = StateMail(find_state_folder(client)[0], INSTANCE)
-    bearers = named_mail.ask_for_bearers(client, name).sessions
-    others = {bearer.id for bearer in bearers} - {box.key for box in boxes}
+    bearers = ask_for_bearers(client, name).sessions
+    others = {bearer.id for bearer in bearers} - {box.key for box in (*scope.polled, *scope.related)}
     if any(os.path.exists(folder.inbox(instance)) for instance in others):
         advice = feed_hints.format_advice(name, *feed_hints.list_log_options(given))
         output.err(output.shown(f"note: earlier sessions called {name} have more mail; to see it, {advice}"))
 
 
-Shown = tuple[str, bool, bytes, "dict[str, Any]"]
-"""A message for ``sotbus log`` to show.
-
-The fields are its mailbox's key, whether the next poll would show it, its stored line, and its parsed JSON.
-"""
-
-
-def _in_order(several: Iterable[Iterable[Shown]]) -> Iterator[Shown]:
-    """Merge the messages of several mailboxes by the time at which they were filed."""
-    return merged(several, lambda item: item[3])
-
-
-def _all(histories: Sequence[History], wanted: MessageFilter) -> Iterator[Shown]:
-    """Return every message that matches the filter, oldest first."""
-    return (item for item in _in_order(map(_read_all, histories)) if wanted(item[3]))
-
-
-def _last(histories: Sequence[History], count: int, wanted: MessageFilter) -> list[Shown]:
-    """Return the last ``count`` messages that match the filter, oldest first."""
-    return list(_in_order(_read_last(history, count, wanted) for history in histories))[-count:]
-
-
-def _read_all(history: History) -> Iterator[Shown]:
-    for start, end in ((0, history.new_from), (history.new_from, history.end)):
-        for line in history.forwards(start, end):
-            value = message.parse(line)
-            if value is not None:
-                yield history.handle, history.is_new(start), line, value
-
-
-def _read_last(history: History, count: int, wanted: MessageFilter) -> list[Shown]:
-    found: list[Shown] = []
-    for start, line in history.backwards():
-        value = message.parse(line) if line else None
-        if value is not None and wanted(value):
-            found.append((history.handle, history.is_new(start), line, value))
-            if len(found) == count:
-                break
-    return found[::-1]
-
-
-def _show(handle: str, new: bool, line: bytes, value: dict[str, Any], given: Namespace, nicknames: Nicknames) -> None:
-    unread = new and message.counts(line, handle)
-    if given.json:
-        flags = f'"unread": {json.dumps(unread)}, "new": {json.dumps(new)}'
-        output.out(f'{{{flags}, "message": {messages.as_json(line)}}}')
-        return
-    mark = output.colour("*", output.YELLOW) if unread else "+" if new else " "
-    output.out(f"{mark} {messages.as_text(value, given.raw, nickname=nicknames.of)}")
+def run_thread(given: Namespace) -> int:
+    view = MailView(open_caller())
+    try:
+        thread = view.read_thread(given.id)
+    except Refused as error:
+        feed_hints.add_thread_hint(view.client, error, given.id)
+        raise
+    ages = messages.Ages(view.client.clock())
+    for entry in thread:
+        if entry is not None and given.json:
+            output.out(messages.as_json(entry.line))
+        elif entry is not None:
+            output.out(view.format(entry.value, raw=given.raw, ages=ages, state=entry.state))
+        elif not given.json:
+            output.out("(pruned message)")
+    return 0

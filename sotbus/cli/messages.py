@@ -3,16 +3,10 @@
 from __future__ import annotations
 
 import json
-import os
 
-from sotbus import files
 from sotbus.cli import context
-from sotbus.comm.folder import refresh_folder
-from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import age_s
-from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
-from sotbus.errors import FolderError, NotHere
-from sotbus.machine.processes import ancestry
+from sotbus.comm.session.mail import Mailboxes, named_inbox, own_mailboxes
 from sotbus.text import ago
 from sotbus.times import local_stamp
 from sotbus.wire import message
@@ -25,45 +19,16 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 
-def is_there(path: str) -> bool:
-    """Return whether an inbox file exists.
-
-    *Errors*: FolderError if that cannot be determined, so that an unreadable inbox is not shown as empty.
-    """
-    refresh_folder(os.path.dirname(path))
-    try:
-        return files.is_there(path)
-    except OSError as error:
-        raise FolderError(f"the inbox {path} cannot be read: {error.strerror or error}") from error
-
-
-def named_handle(client: Client, named: str | None) -> str:
-    """Return the handle that was given on the command line, or by default this session's handle.
-
-    A given handle must be in the registry or have an inbox.
-
-    *Errors*: NotJoined, NotHere, BadHandle, RegistryUnreadable, FolderError.
-    """
-    if named is None:
-        return client.identity(reads=True).handle
-    handle = handles.check(named.removeprefix("@"))
-    if ancestry(os.getpid(), client.box.proc).job:  # other callers need not be identified
-        client.session.check_not_barred(handle, client.registry.find(handle))
-    if not is_there(client.folder.inbox(handle)) and handle not in client.registry.agents():
-        raise NotHere(f"no such handle: {handle}", hint="run 'sotbus list' to list handles")
-    return handle
-
-
 def named_mailboxes(client: Client, named: str | None, *, waits: bool = False) -> Mailboxes:
     """Return the mailbox of the handle from the command line, or by default all of this session's mailboxes.
 
     :param waits: see :func:`own_mailboxes`.
 
-    *Errors*: those of :func:`named_handle` and :func:`own_mailboxes`.
+    *Errors*: those of :func:`named_inbox` and :func:`own_mailboxes`.
     """
     if named is None:
         return own_mailboxes(client, waits=waits)
-    return Mailboxes([Mailbox(client, named_handle(client, named))])
+    return Mailboxes([named_inbox(client, named)])
 
 
 CONTINUATION = "    "
@@ -113,14 +78,24 @@ class Ages:
         return known
 
 
-def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname: Callable[[str], str] = str) -> str:
+def as_text(
+    value: dict[str, Any],
+    raw: bool,
+    ages: Ages | None = None,
+    nickname: Callable[[str], str] = str,
+    *,
+    sender: str = "",
+    state: str = "",
+) -> str:
     """Format a message as ``[ts] [from:repo] text``. A message to an address also shows its ID after ``ts``.
 
     Missing fields are left empty. ``ts`` is local time, except in raw output and for ``sotbus comm``.
 
     :param raw: keep the fields as stored. Otherwise make them safe for a terminal, and indent continuation lines.
-    :param ages: if given, show the message's age and whether it has expired.
+    :param ages: if given, show the message's age.
     :param nickname: returns the reader's nickname for a node.
+    :param sender: the sender's name, for a person. It replaces the address, and a generated ID is cut to its ending.
+    :param state: why the message has not reached another node, such as ``held``.
     """
     text = _plain(message.message_text(value))
     head = [_plain(value.get(field, "")) for field in ("ts", "from", "repo")]
@@ -129,7 +104,12 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
     if not raw:
         text = message.shown(text, newlines=True).replace("\n", f"\n{CONTINUATION}")
         head = [message.shown(field) for field in head]
-    sender = message.attested_sender(value, str if raw else nickname)
+    ids = [message_id for message_id in attested_ids(value) if message.is_token(message_id)]
+    if sender:
+        from sotbus.wire.id_endings import shorten
+
+        ids = list(map(shorten, ids))
+    sender = message.shown(sender) or message.attested_sender(value, str if raw else nickname)
     # A "]" in the sender's label must not appear to close the brackets before the verified address.
     if sender and not raw:
         sender = sender.replace("]", "\\]")
@@ -139,12 +119,16 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
         head[1] += f"@{message.shown(node)}"
     head[0] = local_stamp(head[0])
     if ages is not None:
-        head[0] += ages.of(value.get("ts")) + (", expired" if message.is_expired(value, ages.now) else "")
+        head[0] += ages.of(value.get("ts"))
+    if state:
+        head[0] += f", {state}"
+    if message.expiry(value) and message.is_expired(value, ages.now if ages else message.stamp()):
+        head[0] += ", expired"
     if written := message.written(value):
         head[0] += f", written {local_stamp(written)}{ages.of(written) if ages is not None else ''}"
     if audience := message.audience(value):
         head[0] += f", to {audience}"
-    head[0] += "".join(f", id {message_id}" for message_id in attested_ids(value) if message.is_token(message_id))
+    head[0] += "".join(f", id {message_id}" for message_id in ids)
     return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
 
 

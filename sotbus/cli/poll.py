@@ -151,7 +151,7 @@ def _wait_for_mail(client: Client, boxes: Mailboxes, wait_s: float, warnings: _W
 
 def _never_had_mail(boxes: Mailboxes) -> bool:
     """Return whether all the session's mailboxes could be located, and none of them has a file yet."""
-    return not boxes.missing and not any(messages.is_there(box.path) for box in boxes)
+    return not boxes.missing and not any(box.exists() for box in boxes)
 
 
 def _room_for_messages(client: Client, boxes: Mailboxes, given: Namespace, warnings: _Warnings) -> int | None:

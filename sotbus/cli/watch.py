@@ -9,19 +9,19 @@ import sys
 from argparse import Namespace
 from collections.abc import Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
 from sotbus.bus.blocking import MailboxReader, keep_live
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, get_worker, read_when_free
-from sotbus.cli import feed_hints, messages, named_mail, output
-from sotbus.cli.context import open_client
+from sotbus.cli import feed_hints, messages, output
+from sotbus.cli.context import open_caller
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.mailbox.reader import Snapshot
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import Mailbox
-from sotbus.config.nicknames import Nicknames
 from sotbus.errors import GateRefused, NotJoined
 from sotbus.files import has_no_reader
 from sotbus.machine.pinned_code import pin_code
@@ -29,42 +29,45 @@ from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
 from sotbus.runtime.watch import MailWatch
 from sotbus.wire import message
 
+if TYPE_CHECKING:
+    from sotbus.cli.reading import MailView
+
 SILENT_S = 10.0
 """How long one read may take before a note says that the file system does not respond."""
 
 
 def run_watch(given: Namespace) -> int:
-    client = open_client()
+    from sotbus.cli.reading import MailView  # slow to import, and "poll --wait" does not need it
+
+    view = MailView(open_caller())
     try:
-        boxes = named_mail.find_mailboxes(client, given.handle, waits=True)
+        boxes = view.find_scope(given.handle, waits=True).polled
     except NotJoined as error:
         if not isinstance(error, GateRefused):
-            feed_hints.add_feed_hint(client, error, "--follow")
+            feed_hints.add_feed_hint(view.client, error, "--follow")
         raise
     boxes.check(output.err, has_mail=True)
     watchdog.stop()  # this thread makes no more calls into the file system, so Ctrl-C works
     pin_code()
-    trio.run(_print, client, boxes, given)
+    trio.run(_print, view, boxes, given)
     return 0
 
 
-async def _print(client: Client, boxes: Sequence[Mailbox], given: Namespace) -> None:
+async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace) -> None:
     """Print messages as they arrive. *Errors*: those of :func:`follow`; OSError if printing fails."""
-    nicknames = Nicknames(client)
+    client = view.client
 
     def show(line: bytes) -> None:
         value = message.parse(line)
         if value is not None:
-            output.out(
-                messages.as_json(line) if given.json else messages.as_text(value, given.raw, nickname=nicknames.of)
-            )
+            output.out(messages.as_json(line) if given.json else view.format(value, raw=given.raw))
             output.flush()
 
     async def find_more() -> Sequence[Mailbox]:
         """Look for the mailboxes of the name's next holder, as after ``/clear``."""
         if given.handle is None or given.handle.startswith("@"):
             return []
-        return await worker.run(partial(named_mail.list_holders_mailboxes, client, boxes[0].owner or given.handle))
+        return await worker.run(partial(view.list_holders_mailboxes, boxes[0].owner or given.handle))
 
     worker = await get_worker(client)
     trio.lowlevel.spawn_system_task(report_silence, client, worker)  # ends with the run

@@ -1,1 +1,1 @@
-"""The feed: all mail that this box filed or sent away, for ``sotbus human feed`` and ``sotbus top``."""
+"""The reading of past and arriving mail, for ``log``, ``watch``, ``thread``, ``export`` and the feeds."""

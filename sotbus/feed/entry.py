@@ -1,4 +1,4 @@
-"""A message of the feed, with the keys that sort it and recognise its copies."""
+"""A stored message, with the keys that sort it and recognise its copies."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.comm.mailbox.state_folder import moved_id
 from sotbus.comm.session.mail import ULID_LENGTH
-from sotbus.resolve.directory import HANDLE, INSTANCE, SUBAGENT
+from sotbus.comm.session.mailboxes import HANDLE, INSTANCE
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -15,25 +15,33 @@ if TYPE_CHECKING:
 
 MOVED_ID_LENGTH = 64
 
+SUBAGENT = "subagent"
+
+STORE = "store"
+"""The kind of place of a message that is in the node's store instead of a mailbox."""
+
 
 class FeedEntry(NamedTuple):
-    """A stored message and its recipient.
+    """A stored message and its place.
 
     :param value: the parsed ``line``.
-    :param to: ``@handle``, or an address with its node.
-    :param name: the recipient's name if ``to`` does not show it, or ``""``.
-    :param state: see :class:`StoredLine`.
-    :param key: the same text for all copies of a message.
-    :param is_copy: false for the line in the mailbox to which the message was addressed.
+    :param kind: the kind of its mailbox, or ``STORE``.
+    :param mailbox: the mailbox's key, or in the store the recipient's address.
+    :param offset: where the line begins in its mailbox. It tells equal lines of plain mail apart.
+    :param is_new: whether the next poll shows it. This is known only in the scope of a session.
+
+    The others are those of :class:`StoredLine`.
     """
 
     line: bytes
     value: dict[str, Any]
-    to: str
-    name: str
-    state: str
-    key: str
-    is_copy: bool
+    kind: str
+    mailbox: str
+    offset: int = 0
+    is_new: bool = False
+    name: str = ""
+    link_id: str = ""
+    state: str = ""
 
     @property
     def fields(self) -> dict[str, Any]:
@@ -63,6 +71,38 @@ class FeedEntry(NamedTuple):
             made = max(made, f"{question}+")
         return self.ts + made
 
+    @property
+    def is_unread(self) -> bool:
+        return self.is_new and message.counts(self.line, self.mailbox)
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether this is not the line in the mailbox to which the message was addressed."""
+        return self.kind == STORE or self._is_handed_over or message.PASSED in self.fields
+
+    @property
+    def _is_handed_over(self) -> bool:
+        return self.kind == INSTANCE and len(self.id) == MOVED_ID_LENGTH
+
+    @property
+    def key(self) -> str:
+        """The same text for all copies of a message. It covers the text, so that no reused ID can hide a message."""
+        if self.kind == SUBAGENT:
+            return moved_id(self.mailbox, self.line)
+        if self._is_handed_over:
+            return self.id
+        message_id = self.link_id or self.id
+        if not message_id:
+            return f"{self.kind}/{self.mailbox}/{self.offset}/{_digest(self.line)}"
+        text = str(message.message_text(self.value))
+        return f"{read_origin(self.value).get('node')}/{message_id}/{_digest(text.encode())}"
+
+    def to(self, here: str) -> str:
+        """Return the recipient as ``@handle``, or as an address with its node. ``here`` is the name of this node."""
+        if self.kind == STORE:
+            return self.mailbox
+        return f"@{self.mailbox}" if self.kind == HANDLE else f"{self.mailbox}@{here}"
+
 
 def read_fields(value: dict[str, Any]) -> dict[str, Any]:
     """Return a stored message's ``sotbus`` object, or an empty one."""
@@ -82,36 +122,16 @@ def read_text(fields: dict[str, Any], key: str) -> str:
     return text if isinstance(text, str) else ""
 
 
-def parse_filed(line: bytes, kind: str, stem: str, offset: int, node: str) -> FeedEntry | None:
-    """Parse a line of a mailbox of ``node``, or return None if it is no message.
+def parse_filed(line: bytes, kind: str, stem: str, offset: int, *, is_new: bool = False) -> FeedEntry | None:
+    """Parse a line of a mailbox, or return None if it is no message.
 
-    :param stem: the mailbox's file name without its extension.
-    :param offset: where the line begins. It tells equal lines of plain mail apart.
+    :param stem: the mailbox's key, or its file name without the extension.
     """
     value = message.parse(line) if line else None
     if value is None:
         return None
-    fields = read_fields(value)
-    message_id = read_text(fields, "id") if "origin" in fields else ""
     mailbox = read_text(value, "to") if kind == SUBAGENT else stem  # a subagent's file is named by a hash
-    is_handed_over = kind == INSTANCE and len(message_id) == MOVED_ID_LENGTH
-    if kind == SUBAGENT:
-        key = moved_id(mailbox, line)
-    elif is_handed_over:
-        key = message_id
-    elif message_id:
-        key = _key(message_id, value)
-    else:
-        key = f"{kind}/{stem}/{offset}/{_digest(line)}"
-    return FeedEntry(
-        line=line,
-        value=value,
-        to=f"@{mailbox}" if kind == HANDLE else f"{mailbox}@{node}",
-        name=read_text(fields, message.TO_NAME),
-        state="",
-        key=key,
-        is_copy=is_handed_over or message.PASSED in fields,
-    )
+    return FeedEntry(line, value, kind, mailbox, offset, is_new)
 
 
 def parse_stored(stored: StoredLine) -> FeedEntry | None:
@@ -120,22 +140,8 @@ def parse_stored(stored: StoredLine) -> FeedEntry | None:
     value = message.parse(line)
     if value is None:
         return None
-    fields = read_fields(value)
-    return FeedEntry(
-        line=line,
-        value=value,
-        to=stored.to,
-        name=stored.name or read_text(fields, message.TO_NAME),
-        state=stored.state,
-        key=_key(stored.link_id or read_text(fields, "id"), value),
-        is_copy=True,
-    )
-
-
-def _key(message_id: str, value: dict[str, Any]) -> str:
-    """Compute the key of a message with an ID. It includes the text, so that no reused ID can hide a message."""
-    text = str(message.message_text(value))
-    return f"{read_origin(value).get('node')}/{message_id}/{_digest(text.encode())}"
+    link_id = stored.link_id or read_text(read_fields(value), "id")
+    return FeedEntry(line, value, STORE, stored.to, name=stored.name, link_id=link_id, state=stored.state)
 
 
 def _digest(data: bytes) -> str:

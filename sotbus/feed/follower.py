@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.mailbox.blocks import end_of_last_line, lines_between
 from sotbus.errors import InboxBusy, SotbusError
-from sotbus.feed.entry import parse_filed, parse_stored, read_text
-from sotbus.feed.mailbox_files import SUFFIX
+from sotbus.feed.entry import STORE, parse_filed, parse_stored, read_text
+from sotbus.feed.mailbox_files import SUFFIX, messages_backwards
+from sotbus.feed.reader import with_places
 from sotbus.runtime.watch import FolderWatch
 from sotbus.wire import message
 from sotbus.wire.history import AWAY, KEPT, NO_END, StoredMailRequest
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
     from sotbus.feed.entry import FeedEntry
     from sotbus.feed.mailbox_files import MailFolder, OpenMailbox
-    from sotbus.feed.reader import FeedReader
+    from sotbus.feed.reader import BoxReader
 
 SCAN_S = 2.0
 """Seconds between two listings of a folder whose writes inotify cannot report, as on NFS or macOS."""
@@ -40,30 +41,31 @@ class _Position(NamedTuple):
 class FeedFollower:
     """A reader of the mail that arrives after its creation. It blocks. *Errors*: SotbusError."""
 
-    def __init__(self, reader: FeedReader) -> None:
+    def __init__(self, reader: BoxReader) -> None:
         self._sources: list[_FolderTail | _StoreTail] = [_FolderTail(reader, folder) for folder in reader.folders]
         self._sources += [_StoreTail(reader, kind) for kind in (KEPT, AWAY)]  # last: it has the questions to replies
         self._seen: dict[str, None] = {}
 
     def note_seen(self, entry: FeedEntry) -> bool:
         """Remember a message, so that :meth:`read_new` leaves it out. Return whether it was new."""
-        is_new = entry.key not in self._seen
-        self._seen[entry.key] = None
+        key = entry.key
+        is_new = key not in self._seen
+        self._seen[key] = None
         if len(self._seen) > REMEMBERED:
             del self._seen[next(iter(self._seen))]
         return is_new
 
     def read_new(self) -> list[FeedEntry]:
         """Return the messages that have arrived since the last call, oldest first."""
-        entries = [entry for source in self._sources for entry in source.read_new()]
-        entries.sort(key=lambda entry: (entry.sort_key, entry.is_copy))
-        return list(filter(self.note_seen, entries))
+        placed = [pair for source in self._sources for pair in with_places(source.read_new())]
+        placed.sort(key=lambda pair: (pair[0], pair[1].kind == STORE))
+        return [entry for _, entry in placed if self.note_seen(entry)]
 
 
 class _FolderTail:
     """The new lines of a folder's mailboxes. With inotify, only those that were written are looked at."""
 
-    def __init__(self, reader: FeedReader, folder: MailFolder) -> None:
+    def __init__(self, reader: BoxReader, folder: MailFolder) -> None:
         self._reader = reader
         self._folder = folder
         self._watch = FolderWatch(folder.path, folder.client.box)
@@ -105,7 +107,7 @@ class _FolderTail:
                 return
             offset = _resume_at(mailbox, self._positions.get(stem), self._last_lines.get(stem))
             for line in lines_between(mailbox.fd, offset, mailbox.end):
-                if (entry := parse_filed(line, self._folder.kind, stem, offset, self._reader.node)) is not None:
+                if (entry := parse_filed(line, self._folder.kind, stem, offset)) is not None:
                     yield entry
                 offset += len(line) + 1
                 self._last_lines[stem] = hash(line)
@@ -127,7 +129,7 @@ def _resume_at(mailbox: OpenMailbox, seen: _Position | None, last_line: int | No
         return end_of_last_line(mailbox.fd, seen.end)  # the listing may have seen half a line
     # A prune has rewritten the file, and moved the lines that it kept.
     written = message.stamp(seen.written_s)
-    for offset, line in mailbox.backwards():
+    for offset, line in messages_backwards(mailbox.fd, mailbox.end):
         ts = read_text(message.parse(line) or {}, "ts")
         is_old = ts <= written if last_line is None else ts < written
         if hash(line) == last_line or (ts and is_old):
@@ -138,7 +140,7 @@ def _resume_at(mailbox: OpenMailbox, seen: _Position | None, last_line: int | No
 class _StoreTail:
     """The new mail of one kind in the node's store. A message may be returned again while an earlier one is sent."""
 
-    def __init__(self, reader: FeedReader, kind: str) -> None:
+    def __init__(self, reader: BoxReader, kind: str) -> None:
         self._reader = reader
         self._kind = kind
         self._since = message.stamp()

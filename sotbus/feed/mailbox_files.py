@@ -31,26 +31,27 @@ class OpenMailbox(NamedTuple):
     end: int
     status: os.stat_result
 
-    def backwards(self) -> Iterator[tuple[int, bytes]]:
-        """Yield the offset and text of each line that is not blank, from the last to the first."""
-        end = self.end
-        while end:
-            for offset, line in lines_backwards(self.fd, 0, end):
-                if not line:
-                    end = self._skip_blanks(offset)
-                    break
-                yield offset, line
-            else:
-                return
 
-    def _skip_blanks(self, end: int) -> int:
-        """Return the end of the last line before an offset that is not blank. A prune may leave millions of those."""
-        while end:
-            start = max(0, end - BACKWARD_BLOCK_BYTES)
-            if text := read_block(self.fd, end - start, start).rstrip(b"\n"):
-                return start + len(text) + 1
-            end = start
-        return 0
+def messages_backwards(fd: int, end: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the offset and text of each line before ``end`` that is not blank, from the last to the first."""
+    while end:
+        for offset, line in lines_backwards(fd, 0, end):
+            if not line:
+                end = _skip_blanks(fd, offset)
+                break
+            yield offset, line
+        else:
+            return
+
+
+def _skip_blanks(fd: int, end: int) -> int:
+    """Return the end of the last line before an offset that is not blank. A prune may leave millions of those."""
+    while end:
+        start = max(0, end - BACKWARD_BLOCK_BYTES)
+        if text := read_block(fd, end - start, start).rstrip(b"\n"):
+            return start + len(text) + 1
+        end = start
+    return 0
 
 
 class MailFolder:

@@ -1,16 +1,16 @@
-"""The names of a message's sender and recipient, as the feed shows and selects them."""
+"""The names of a message's sender and recipient, as people see and select them."""
 
 from __future__ import annotations
 
 import re
 import time
 from functools import lru_cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.address import UUID
 from sotbus.bus.values import as_data, parse_message
 from sotbus.comm.registry.entry import age_s
-from sotbus.feed.entry import read_origin, read_text
+from sotbus.feed.entry import read_fields, read_origin, read_text
 from sotbus.label import ANONYMOUS, clean
 from sotbus.text import bounded
 from sotbus.wire import message
@@ -58,10 +58,10 @@ class Naming:
         self.nickname = nickname
         self._look_up = lru_cache(NAMES_KEPT)(look_up)
 
-    def sender(self, entry: FeedEntry) -> Party:
-        fields, origin = entry.fields, read_origin(entry.value)
-        claimed, via = read_text(entry.value, "from"), read_text(fields, "via")
-        if not origin and (other := message.other_users_node(entry.value)):
+    def sender(self, value: dict[str, Any]) -> Party:
+        fields, origin = read_fields(value), read_origin(value)
+        claimed, via = read_text(value, "from"), read_text(fields, "via")
+        if not origin and (other := message.other_users_node(value)):
             return Party(claimed, "", other, is_own=False)
         if not origin:
             return Party(claimed, "", via, is_own=not via or self._is_own(via))
@@ -76,10 +76,11 @@ class Naming:
         )
 
     def recipient(self, entry: FeedEntry) -> Party:
-        if entry.to.startswith("@"):
-            return Party(entry.to[1:], entry.name, "")
-        address, _, node = entry.to.rpartition("@")
-        return Party(address, entry.name, "" if node == self.here else node, is_own=self._is_own(node))
+        to, name = entry.to(self.here), entry.name or read_text(entry.fields, message.TO_NAME)
+        if to.startswith("@"):
+            return Party(to[1:], name, "")
+        address, _, node = to.rpartition("@")
+        return Party(address, name, "" if node == self.here else node, is_own=self._is_own(node))
 
     def _is_own(self, node: str) -> bool:
         return node.rpartition(".")[0] == self.here.rpartition(".")[0]
@@ -106,26 +107,40 @@ class Naming:
             return nickname
         return party.node.rpartition(".")[2]
 
+    def format_sender(self, value: dict[str, Any]) -> str:
+        """Return the name of a stored message's sender, with a mark if nobody has verified it."""
+        return _mark(self.format(self.sender(value)), is_verified=_is_verified(value))
+
     def describe(self, entry: FeedEntry) -> PastMessage:
         """Convert a message to the form in which commands show it."""
         mail, origin = parse_message(entry.line, ""), read_origin(entry.value)
         assert mail is not None
         data = PastMessage(**as_data(mail, message.stamp()))
-        data["to"] = entry.to
+        data["to"] = entry.to(self.here)
         if origin:
             data["sender"] = f"{origin.get('id')}@{origin.get('node')}"
-        data["from_name"] = self.format(self.sender(entry))
+        data["from_name"] = self.format(self.sender(entry.value))
         data["to_name"] = self.format(self.recipient(entry))
-        data["verified"] = origin.get("attested") is True and origin.get("id") != ANONYMOUS
+        data["verified"] = _is_verified(entry.value)
         if entry.state:
             data["state"] = entry.state
         return data
 
 
+def _is_verified(value: dict[str, Any]) -> bool:
+    origin = read_origin(value)
+    return origin.get("attested") is True and origin.get("id") != ANONYMOUS
+
+
+def _mark(name: str, *, is_verified: bool) -> str:
+    return name if is_verified else f"{name} (unverified)"
+
+
 def format_route(data: PastMessage) -> str:
-    """Return ``SENDER -> RECIPIENT``, with a mark for an unverified sender and for mail that was not filed."""
-    sender = data.from_name if data.verified else f"{data.from_name} (unverified)"
-    recipient = f"{data.to_name} ({data.state})" if data.state else data.to_name
+    """Return ``SENDER -> RECIPIENT``, with a mark for an unverified sender and for unfiled or expired mail."""
+    sender = _mark(data.from_name, is_verified=data.verified)
+    state = data.state or ("expired" if data.expired else "")
+    recipient = f"{data.to_name} ({state})" if state else data.to_name
     return message.shown(f"{sender} -> {recipient}")
 
 

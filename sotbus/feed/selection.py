@@ -1,4 +1,4 @@
-"""The selection of the feed's messages by a name, or by a thread."""
+"""The selection of messages by the name of their sender or recipient."""
 
 from __future__ import annotations
 
@@ -6,18 +6,16 @@ from typing import TYPE_CHECKING
 
 from sotbus.address import UUID, without_label
 from sotbus.feed.naming import SHORT_ID
-from sotbus.resolve.errors import NotFound
-from sotbus.text import bounded
+from sotbus.label import is_from
+from sotbus.text import SEPARATOR
 from sotbus.wire import message
 from sotbus.wire.history import NO_END
-from sotbus.wire.id_endings import choose_id, has_ending
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from sotbus.feed.entry import FeedEntry
     from sotbus.feed.naming import Naming, Party
-    from sotbus.feed.reader import FeedReader
     from sotbus.wire.history import Bearer
 
 
@@ -36,6 +34,7 @@ class NameMatcher:
 
     def __init__(self, naming: Naming, typed: str, bearers: Sequence[Bearer]) -> None:
         self._naming = naming
+        self._typed = typed
         self._name, self._selector = (part.lower() for part in split_name(typed))
         self._ids = {bearer.id for bearer in bearers}
         self._periods = [
@@ -45,10 +44,13 @@ class NameMatcher:
         ]
 
     def has_sent(self, entry: FeedEntry) -> bool:
-        return self._matches(self._naming.sender(entry), entry.ts)
+        if is_from(entry.value, self._typed):
+            return True
+        is_pasted = SEPARATOR in self._typed  # then it means one sender, and not all scripts or subagents
+        return not is_pasted and self._matches(self._naming.sender(entry.value), entry.ts)
 
-    def has_received(self, entry: FeedEntry) -> bool:
-        return self._matches(self._naming.recipient(entry), entry.ts)
+    def has_sent_or_received(self, entry: FeedEntry) -> bool:
+        return self.has_sent(entry) or self._matches(self._naming.recipient(entry), entry.ts)
 
     def _matches(self, party: Party, ts: str) -> bool:
         if self._selector and not self._is_selected(party.node or self._naming.here):
@@ -67,21 +69,3 @@ class NameMatcher:
     def _is_selected(self, node: str) -> bool:
         forms = (node, node.rpartition(".")[2], self._naming.nickname(node))
         return self._selector in map(str.lower, forms)
-
-
-def find_thread(reader: FeedReader, typed: str) -> str:
-    """Return the thread of the message with this ID or ending. *Errors*: NotFound, Ambiguous, SotbusError."""
-
-    def is_wanted(entry: FeedEntry) -> bool:
-        return has_ending(entry.id, typed) or has_ending(entry.thread, typed)
-
-    threads = {}
-    with reader.search(is_wanted, None) as found:
-        for entry in found:
-            threads[entry.id] = threads[entry.thread] = entry.thread
-    if thread := threads.get(choose_id(typed, threads)):
-        return thread
-    raise NotFound(
-        f"no message on this box has an ID that ends with {bounded(typed)}",
-        hint="run 'sotbus human feed' to see the IDs, or 'sotbus on BOX human feed' for another box",
-    )

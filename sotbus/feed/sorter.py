@@ -13,17 +13,11 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_SCHEMA = (
-    "CREATE TABLE entries (key UNIQUE, at, rank, is_copy, line, recipient, name, state);"
-    "CREATE INDEX entries_order ON entries (at, rank);"
-    "BEGIN"
-)
+_ENTRY = "line, kind, mailbox, offset, name, link_id, state"
 
-_ADD = (
-    "INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (key) DO UPDATE SET "
-    "(at, rank, is_copy, line, recipient, name, state) = (excluded.at, excluded.rank, excluded.is_copy, "
-    "excluded.line, excluded.recipient, excluded.name, excluded.state) WHERE is_copy AND NOT excluded.is_copy"
-)
+_SCHEMA = f"CREATE TABLE entries (key UNIQUE, at, rank, is_copy, {_ENTRY}); CREATE INDEX o ON entries (at, rank); BEGIN"
+
+_ADD = "INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 
 _DROP_OLDEST = "DELETE FROM entries WHERE rowid = (SELECT rowid FROM entries ORDER BY at, rank LIMIT 1)"
 
@@ -47,20 +41,19 @@ class Sorter:
         self._database = sqlite3.connect("", isolation_level=None)
         self._database.executescript(f"PRAGMA journal_mode = OFF; {_SCHEMA}")
 
-    def __len__(self) -> int:
-        return self._count
-
     def close(self) -> None:
         self._database.close()
 
     def add(self, at: str, entry: FeedEntry) -> None:
         """Add a message with its sort key. Of two with the same key, the one that is added later counts as older."""
         self._rank -= 1
-        key, to = _to_bytes(entry.key), _to_bytes(entry.to)
+        key, is_copy = _to_bytes(entry.key), entry.is_copy
+        place = (entry.kind, _to_bytes(entry.mailbox), entry.offset, entry.name, entry.link_id, entry.state)
         with _translated_errors():
-            is_new = not self._database.execute("SELECT 1 FROM entries WHERE key = ?", (key,)).fetchone()
-            self._database.execute(_ADD, (key, at, self._rank, entry.is_copy, entry.line, to, entry.name, entry.state))
-            if is_new:
+            known = self._database.execute("SELECT is_copy FROM entries WHERE key = ?", (key,)).fetchone()
+            if known is None or (known[0] and not is_copy):
+                self._database.execute(_ADD, (key, at, self._rank, is_copy, entry.line, *place))
+            if known is None:
                 self._count += 1
             if self._most is not None and self._count > self._most:
                 self._database.execute(_DROP_OLDEST)
@@ -70,11 +63,11 @@ class Sorter:
 
     def __iter__(self) -> Iterator[FeedEntry]:
         """Yield the messages, oldest first."""
-        query = "SELECT line, recipient, name, state, key, is_copy FROM entries ORDER BY at, rank"
+        query = f"SELECT {_ENTRY} FROM entries ORDER BY at, rank"
         with _translated_errors():
-            for line, to, name, state, key, is_copy in self._database.execute(query):
+            for line, kind, mailbox, offset, name, link_id, state in self._database.execute(query):
                 value = message.parse(line) or {}
-                yield FeedEntry(line, value, _to_text(to), name, state, _to_text(key), bool(is_copy))
+                yield FeedEntry(line, value, kind, _to_text(mailbox), offset, name=name, link_id=link_id, state=state)
 
 
 def _to_bytes(text: str) -> bytes:

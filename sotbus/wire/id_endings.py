@@ -25,6 +25,11 @@ def may_be_ending(typed: str) -> bool:
     return MIN_ENDING <= len(typed) < WHOLE_LENGTH
 
 
+def shorten(message_id: str) -> str:
+    """Return the ending of a generated ID. One that its sender chose is usually shorter, and stays whole."""
+    return message_id[-SHOWN_ENDING:] if len(message_id) == WHOLE_LENGTH else message_id
+
+
 def has_ending(message_id: str, typed: str) -> bool:
     """Check whether a typed text is this ID or its ending. Only a generated ID may be typed in lower case."""
     spellings = (typed, typed.upper()) if len(message_id) == WHOLE_LENGTH else (typed,)

@@ -16,15 +16,17 @@ from __future__ import annotations
 
 import os
 
+from sotbus.comm.folder import refresh_folder
 from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.reader import Position, Snapshot
 from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder, is_foreign_state
+from sotbus.comm.registry import handles
 from sotbus.comm.session.budget import passes_pause
 from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
 from sotbus.comm.session.record import OwnRecordEditor, Record, RecordReader, load_own_record, own_record_path
-from sotbus.errors import FolderError, GateRefused, NotJoined, RegistryUnreadable, SotbusError
-from sotbus.files import read_whole
-from sotbus.machine.processes import is_alive
+from sotbus.errors import FolderError, GateRefused, NotHere, NotJoined, RegistryUnreadable, SotbusError
+from sotbus.files import is_there, read_whole
+from sotbus.machine.processes import ancestry, is_alive
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
@@ -135,6 +137,14 @@ class Mailbox:
         """Whether this is the mailbox of a registered service."""
         return self.owner is None and self.client.folder.root.endswith("/service")
 
+    def exists(self) -> bool:
+        """Check whether the file exists. *Errors*: FolderError, so that an unreadable one is not shown as empty."""
+        refresh_folder(os.path.dirname(self.path))
+        try:
+            return is_there(self.path)
+        except OSError as error:
+            raise FolderError(f"the inbox {self.path} cannot be read: {error.strerror or error}") from error
+
     def read(
         self, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None, one_block: bool = False
     ) -> Snapshot:
@@ -232,6 +242,19 @@ def _person_mailboxes(client: Client) -> Mailboxes:
     name = find_inbox(client).mailbox.lower()
     state, _ = find_state_folder(client)
     return Mailboxes([Mailbox(client.with_folder(StateMail(state, "service")), name)])
+
+
+def named_inbox(client: Client, named: str) -> Mailbox:
+    """Return the inbox of a handle that was typed, with or without ``@``. It must be in the registry or have an inbox.
+
+    *Errors*: NotHere, BadHandle, GateRefused, RegistryUnreadable, FolderError.
+    """
+    inbox = Mailbox(client, handles.check(named.removeprefix("@")))
+    if ancestry(os.getpid(), client.box.proc).job:  # other callers need not be identified
+        client.session.check_not_barred(inbox.key, client.registry.find(inbox.key))
+    if not inbox.exists() and inbox.key not in client.registry.agents():
+        raise NotHere(f"no such handle: {inbox.key}", hint="run 'sotbus list' to list handles")
+    return inbox
 
 
 def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:

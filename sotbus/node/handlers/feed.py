@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.feed.naming import Naming
-from sotbus.feed.reader import FeedReader
+from sotbus.feed.reader import BoxReader
 from sotbus.node.messages.stored_mail import read_page
 from sotbus.node.values import in_thread
 from sotbus.wire import message
@@ -71,7 +71,7 @@ class FeedService:
 
     def _read_latest(self) -> History:
         node = self._receipts.node
-        reader = FeedReader(node, self._receipts.index.clients, partial(read_page, self._receipts), lambda _: None)
+        reader = BoxReader(self._receipts.index.clients, partial(read_page, self._receipts), lambda _: None)
         naming = Naming(node, self._names.of, self._nickname)
         with reader.search(lambda entry: not entry.state, FEED_LENGTH) as found:
             return History(messages=[self._for_top(naming.describe(entry)) for entry in found])

@@ -83,12 +83,17 @@ def test_watch_of_a_name_shows_replies_also_after_clear(nodes, desk, tmp_path):
     web, api = claude(desk, 1, "web"), claude(desk, 2, "api")
     watched = tmp_path / "watched"
     exchange(web, api, answer="first")
-    desk.sender.leave(tmp_path / "ended", watched, "watch", "--unread", "web-vm")
-    until(lambda: "first" in watched.read_text())
-    web.poll()
-    web.clear(conversation(3))
-    exchange(web, api, answer="second")
-    until(lambda: "second" in watched.read_text())
+    with watched.open("w") as out:
+        script = fork_server.Popen([*OWN, "watch", "--unread", "web-vm"], env=nodes.environ(), stdout=out)
+    try:
+        until(lambda: "first" in watched.read_text())
+        web.poll()
+        web.clear(conversation(3))
+        exchange(web, api, answer="second")
+        until(lambda: "second" in watched.read_text())
+    finally:
+        script.kill()
+        script.wait()
 
 
 def test_a_fresh_terminal_is_told_the_command_that_shows_the_mail(nodes, desk):

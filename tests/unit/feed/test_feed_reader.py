@@ -12,7 +12,7 @@ from sotbus.comm.mailbox.state_folder import StateMail
 from sotbus.feed import follower, reader
 from sotbus.feed.follower import FeedFollower
 from sotbus.feed.mailbox_files import MailFolder
-from sotbus.feed.reader import FeedReader
+from sotbus.feed.reader import BoxReader
 from sotbus.wire import message
 from sotbus.wire.history import AWAY, StoredLine, StoredPage
 
@@ -29,7 +29,7 @@ class Box:
         self.is_up = True
         self.warnings = []
         clients = {"instance": world.client("a").with_folder(self.folder)}
-        self.reader = FeedReader("u.vm", clients, self.read_store, self.warnings.append)
+        self.reader = BoxReader(clients, self.read_store, self.warnings.append)
 
     def append(self, key, text, at_s=None, blanks=0, **fields):
         line = message.encode("x", key, "r", text, message.stamp(at_s), more=fields)
@@ -103,7 +103,7 @@ def test_a_copy_is_shown_once_but_a_reused_id_hides_nothing(box):
     box.append("heir", "answer", START_S + 9, passed="token", **fields)
     box.append("heir", "another text", START_S + 10, **fields)
     with box.reader.search(lambda _: True, None) as found:
-        assert [(entry.to, entry.value["msg"]) for entry in found] == [
+        assert [(entry.to("u.vm"), entry.value["msg"]) for entry in found] == [
             ("old@u.vm", "answer"),
             ("heir@u.vm", "another text"),
         ]

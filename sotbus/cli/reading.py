@@ -1,0 +1,213 @@
+"""The caller's view of past mail, which ``log``, ``watch``, ``thread``, ``export`` and the feed share."""
+
+from __future__ import annotations
+
+import os
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from sotbus.cli import context, messages, output
+from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, find_state_folder, is_foreign_state
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.mailboxes import HANDLE
+from sotbus.comm.session.node_presence import is_contained
+from sotbus.config.nicknames import Nicknames
+from sotbus.errors import Refused, SotbusError
+from sotbus.feed import scope as scopes
+from sotbus.feed.entry import parse_stored
+from sotbus.feed.reader import BoxReader
+from sotbus.text import bounded
+from sotbus.wire import message
+from sotbus.wire.history import BearersRequest, SessionNameRequest, StoredLine
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Callable
+    from typing import Any
+
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.mail import Mailbox
+    from sotbus.feed.entry import FeedEntry
+    from sotbus.feed.naming import Naming
+    from sotbus.feed.reader import MailReader
+    from sotbus.feed.selection import NameMatcher
+    from sotbus.wire.fields import R, Request
+
+DEFAULT_COUNT = 20
+
+WITHOUT_NODE = "mail sent to other boxes and replies to scripts are not shown"
+
+
+class MailView:
+    """The mail that a command's caller may read, and the form in which it is shown. Nothing here needs a node.
+
+    ``problems`` has the error of each mailbox that a search of everybody's mail has left out.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self.problems: set[str] = set()
+        self._nicknames = Nicknames(client)
+        self._node = make_node_client(client, starts=False)
+        self._reads_store = False
+        self._is_silent = False
+
+    def find_scope(self, named: str | None, *, waits: bool = False) -> scopes.Scope:
+        """Return the mailboxes for the name on a command line, or by default the caller's. *Errors*: SotbusError.
+
+        :param waits: whether the caller will wait for mail.
+        """
+        if named is None:
+            scope = scopes.find_own_scope(self.client, waits=waits)
+        else:
+            scope = scopes.find_named_scope(self.client, named)
+        if context.is_script:
+            return scopes.Scope(scope.polled)
+        if named is not None:
+            scopes.check_readable(self.client, scope, named)
+        return scope
+
+    def list_holders_mailboxes(self, handle: str) -> list[Mailbox]:
+        """Return the other mailboxes of the session that holds a handle now, if the caller may read them."""
+        boxes = scopes.list_holders_mailboxes(self.client, handle)
+        return boxes if context.is_script or scopes.may_read(self.client, boxes) else []
+
+    def open_box(self) -> BoxReader:
+        """Return the reader of everybody's mail, which may start the node. *Errors*: Refused in a container."""
+        if is_contained(self.client):
+            raise Refused("the feed is not available in a container", "op_denied", hint="run the command on the host")
+        state, is_announced = find_state_folder(self.client)
+        folders = {HANDLE: self.client}
+        if is_announced or not is_foreign_state(self.client, state):
+            folders |= {kind: self.client.with_folder(StateMail(state, kind)) for kind in FOLDERS}
+        self._node = make_node_client(self.client)
+        self._reads_store = True
+        return BoxReader(folders, self._ask, self._warn)
+
+    def read_thread(self, typed: str) -> list[FeedEntry | None]:
+        """Return a thread, oldest first, with None for each pruned message. *Errors*: SotbusError.
+
+        The node's index finds those in which the caller took part. Only the person gets any other, by a search.
+        """
+        from sotbus.cli.message_ids import whole_id
+
+        try:
+            lines = make_node_client(self.client).thread(whole_id(self.client, typed))
+        except Refused as error:
+            if not (self.client.as_person and error.code in ("not_found", "not_recipient")):
+                raise
+            reader = self.open_box()
+            thread = self.find_thread(reader, typed)
+            with reader.search(lambda entry: entry.thread == thread, None) as found:
+                return list(found)
+        return [parse_stored(StoredLine(line=line, to="")) for line in lines]
+
+    def find_thread(self, reader: MailReader, typed: str) -> str:
+        """Return the thread of a message, given its ID or ending. *Errors*: NotFound if the whole box has none."""
+        thread = reader.find_thread(typed)
+        if not thread and isinstance(reader, BoxReader):
+            from sotbus.resolve.errors import NotFound
+
+            raise NotFound(
+                f"no message on this box has an ID that ends with {bounded(typed)}",
+                hint="run 'sotbus human feed' to see the IDs, or 'sotbus on BOX human feed' for another box",
+            )
+        return thread or typed
+
+    def build_filter(self, given: Namespace, reader: MailReader, party: str | None) -> Callable[[FeedEntry], bool]:
+        """Return the test of the command's filters. ``party`` is the name of a sender or recipient."""
+        tests: list[Callable[[FeedEntry], object]] = []
+        if since := format_since(given):
+            tests.append(lambda entry: entry.ts >= since)
+        if given.grep is not None:
+            tests.append(lambda entry: given.grep.search(message.as_written(str(message.message_text(entry.value)))))
+        if given.thread is not None:
+            thread = self.find_thread(reader, given.thread)
+            tests.append(lambda entry: entry.thread == thread)
+        if given.sender is not None:
+            tests.append(self._build_matcher(given.sender).has_sent)
+        if party is not None:
+            tests.append(self._build_matcher(party).has_sent_or_received)
+
+        def is_wanted(entry: FeedEntry) -> bool:
+            for test in tests:  # noqa: SIM110 (a generator would take a fifth of a search's time)
+                if not test(entry):
+                    return False
+            return True
+
+        return is_wanted
+
+    def _build_matcher(self, typed: str) -> NameMatcher:
+        from sotbus.feed.selection import NameMatcher, split_name  # slow to import
+
+        bearers = self._ask(BearersRequest(message.to_valid_unicode(split_name(typed)[0])))
+        return NameMatcher(self.naming, self._nicknames.expand(typed), bearers.sessions if bearers else [])
+
+    @cached_property
+    def naming(self) -> Naming:
+        from sotbus.feed.naming import Naming  # slow to import
+        from sotbus.plugin.own_node import own_node_name
+
+        return Naming(own_node_name(self.client), self._find_name, self._nicknames.of)
+
+    @cached_property
+    def shows_names(self) -> bool:
+        """Whether a person reads the output. Agents and programs get the IDs and addresses with which they reply."""
+        if context.is_script:
+            return False
+        return self.client.as_person or (os.isatty(1) and not scopes.is_agent(self.client))
+
+    def format_sender(self, value: dict[str, Any]) -> str:
+        """Return the name of a stored message's sender if a person reads the output, and otherwise ``""``."""
+        return self.naming.format_sender(value) if self.shows_names else ""
+
+    def format(self, value: dict[str, Any], *, raw: bool, ages: messages.Ages | None = None, state: str = "") -> str:
+        """Format a stored message as a line of ``poll``; see :func:`sotbus.cli.messages.as_text`."""
+        sender = "" if raw else self.format_sender(value)
+        return messages.as_text(value, raw, ages, self._nicknames.of, sender=sender, state=state)
+
+    def stop_starting(self) -> None:
+        """Leave the node alone from now on if somebody stops it."""
+        self._node = make_node_client(self.client, starts=False)
+
+    def _ask(self, request: Request[R]) -> R | None:
+        """Return the node's answer, or None. *Errors*: Refused if the caller may not read everybody's mail."""
+        try:
+            result = self._node.call(request) if self._reads_store else self._node.call(request, scopes.NODE_WAIT_S)
+        except SotbusError as error:
+            if self._reads_store:
+                self._note_silence(error)
+            return None
+        self._is_silent = False
+        return result
+
+    def _note_silence(self, error: SotbusError) -> None:
+        if error.code == "op_denied":
+            raise error
+        self.stop_starting()
+        if not self._is_silent:
+            why = f"{error}; {error.hint}" if error.hint else str(error)
+            output.err(output.shown(f"note: until the node answers, {WITHOUT_NODE}: {why}"))
+        self._is_silent = True
+
+    def _find_name(self, instance: str) -> str:
+        found = self._ask(SessionNameRequest(instance))
+        return found.name if found else ""
+
+    def _warn(self, error: SotbusError) -> None:
+        if str(error) not in self.problems:
+            self.problems.add(str(error))
+            output.err(output.shown(f"WARNING: a mailbox is left out: {error}"))
+
+
+def format_since(given: Namespace) -> str:
+    return message.stamp(given.since) if given.since else ""
+
+
+def choose_count(given: Namespace) -> int | None:
+    """Return how many messages to show, or None for all. ``--since`` and ``--thread`` set a limit of their own."""
+    count: int | None = given.n
+    has_own_limit = (given.since or given.thread) and not context.is_script
+    if count or given.all or has_own_limit:
+        return count
+    return DEFAULT_COUNT
