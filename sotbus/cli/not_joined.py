@@ -42,7 +42,8 @@ def explain(client: Client) -> NotJoined:
         )
     files = _elsewhere(client)[:NAMED_AT_MOST]
     if not files:
-        return NotJoined(text, hint="run 'sotbus join'")
+        or_inbox = "" if session.harness else ", or 'sotbus human' for your own inbox"
+        return NotJoined(text, hint=f"run 'sotbus join'{or_inbox}")
     elsewhere = ", ".join(f"@{file.handle} in {file.root}" for file in files)
     return NotJoined(text, hint=f"this session is {elsewhere}; go back with: cd {shlex.quote(files[0].root)}")
 

@@ -51,8 +51,10 @@ def _is_beside_node(client: Client) -> bool:
         return _may_start_node(client)
     if not node_pid:  # the node is outside this PID namespace
         return False
-    proc = client.box.proc
-    return not confinement.difference(confinement.describe(node_pid, proc), confinement.describe(os.getpid(), proc))
+    node_place = confinement.describe(node_pid, client.box.proc)
+    own_place = confinement.describe(os.getpid(), client.box.proc)
+    is_hidden = bool(own_place) and not node_place  # as from inside another user namespace
+    return not (is_hidden or confinement.difference(node_place, own_place))
 
 
 def _may_start_node(client: Client) -> bool:

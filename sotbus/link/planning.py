@@ -172,9 +172,7 @@ def plan(
         entry = _entry(box, other, role, options, same_user=not is_foreign, transport=transport)
         if other is listener or (transport and other.name in routes):
             entry = replace(entry, address=routes[other.name].address)
-        if other.in_pool and not box.entry_for(
-            other
-        ):  # login hosts come and go, and must not block labels or IDs
+        if other.in_pool and not box.entry_for(other):  # login hosts come and go, and must not block labels or IDs
             entry = replace(entry, view=False)
         if box is first:
             entry = _customized(entry, options)

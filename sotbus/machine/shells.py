@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Sequence
 
-from sotbus.machine.processes import arguments_of
+from sotbus.machine.processes import arguments_of, stat_fields
 
 SHELLS = frozenset(("sh", "bash", "dash", "ash", "zsh", "ksh", "mksh", "fish", "csh", "tcsh", "nu", "elvish", "pwsh"))
 
 VALUE_OPTIONS = ("-o", "+o", "-O", "+O", "--rcfile", "--init-file", "-C", "--init-command", "--execute")
 """The options of shells whose value is the next argument."""
+
+IGNORED_SIGNALS = 30
+"""The index of the bitmap ``sigignore`` in the result of :func:`stat_fields`."""
 
 
 def is_typed(proc: str) -> bool:
@@ -26,7 +30,7 @@ def is_typed(proc: str) -> bool:
         return True
     try:
         argv = arguments_of(parent, proc)
-        has_job_control = os.getsid(parent) == leader and os.getpgid(parent) != os.getpgrp()
+        has_job_control = os.getsid(parent) == leader and _has_job_control(parent, proc)
     except OSError:
         return False
     if not argv or os.path.basename(argv[0]).removeprefix("-") not in SHELLS:
@@ -34,9 +38,22 @@ def is_typed(proc: str) -> bool:
     options, operands = _split_arguments(argv[1:])
     if any(map(_gives_command, options)):
         return parent == leader
-    # The arguments do not show a script that is piped in or has no "#!" line. But only an interactive shell gives each
-    # command a process group of its own.
+    # Only the lack of job control reveals a script that is piped in, or has no "#!" line.
     return not operands and (parent == leader or has_job_control)
+
+
+def _has_job_control(shell: int, proc: str) -> bool:
+    """Check whether the parent shell controls jobs. *Errors*: OSError.
+
+    Such a shell gives a command its own process group, except in ``$(...)``. It also ignores SIGTTOU, which only Linux
+    shows. So do the scripts in ``$(...)``, but they lead no group.
+    """
+    group = os.getpgid(shell)
+    if group != os.getpgrp():
+        return True
+    fields = stat_fields(shell, proc) or []
+    ignored = int(fields[IGNORED_SIGNALS]) if len(fields) > IGNORED_SIGNALS else 0
+    return group == shell and bool(ignored & 1 << signal.SIGTTOU - 1)
 
 
 def _is_controlling(fd: int) -> bool:

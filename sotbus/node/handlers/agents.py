@@ -12,6 +12,7 @@ import trio
 from sotbus.address import AtHandle, parse
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.handlers.authentication import NoSession, Unattested
+from sotbus.node.handlers.moved import NOT_RECEIVED
 from sotbus.node.messages.lines import ULID
 from sotbus.node.messages.messages import MessageQueries, decode_line
 from sotbus.node.messages.service_mailbox import ServiceMailbox
@@ -101,7 +102,7 @@ class AgentService:
             except SotbusError as error:  # the pipeline reports its own failures
                 if request.re and (far := await self._moved.ask_former_nodes(request, caller, error, deadline)):
                     return far
-                if request.re and error.code == NotFound.code and caller.as_person:
+                if request.re and error.code in NOT_RECEIVED and caller.as_person:
                     error.hint = self._recipients.person.advise_reply(request.re) or error.hint
                 if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)

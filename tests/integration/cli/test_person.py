@@ -1,0 +1,270 @@
+"""A terminal that has not joined is the person, and nothing else is."""
+
+import json
+import re
+import shlex
+import sys
+
+import pytest
+from support.agents import NODE, OWN, U
+from support.federation import federation
+from support.sshd import Sshd
+from support.subagents import Parent
+from support.terminal import BASH, Terminal
+from support.tmux import end_server
+from support.tools import new_pid_namespace, require_tool
+from support.world import until
+
+from sotbus.link.memo import Memo
+from sotbus.wire.message import is_from_person
+
+__all__ = ["federation"]
+
+WHOAMI = "sotbus whoami"
+
+SHELLS = {"bash": BASH, "dash": ("dash",), "zsh": ("zsh", "-f"), "fish": ("fish", "-N"), "tcsh": ("tcsh", "-f")}
+
+
+@pytest.fixture
+def terminal(nodes):
+    nodes.serve()
+    with Terminal(nodes) as made:
+        yield made
+
+
+@pytest.fixture
+def agent(nodes, terminal):
+    made = Parent(nodes, "api", U)
+    yield made
+    made.end()
+
+
+def is_person(output):
+    assert "comm home:" in output, output
+    return "person:" in output
+
+
+def next_mail(agent):
+    status, out, errors = agent.run("poll", "--json", "--wait", "30")
+    assert status == 0, errors
+    return json.loads(out)
+
+
+def answer(agent, text):
+    question = next_mail(agent)["sotbus"]
+    status, out, errors = agent.run("reply", question["id"], text)
+    assert status == 0, (out, errors)
+    return question
+
+
+@pytest.mark.quick
+def test_the_person_sends_and_reads_the_answer(terminal, agent):
+    assert f"delivered -> api@{NODE}" in terminal.type("sotbus send api 'which port?'")
+    question = answer(agent, "8080")
+    assert is_from_person(question)
+    assert terminal.type("sotbus unread") == "1 1\n"
+    shown = terminal.type("sotbus poll --wait 60")
+    assert re.fullmatch(r"\[.*, id (\w+)\] \[api.*\] 8080\n", shown)
+    assert "No new messages" in terminal.type("sotbus human")
+    assert terminal.type(f"sotbus message {question['id']}").startswith("replied")
+    assert "delivered" in terminal.type(f"sotbus reply {re.search(r'id (.*?)]', shown)[1]} thanks")
+    assert is_from_person(next_mail(agent)["sotbus"])
+
+
+def test_an_answer_that_ask_has_shown_is_read(terminal, agent):
+    terminal.begin("sotbus ask --body api 'which port?'")
+    assert is_from_person(answer(agent, "8080"))
+    assert terminal.finish().endswith("8080\n")
+    assert terminal.type("sotbus poll") == "No new messages.\n"
+    assert "No new messages" in terminal.type("sotbus human")
+
+
+@pytest.mark.parametrize(
+    "words", ["send @api", "send api human --", "send --all", "send --key k --quiet api", "human send api human --"]
+)
+def test_each_form_of_send_is_the_persons(terminal, agent, words):
+    assert "FAILED" not in terminal.type(f"sotbus {words} stop")
+    assert is_from_person(next_mail(agent)["sotbus"])
+
+
+def test_the_inbox_gets_the_result_of_a_job(terminal):
+    assert "Your inbox will get" in terminal.type("sotbus run -- sleep 100")
+    assert f"human@{NODE}" in terminal.type("sotbus jobs")
+    terminal.type("sotbus jobs cancel 1")
+    assert "cancelled" in terminal.type("sotbus poll --wait 30")
+
+
+@pytest.mark.parametrize("is_typed", [True, False], ids=["typed", "script"])
+def test_the_inbox_gets_the_answer_to_a_spawned_task(nodes, terminal, is_typed):
+    require_tool("tmux", "tmux")
+    worker = nodes.base / "worker.sh"
+    worker.write_text(
+        "sotbus join; sotbus poll --json >task; sotbus reply $(grep -o '[0-9A-Z]\\{26\\}' task) built; exec sleep 100"
+    )
+    terminal.type(f"export TMUX_TMPDIR={nodes.runtime}")
+    try:
+        terminal.type(f"{'' if is_typed else 'timeout 60'} sotbus spawn --name worker --task build . -- sh worker.sh")
+        assert "] built" in terminal.type("sotbus poll --wait 30")
+    finally:
+        for socket in nodes.runtime.glob("tmux-*/*"):
+            end_server(socket)
+    assert is_from_person(json.loads((nodes.base / "task").read_text())["sotbus"]) == is_typed
+
+
+@pytest.mark.parametrize("name", SHELLS)
+def test_a_command_at_any_shell_is_the_persons(nodes, name):
+    require_tool(name, name)
+    nodes.serve()
+    for shell in (SHELLS[name], ("sh", "-c", f"{shlex.join(SHELLS[name])}; true")):  # as under login(1)
+        with Terminal(nodes, shell) as terminal:
+            assert is_person(terminal.type(f"echo | {WHOAMI} | cat"))
+            assert name == "tcsh" or is_person(terminal.type(f'echo "$({WHOAMI})"'))
+
+
+@pytest.mark.parametrize("line", [f"{WHOAMI} 2>&1", f'echo "$({WHOAMI})"', f"script -qc '{WHOAMI}; true' /dev/null"])
+def test_other_typed_commands_are_the_persons(terminal, line):
+    require_tool("script", "util-linux")
+    assert is_person(terminal.type(line))
+
+
+SCRIPTS = {
+    "script": "sh plain",
+    "no #! line": "./plain",
+    "no #! line, substituted": 'echo "$(./plain)"',
+    "job control": "bash -m plain",
+    "piped": "cat plain | bash",
+    "redirected": "bash <plain",
+    "loop": "sh loop",
+    "sh -c": f"sh -c '{WHOAMI}; true'",
+    "make": "make -s",
+    "python": "python3 program.py",
+    "script that leads a terminal": "script -qc 'exec sh plain' /dev/null",
+    "python that leads a terminal": "script -qc 'exec python3 program.py' /dev/null",
+    "cron": f"setsid -w {WHOAMI}",
+    "no terminal on input or error": f"{WHOAMI} </dev/null 2>&1 | cat",
+    "agent with a terminal of its own": f"./claude -c \"script -qc '{WHOAMI}' /dev/null; true\"",
+    "agent's variable": f"CLAUDECODE=1 {WHOAMI}",
+    "conversation's variable": f"CODEX_THREAD_ID={U} {WHOAMI}",
+    "job": f"SOTBUS_JOB=1 {WHOAMI}",
+    "pinned": f"SOT_COMM_SELF_FILE=self {WHOAMI}",
+    "joined": f"sotbus join; {WHOAMI}",
+    "joined elsewhere": f"mkdir other; cd other; sotbus join; cd ..; {WHOAMI}",
+    "left, but still has its ID": f"sotbus join; sotbus leave; {WHOAMI}",
+    "registered": f"sotbus register; {WHOAMI}",
+}
+
+
+@pytest.mark.parametrize("line", SCRIPTS.values(), ids=SCRIPTS)
+def test_no_script_agent_or_session_is_the_person(nodes, terminal, line):
+    require_tool("script", "util-linux")
+    (nodes.base / "plain").write_text(f"{WHOAMI}\ntrue\n")
+    (nodes.base / "plain").chmod(0o755)
+    (nodes.base / "loop").write_text(f"echo a | while read a; do {WHOAMI}; done\n")
+    (nodes.base / "Makefile").write_text(f"all:\n\t{WHOAMI}\n")
+    (nodes.base / "program.py").write_text(f"import subprocess\nsubprocess.run({WHOAMI.split()})\n")
+    (nodes.base / "claude").symlink_to("/bin/sh")
+    assert not is_person(terminal.type(line))
+
+
+@pytest.mark.parametrize("options", ["-U --map-current-user", "-Ur --pid --fork --mount-proc"])
+def test_a_shell_in_a_sandbox_is_not_the_person(nodes, options):
+    new_pid_namespace()  # skips the test without namespaces
+    nodes.serve()
+    with Terminal(nodes, ("unshare", *options.split(), *BASH)) as terminal:
+        assert not is_person(terminal.type(WHOAMI))
+
+
+def test_the_person_does_not_take_the_handle_of_a_closed_terminal(nodes, terminal):
+    with Terminal(nodes) as earlier:
+        earlier.type("sotbus join --name old; sotbus send --from cron old 'for old'")
+    assert "for old" not in terminal.type("sotbus poll")
+    assert "for old" in terminal.type("sotbus join --name old; sotbus poll")
+
+
+def test_from_makes_a_typed_command_anonymous(terminal, agent):
+    terminal.type("sotbus send --from cron api done")
+    assert next_mail(agent)["sotbus"]["origin"]["kind"] == "anonymous"
+
+
+def test_each_tmux_window_is_the_person_until_it_joins(nodes, terminal):
+    require_tool("tmux", "tmux")
+    socket = nodes.runtime / "tmux"
+    try:
+        for name, line in (("joined", f"sotbus join; {WHOAMI}"), ("new", WHOAMI)):
+            terminal.type(f"tmux -S {socket} new -d -s {name} {shlex.join(BASH)}")
+            terminal.type(f"tmux -S {socket} send-keys -t {name} '{line} >out; mv out {name}' Enter")
+            until((nodes.base / name).exists)
+            assert is_person((nodes.base / name).read_text()) == (name == "new")
+    finally:
+        end_server(socket)
+
+
+@pytest.mark.slow
+def test_on_carries_whether_the_person_typed_it(federation, tmp_path):
+    require_tool("sshd", "openssh-server")
+    desk, gpu = federation.site("ann.desk"), federation.site("ann.gpu")
+    federation.star(desk, gpu)
+    federation.start()
+    Memo(ssh={"ann.gpu": ["gpu", shlex.join(OWN)]}).save(str(desk.settings / "desk.links.json"))
+    environ = {name: value for name, value in gpu.environ().items() if name.startswith(("HOME", "SOT", "XDG", "TEST"))}
+    (desk.base / "plain").write_text("sotbus on gpu whoami\ntrue\n")
+    with Sshd(tmp_path / "sshd", environ | {"PYTHONPATH": ":".join(sys.path)}) as sshd, Terminal(desk) as terminal:
+        terminal.type(f"PATH={shlex.quote(str(sshd.bin))}:$PATH")
+        assert is_person(terminal.type("sotbus on gpu whoami | cat"))
+        assert is_person(terminal.type("sotbus on gpu whoami"))
+        assert is_person(terminal.type(f"ssh -t gpu {shlex.quote(shlex.join(OWN))} whoami"))
+        assert not is_person(terminal.type(f"ssh gpu {shlex.quote(shlex.join(OWN))} whoami"))
+        assert not is_person(terminal.type("sh plain"))
+        assert not is_person(terminal.type("sotbus join >/dev/null; sotbus on gpu whoami"))
+
+
+@pytest.fixture
+def lab(federation):
+    """A hub and two spokes, whose inbox is on the laptop, and a colleague of the hub."""
+    desk, gpu, laptop, bob = map(federation.site, ("ann.desk", "ann.gpu", "ann.laptop", "bob.fs"))
+    federation.star(desk, gpu, laptop)
+    federation.link(desk, bob, view=False)
+    for site in (desk, gpu):
+        site.more_config += '[human]\ninbox = "human@ann.laptop"\n'
+    federation.start()
+    return {site.host: site for site in federation.sites}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("here", "there"), [("desk", "desk"), ("gpu", "gpu"), ("gpu", "desk"), ("gpu", "laptop"), ("desk", "fs")]
+)
+def test_an_answer_is_shown_on_the_asking_box_and_can_be_answered_in_the_inbox(lab, here, there):
+    agent = lab[there].agent("api")
+    with Terminal(lab[here]) as terminal, Terminal(lab["laptop"]) as laptop:
+        assert "delivered" in terminal.type(f"sotbus send api@{lab[there].name} 'which port?'")
+        assert is_from_person(answer(agent, "8080")) == (there != "fs")
+        shown = terminal.type("sotbus poll --wait 30")
+        assert "] 8080" in shown
+        assert "sotbus on ann.laptop poll" in shown
+        passed_on = json.loads(laptop.type("sotbus poll --json --wait 30"))
+        assert passed_on["msg"].endswith("answered you:\n> 8080")
+        assert "sotbus on ann.laptop reply" in terminal.type(f"sotbus reply {passed_on['sotbus']['id']} thanks")
+        if there != "fs":  # the laptop has no link with the colleague
+            assert "delivered" in laptop.type("sotbus human reply 1 thanks")
+            assert next_mail(agent)["msg"] == "thanks"
+
+
+@pytest.mark.slow
+def test_the_person_works_while_the_inbox_is_asleep(lab):
+    gpu, laptop = lab["gpu"], lab["laptop"]
+    agent = gpu.agent("api")
+    laptop.process.end()
+    with Terminal(gpu) as terminal:
+        terminal.begin("sotbus ask api@gpu 'which port?'")
+        answer(agent, "8080")
+        assert "] 8080" in terminal.finish()
+        terminal.type("sotbus run -- true")
+        assert "succeeded" in terminal.type("sotbus poll --wait 30")
+        terminal.type("sotbus send --expect 1s api@gpu 'are you there?'")
+        assert "No reply" in terminal.type("sotbus poll --wait 30")
+        assert "notice" not in terminal.type("sotbus jobs")
+    laptop.start()
+    until(lambda: len(laptop.texts()) == 2, 90)
+    result, silence = laptop.texts()
+    assert ("succeeded" in result, "No reply" in silence) == (True, True)
