@@ -90,6 +90,7 @@ class Claim(NamedTuple):
     :param dead: the ID of the session that held this handle, if its process is known to have exited; otherwise None. It
         is set only for this node's own handles.
     :param is_up: for a handle that is marked as a service, whether its program runs; otherwise None.
+    :param instance: for another node's handle, the ID of its session, if that node has named it.
     """
 
     kind: str
@@ -101,6 +102,7 @@ class Claim(NamedTuple):
     harness: str = ""
     dead: Instance | None = None
     is_up: bool | None = None
+    instance: str = ""
 
 
 @dataclass(frozen=True)

@@ -37,6 +37,7 @@ class Site(NodeWorld):
         self.peers_file = str(self.settings / f"{self.host}.peers.toml")
         self.key = KeyPair.new()
         create(str(self.settings / f"{self.host}.key"), lambda: self.key)
+        self.plugins = ["filesystem", "nfs", "zmq"]
         self.more_config = ""
         self.more_environ: dict[str, str] = {}
         self.agents: list[Agent] = []
@@ -47,7 +48,7 @@ class Site(NodeWorld):
 
     def configure(self, *, listen: bool = True) -> None:
         (self.settings / f"{self.host}.toml").write_text(
-            f'plugins = ["filesystem", "nfs", "zmq"]\n[node]\nuser = "{self.user}"\n{self.more_config}\n'
+            f'plugins = {json.dumps(self.plugins)}\n[node]\nuser = "{self.user}"\n{self.more_config}\n'
             "[plugin.zmq]\nreconnect_min_s = 0.05\nreconnect_max_s = 0.2\n" + listen * f'listen = "{self.address}"\n'
         )
 

@@ -192,7 +192,8 @@ class ZmqPeer:
             self._dial_early()
         if not self._links and self._state == CONNECTING:
             now = trio.current_time()
-            with trio.move_on_at(now + min(GRACE_S, (deadline - now) / 2)):
+            began = self._dialled_at if self.why else now  # an attempt that follows a failure and hangs is not awaited
+            with trio.move_on_at(min(began + GRACE_S, now + (deadline - now) / 2)):
                 while not self._links and self._state == CONNECTING:
                     await self._changed.wait()
         if not self._links:

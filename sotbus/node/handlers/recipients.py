@@ -14,6 +14,7 @@ import trio
 
 from sotbus.address import Address, Name
 from sotbus.comm.mailbox import reader
+from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.peers import public
 from sotbus.node.peers.listing import OK, Listing, list_nodes
@@ -148,12 +149,19 @@ class Roster:
 
         A registered service can match even if it is not running.
 
-        :param named: the address names this node, so a guest's handles match too.
+        :param named: see :class:`PeerRecipients`.
         """
+        if named:
+            await self._router.read_renames(deadline)
+        else:
+            await self._router.confirm_label(Address(wanted), deadline)
         snapshot = await self._router.snapshot(deadline)
         claims = claims_on(wanted, self._recipients.directory(snapshot.agents, self._router.is_live))
         _, best = rank(wanted, (claim for claim in claims if named or _is_own(claim.kind, snapshot)))
         rows = list(map(_describe_claim, best))
+        for row in rows:
+            if row.kind == HANDLE and peer.same_user:
+                row["instance"] = Entry.find_or_empty(snapshot.agents, str(wanted)).instance
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
     def _expand(self, name: str) -> str:

@@ -134,10 +134,12 @@ class SessionService:
         now = trio.current_time()
         snapshot = await self._router.snapshot(now + bound_s, since=now)
         directory = self._recipients.directory(snapshot.agents, self._router.is_live)
+        links = self._router.links
         is_name = (
             self._recipients.person.is_called(request.word)
             or request.word.lower() in directory.sessions
             or bool(claims_on(Name(request.word), directory))
+            or any(links.known_names.had(node, request.word) for node, peer in links.peers.items() if peer.same_user)
         )
         return results.NameCheck(is_name=is_name)
 

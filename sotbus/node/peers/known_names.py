@@ -3,27 +3,20 @@
 They never choose a recipient. They only decide whether a node that cannot be asked blocks a handle.
 """
 
-from __future__ import annotations
-
 import json
 import os
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 
 from sotbus.comm.folder import replace_file
 from sotbus.errors import SotbusError
 from sotbus.files import read_whole
-from sotbus.resolve.directory import HANDLE, SERVICE
+from sotbus.resolve.directory import HANDLE, SERVICE, Claim
 from sotbus.runtime.threads import run_in_thread
 from sotbus.wire.fields import Result
-
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
-
-    from sotbus.resolve.directory import Claim
 
 FILE = "names.json"
 """The file in the node's state folder."""

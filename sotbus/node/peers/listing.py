@@ -66,7 +66,8 @@ class Listing(NamedTuple):
 
     def _claim(self, listed: Listed, recipient: Instance | Name) -> Claim:
         is_up = listed.state == UP if listed.state in SERVICE_STATES else None
-        return Claim(listed.kind, recipient, self.answer.node, listed.live, listed.parked, listed.label, is_up=is_up)
+        claim = Claim(listed.kind, recipient, self.answer.node, listed.live, listed.parked, listed.label)
+        return claim._replace(is_up=is_up, instance=listed.instance)
 
 
 class BoxQuery(NamedTuple):

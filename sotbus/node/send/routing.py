@@ -24,6 +24,7 @@ from sotbus.node.messages.mutes import WILDCARDS, NotOneSender
 from sotbus.node.peers import colleagues, rights
 from sotbus.node.peers.name_exchange import NameExchange
 from sotbus.node.peers.view import View, remote
+from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.sessions.registry_view import UNREADABLE
 from sotbus.node.values import ANONYMOUS, FIRST_HOP
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable, UnknownNode
@@ -123,7 +124,7 @@ class Router:
 
     :param sees_alive: checks whether the node sees the process of a handle's session on this box.
     :param first_prompts: adds a hint to the refusal of an unknown name.
-    :param renames: is asked for new labels before a name is refused.
+    :param renames: is asked for new labels before a label is used, or a name refused.
 
     *Errors*: BadRequest, BadHandle; UnknownNode; FilingFailed if the comm folder cannot be read by the deadline.
     """
@@ -188,7 +189,7 @@ class Router:
                 return ResolveResult(far)
             if mailbox := self._find_answers_mailbox(str(target.recipient)):
                 return ResolveResult(mailbox)
-        labelled = self._list_labelled(target)
+        labelled = await self.confirm_label(target, deadline)
         found = await self._find_in_view(target, hop, deadline)
         if await self._was_renamed(target, found, labelled, deadline):
             found = await self._find_in_view(target, hop, deadline)
@@ -210,6 +211,17 @@ class Router:
             found = await self._over_view(target, found, snapshot, deadline)
         return found
 
+    async def confirm_label(self, target: Target, deadline: float) -> Sequence[RegisteredSession]:
+        """Return the sessions that have ``target`` as their label. An agent may have been renamed a moment ago."""
+        if any(session.harness for session in self._list_labelled(target)):
+            await self.read_renames(deadline)
+        return self._list_labelled(target)
+
+    async def read_renames(self, deadline: float) -> None:
+        """Apply the names that agents have been given since the node last looked."""
+        if self._renames is not None:
+            await self._renames.catch_up(deadline)
+
     def _list_labelled(self, target: Target) -> Sequence[RegisteredSession]:
         """Return the sessions that have ``target`` as their label."""
         if isinstance(target, Address) and isinstance(target.recipient, Name):
@@ -219,14 +231,14 @@ class Router:
     async def _was_renamed(
         self, target: Target, found: ResolveResult, before: Sequence[RegisteredSession], deadline: float
     ) -> bool:
-        """Check whether a name was refused only because a session has just taken it, or given it up.
+        """Check whether a name was refused only because a session has just taken it.
 
         :param before: the sessions that had this label before the search that returned ``found``.
         """
         is_name = isinstance(target, Address) and isinstance(target.recipient, Name)
-        if self._renames is None or not is_name or not isinstance(found.outcome, NotFound | Ambiguous):
+        if not (is_name and isinstance(found.outcome, NotFound)):
             return False
-        await self._renames.catch_up(deadline)
+        await self.read_renames(deadline)
         return self._list_labelled(target) != before
 
     async def _with_hint(self, found: ResolveResult, target: Target, deadline: float) -> ResolveResult:
@@ -289,7 +301,7 @@ class Router:
             return ResolveResult(self._forward(address, peer, hop))
         rights.require(peer, SEND)
         local = Address(address.recipient, self.recipients.node)
-        labelled = self._list_labelled(local)
+        labelled = await self.confirm_label(local, deadline)
         found, snapshot = await self._find_fresh(local, hop, deadline)
         if await self._was_renamed(local, found, labelled, deadline):
             found, snapshot = await self._find_fresh(local, hop, deadline)
@@ -417,6 +429,7 @@ class Router:
         if isinstance(target, AtHandle):
             kind, name = HANDLE, target.name
         elif not target.node or self.nodes.explicit(target) is None:
+            await self.read_renames(deadline)
             found = self._local(target, snapshot).destination()
             kind, name = found.kind, found.mailbox
         instance = Entry.find_or_empty(snapshot.agents, name).instance if kind == HANDLE else name
@@ -428,8 +441,8 @@ class Router:
     async def identity(self, named: str, deadline: float) -> str:
         """Convert a sender, as the user named it, to the form that a mute list stores.
 
-        That form is a session ID, ``anon``, or a lower-case service name. An address on another node is not resolved,
-        and keeps its ``@node``.
+        That form is a session ID, ``anon``, or a lower-case service name. An address that names another node is not
+        resolved, and keeps its ``@node``.
 
         *Errors*: those of resolving an address; NotOneSender for a pattern, or a whole box or person.
         """
@@ -465,9 +478,12 @@ class Router:
         if isinstance(target, AtHandle):
             handle = target.name
         else:
+            await self.read_renames(deadline)
             found = self._local(target, snapshot)
             handle = _polled_handle(target, snapshot) if isinstance(found.outcome, NotFound) else ""
             if not handle and self.links.federated and isinstance(found.outcome, NotFound):
+                if not target.node and (elsewhere := await self._identify_elsewhere(target, deadline)):
+                    return elsewhere
                 found.outcome.hint = f"for a sender on another node, use {bounded(named)}@NODE"
             if not handle and found.destination().kind != HANDLE:
                 return found.destination().mailbox
@@ -481,6 +497,20 @@ class Router:
             )
             raise NotFound(f"@{bounded(handle)} {why}", hint=LIST_HINT)
         return instance
+
+    async def _identify_elsewhere(self, target: Address, deadline: float) -> str:
+        """Return the sender on another node that a bare name means, as :meth:`identity` does, or ``""``.
+
+        A handle stands for its session, whose mail may come from another node than the one that lists the handle.
+        """
+        claim = (await self._find_in_view(target, FIRST_HOP, deadline)).claim
+        if claim is None:
+            return ""
+        if claim.kind != HANDLE:
+            return str(Address(claim.recipient, claim.node))
+        peer = self.links.peers.get(claim.node)
+        is_own = peer is None or peer.same_user
+        return claim.instance if is_own and parse_instance(claim.instance) else ""
 
 
 def _polled_handle(address: Address, snapshot: RegistrySnapshot) -> str:

@@ -261,7 +261,7 @@ def test_a_mute_also_stops_attested_mail_for_a_handle_from_another_box(star):
         "the recipient has muted you; nothing was filed",
         None,
     )
-    assert "noisy@NODE" in reader.run("mute", "noisy")[2]
+    assert "nobody@NODE" in reader.run("mute", "nobody")[2]
     assert "muted" in noisy.send("reader@right")["detail"]
     assert right.texts() == []
 

@@ -58,6 +58,19 @@ def test_a_second_name_replaces_the_first(desk):
     assert desk.send("reviewer", "hello") == "not_found"
 
 
+def test_a_name_that_has_just_moved_reaches_its_new_bearer(desk):
+    old, new = start(desk), start(desk, V, "other")
+    rename(old, "reviewer")
+    assert desk.send("reviewer", "first") == "delivered"
+
+    for turn in range(4):  # the node's periodic pass may fall into one turn
+        rename(old, "retired")
+        rename(new, "reviewer")
+        assert desk.send("reviewer", f"turn {turn}") == "delivered"
+        assert f"turn {turn}" in new.poll()
+        old, new = new, old
+
+
 def test_a_name_without_letters_removes_the_label(desk):
     session = start(desk)
     rename(session, "reviewer")

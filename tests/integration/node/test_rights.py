@@ -138,12 +138,19 @@ async def test_every_list_needs_the_right_to_list(night):
         (COLLEAGUE, "all_recipients", {"hub": "ann.vm"}),
         (OWN_BOX, "holder", {"node": "ann.vm", "handle": "web", "id": "question"}),
         (OWN_BOX, "spokes", {}),
+        (OWN_BOX, "spoke_matches", {"to": "web"}),
         (OWN_BOX, "box", {}),
         (OWN_BOX, "spoke_boxes", {}),
         (OWN_BOX, "name_hint", {"name": "web"}),
     ]:
         assert not await is_refused(night, peer, op, payload), op
         assert await is_refused(night, without(peer, "list"), op, payload), op
+
+
+async def test_a_colleague_cannot_search_the_spokes_or_have_itself_listed(night):
+    for op, payload in [("spoke_matches", {"to": "web"}), ("names_changed", {})]:
+        assert not await is_refused(night, OWN_BOX, op, payload), op
+        assert await is_refused(night, replace(COLLEAGUE, allow=OWN_BOX.allow), op, payload), op
 
 
 async def test_only_an_own_box_without_targets_learns_what_is_private(night):

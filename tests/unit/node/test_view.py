@@ -191,6 +191,50 @@ async def test_a_refusal_without_a_reason_still_fails_closed(near):
     assert (getattr(error, "nodes", error), asked) == ((OTHER,), LOOKUP)
 
 
+@pytest.fixture
+def off(near):
+    """The peer ``OTHER`` is down and would keep a request waiting. It was last seen without any name."""
+    near.links.up[OWN] = {"fake": 0.0}
+    near.links.known_names.note_all(OTHER, [])
+    near.peers.faults["recipients", OTHER] = "silent"
+
+
+async def test_a_handle_does_not_wait_for_a_link_that_is_down(near, off, autojump_clock):
+    near.peers.rows[OWN] = [listed(f"api@{OWN}", kind="handle")]
+    assert await near.send("api") == (f"api@{OWN}", [("recipients", OWN), ("send", OWN)])
+    assert trio.current_time() == 0
+
+
+@pytest.mark.parametrize("row", [listed(f"api@{OWN}", kind="service"), listed(f"{U}@{OWN}", label="api")])
+async def test_a_service_and_a_label_need_even_a_node_that_was_seen_without_the_name(near, off, row, autojump_clock):
+    near.peers.rows[OWN] = [row]
+    assert (await near.send("api"))[0].nodes == (OTHER,)
+
+
+async def test_each_answer_corrects_what_a_node_was_seen_to_have(near, off):
+    near.links.up[OTHER] = {"fake": 0.0}
+    near.peers.rows = {OWN: [listed(f"api@{OWN}", kind="handle")], OTHER: [listed(f"API@{OTHER}", kind="service")]}
+    for rows, blockers in [(near.peers.rows[OTHER], (OTHER,)), ([], None)]:
+        near.peers.faults, near.peers.rows[OTHER] = {}, rows
+        await near.send("api")
+        near.peers.faults["recipients", OTHER] = "down"
+        assert getattr((await near.send("api"))[0], "nodes", None) == blockers
+
+
+async def test_a_node_that_withholds_its_list_blocks_handles_too(near, off):
+    near.links.up[OTHER] = {"fake": 0.0}
+    near.peers.rows[OWN] = [listed(f"api@{OWN}", kind="handle")]
+    near.peers.faults["recipients", OTHER] = {"error": "no", "code": "op_denied"}
+    assert (await near.send("api"))[0].nodes == (OTHER,)
+
+
+@pytest.mark.parametrize("content", ["", "[]", '{"nodes": [{"node": "u.own", "names": [1]}]}'])
+def test_damaged_stored_names_count_as_none(near, tmp_path, content):
+    (tmp_path / "names.json").write_text(content)
+    near.links.known_names.load(str(tmp_path), [OWN])
+    assert near.links.known_names.had(OWN, "api") is None
+
+
 async def test_a_full_disk_sends_nothing_and_leaves_earlier_records_readable(near, monkeypatch):
     near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
     await near.send(f"{U}@{OTHER}", id="first")

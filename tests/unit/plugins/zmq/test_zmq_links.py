@@ -395,6 +395,16 @@ async def test_a_request_does_not_wait_for_an_unanswered_dial_to_time_out(
                 assert time.monotonic() - began > waited_s - 0.05
 
 
+async def test_a_hanging_dial_to_a_peer_that_is_known_to_be_down_is_awaited_only_at_its_start(far, autojump_clock):
+    state = ZmqPeer(far.peer(), 1)
+    state.why = "no answer"
+    state.set_dialling(peer_state.CONNECTING)
+    for _ in range(3):
+        with pytest.raises(NotSentError):
+            await state.link(trio.current_time() + NEVER_S)
+    assert trio.current_time() == pytest.approx(peer_state.GRACE_S)
+
+
 @pytest.fixture
 async def line(
     near: Node, far: Node
