@@ -71,6 +71,7 @@ class NodeClient:
     :param name: the caller's handle.
     :param conversation: the ID of the calling conversation, if the process acts for several.
     :param pin: the self file that the caller's environment selects, as its slot; ``""`` for none, and None if unknown.
+    :param find_handle: returns the handle to name on ``agent.sock`` if ``name`` is empty.
     :param start: tries to start a node within a timeout in seconds, and returns whether a node now runs.
     :param start_hint: returns the remedy to suggest if no node is running.
     :param elsewhere: returns further paths of the main socket, to try if no path is set and the usual ones fail.
@@ -90,6 +91,7 @@ class NodeClient:
         name: str = "",
         conversation: str = "",
         pin: str | None = None,
+        find_handle: Callable[[], str] = str,
         start: Callable[[float], bool] = lambda _: False,
         start_hint: Callable[[], str] = lambda: "run 'sotbus serve' to start the node",
         elsewhere: Callable[[], list[str]] = list,
@@ -104,6 +106,7 @@ class NodeClient:
         self._socket = socket
         self._agent_socket = agent_socket
         self._comm_home = comm_home
+        self._find_handle = find_handle
         self._start = start
         self._start_hint = start_hint
         self._session: dict[str, object] = {"conversation": to_valid_unicode(conversation)} if conversation else {}
@@ -344,7 +347,10 @@ class NodeClient:
         return connection
 
     def _open(self, for_agents: bool, deadline: float, **changes: object) -> NodeConnection:
-        hello = encode(HELLO_ID, "hello", {**self._hello, **(self._session if for_agents else {}), **changes})
+        fields = self._hello
+        if for_agents:
+            fields = {**fields, **self._session, "name": fields["name"] or self._find_handle()}
+        hello = encode(HELLO_ID, "hello", {**fields, **changes})
         if for_agents and self._agent_socket:
             return NodeConnection(_socket_path(self._agent_socket), hello, deadline)
 

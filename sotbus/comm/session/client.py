@@ -288,6 +288,14 @@ class Client(Context):
                     return shared
         raise _without_handle(self.not_joined(self))
 
+    def saved_handle(self) -> str:
+        """Return the handle in the session's self file, unchecked; ``""`` if none, or if the session is not known yet.
+
+        *Errors*: FolderError.
+        """
+        saved = self._session and self_file.read(self._session.own_path)
+        return saved.handle if saved else ""
+
     def _shared(self) -> SelfFile | None:
         """Return the handle and project that were last joined on this machine, from the file that its sessions share.
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import trio
 
 from sotbus.address import Name
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.conversation import named_above
 from sotbus.comm.session.mail import FOREVER, SERVICE_VARIABLE
 from sotbus.comm.session.session import SHARED_PID
@@ -431,7 +432,7 @@ class Authenticator:
         else:  # reading a process's command line may block
             owner = await in_thread(partial(self._owner, caller), bound_s, self._threads)
         snapshot = await self._router.snapshot(trio.current_time() + bound_s)
-        sender = _make_sender(owner, self._recipients.node, snapshot.agents)
+        sender = _make_sender(owner, self._recipients.node, snapshot.agents, caller.name)
         parent = None if isinstance(owner, str) else owner.instance
         if child:
             named = self._children.named(parent, child) if parent is not None else []
@@ -562,14 +563,17 @@ def _has_session(caller: Caller, sender: Sender) -> bool:
     return caller.sender is None and sender.kind != SUBAGENT and not caller.as_person
 
 
-def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str, Any]) -> Sender:
+def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str, Any], named: str) -> Sender:
     """Build the sender for a session, or for a service given by name.
 
     :param agents: the registry's entries. A session that holds a handle sends under it, so that programs that know only
         handles can reply.
+    :param named: the handle that the caller names. It must be the session's, which may have one in each project.
     """
     if isinstance(owner, str):
         return Sender(SERVICE, Name(owner), node, is_service=True)
+    if named != owner.handle and Entry.find_or_empty(agents, named).instance == str(owner.instance):
+        owner = replace(owner, handle=named)
     entry = own_entry(owner, agents)
     if entry is None:
         return Sender(INSTANCE, owner.instance, node, owner.label or "")

@@ -57,6 +57,19 @@ def test_each_call_acts_as_the_session_of_its_self_file(nodes, bench, start):
     assert [len(sessions[name].mail()) for name in ("bob", "own", "alice")] == [0, 0, 1]
 
 
+def test_terminal_sends_under_the_handle_of_its_project(nodes, bench):
+    reader = Pinned(open_shell(bench))
+    reader.ok("join", "reader")
+    shell = open_shell(bench)
+    for name in ("api", "web"):
+        shell.folder = nodes.project(name)
+        Pinned(shell).ok("join", name)
+    for name in ("api", "web"):
+        shell.folder = nodes.project(name)
+        Pinned(shell).ok("send", "@reader", "hello")
+    assert [(line["from"], line["sotbus"]["origin"]["label"]) for line in reader.mail()] == [("api",) * 2, ("web",) * 2]
+
+
 def test_self_file_of_another_shell_gives_no_session(nodes, bench):
     alice = pin(nodes, open_shell(bench), "alice")
     alice.ok("join", "alice")
