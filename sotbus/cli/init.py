@@ -301,6 +301,15 @@ def _other_product(folder: str, version: str) -> str:
     return ""
 
 
+def find_scripts(client: Client) -> list[str]:
+    """Return the scripts that ``sotbus init`` wrote, except the wrappers in a comm folder of another machine."""
+    folder = client.folder
+    paths = [os.path.expanduser(f"~/{SHIM_PATH}")]
+    if gate.determine_role(folder, client.box, client.topology) != GUEST:
+        paths += [f"{folder.bin}/comm-{name}.sh" for name in WRAPPED]
+    return list(filter(_is_ours, paths))
+
+
 def _is_ours(path: str) -> bool:
     """Return whether ``sotbus init`` wrote a script, judging by the marker comment near its start."""
     try:

@@ -81,7 +81,9 @@ def run_link(given: Namespace) -> int:
 
 def run_unlink(given: Namespace) -> int:
     with _pairing(given) as pairing:
-        pairing.unlink(given.node, "" if given.local else given.ssh, given.remote_command or "")
+        remedy = pairing.unlink(given.node, "" if given.local else given.ssh, given.remote_command or "")
+    if remedy:
+        _say(remedy)
     return 0
 
 

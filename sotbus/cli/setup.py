@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from argparse import Namespace
 from contextlib import suppress
 from functools import partial
@@ -10,17 +11,18 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.cli.doctor import place_here
-from sotbus.cli.init import initialise
+from sotbus.cli.init import find_scripts, initialise
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.folder import remove_quietly
-from sotbus.comm.session.autostart import stop_marker, uses_host_node
+from sotbus.comm.session.autostart import hosts_set_up, stop_marker, uses_host_node
+from sotbus.config import loader
 from sotbus.config.documents import ManualEditError
 from sotbus.doctor.check import FAULT, OK, NotChecked
 from sotbus.doctor.checks.agents import after_upgrade
 from sotbus.doctor.checks.targets import targets
 from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.link import guest_steps, pool, pool_steps
+from sotbus.link import guest_steps, pool, pool_steps, unlink_steps
 from sotbus.machine import system
 from sotbus.setup import (
     agent_steps,
@@ -29,6 +31,7 @@ from sotbus.setup import (
     libraries,
     mcp_steps,
     node_steps,
+    own_callers,
     trial_steps,
 )
 from sotbus.setup.control import NodeControl
@@ -206,6 +209,7 @@ def _plan_removal(node: NodeControl, *, in_container: bool) -> SetupPlan:
     plan = SetupPlan()
     if not in_container:
         pool_steps.remove(plan, node)
+        unlink_steps.remove(plan, node, partial(_line, "link"))
         node_steps.remove(plan, node)
         trial_steps.remove(plan, node)
         kept_host_name.remove(plan)
@@ -213,7 +217,25 @@ def _plan_removal(node: NodeControl, *, in_container: bool) -> SetupPlan:
     mcp_steps.forget(plan)
     if not in_container:
         libraries.remove(plan)
+        _plan_script_removal(plan, node)
+    own_callers.note(plan, node.record)
     return plan
+
+
+def _plan_script_removal(plan: SetupPlan, node: NodeControl) -> None:
+    """Add the step that deletes sot-comm's entry points into sotbus, unless another host of this home needs them."""
+    scripts = find_scripts(node.client)
+
+    def delete() -> str:
+        for path in scripts:
+            os.unlink(path)
+        return "deleted"
+
+    others = set(hosts_set_up(loader.config_folder(os.environ))) - {node.box.declared_host}
+    records = (SetupRecord.load(loader.setup_record(os.environ, host)) for host in others)
+    is_last = all(record.enrolled for record in records)  # those leave with the pool
+    if scripts and is_last:
+        plan.add("scripts", "delete the scripts through which sot-comm calls sotbus:", delete, scripts)
 
 
 def _report_outcome(plan: SetupPlan, failed: list[str], *, success: str) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from sotbus.comm.settings import GUEST, LINKED
-from sotbus.config.peers import Peer
+from sotbus.config.peers import MAX_NICKNAME, Peer
 from sotbus.errors import BadRequest
 from sotbus.link.facts import Facts, is_same_node
 from sotbus.resolve.nodes import KnownNode, select
@@ -43,10 +44,26 @@ def pin_inbox(box: Facts, entries: Sequence[Peer]) -> str:
     return f"{name}@{node}" if node else ""
 
 
+def keep_own_hosts(box: Facts, entries: Sequence[Peer]) -> list[Peer]:
+    """Return the entries of the user's own boxes whose hosts these colleagues share, with the host as their nickname.
+
+    A nickname outranks a host, so ``NAME@HOST`` keeps its meaning. A box that has a nickname keeps that.
+    """
+    shared = _find_ambiguous(box, [entry for entry in entries if entry.is_colleague]).values()
+    own = [peer for peer in box.peers if peer.name in shared and not peer.is_colleague and not peer.nickname]
+    return [
+        replace(peer, nickname=peer.host) for peer in own if "." not in peer.host and len(peer.host) <= MAX_NICKNAME
+    ]
+
+
 def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
     """Yield the rows of a plan that name the addresses whose meaning these entries change."""
     spokes = [peer.name for peer in box.peers if peer.role in (LINKED, GUEST)]
+    kept = {peer.name for peer in keep_own_hosts(box, entries)}
     for host, node in _find_ambiguous(box, entries).items():
+        if node in kept:
+            yield "address", f'nickname {node} "{host}", so that NAME@{host} still means your own box'
+            continue
         elsewhere = ", also for [human] inbox on your other boxes" if node in spokes else ""
         yield "address", f"NAME@{host} becomes ambiguous; write NAME@{node} for that node{elsewhere}"
     if pinned := pin_inbox(box, entries):

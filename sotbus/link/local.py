@@ -300,6 +300,8 @@ class LocalBox:
         if pinned := addresses.pin_inbox(before, added):
             self._set_inbox(pinned)
         self._save_link_table(before.peers)  # first, so that no stale grant or mark ever matches a new entry
+        for peer in addresses.keep_own_hosts(before, added):
+            peers_edit.put(self._peers, peer)
         replaced = [self._put(peer, memo) for peer in added]
         edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=plugin)
         memo.added = sorted({*memo.added, *editing.edit(self.node.config, edit)})
@@ -391,11 +393,19 @@ class LocalBox:
         self._begin()
         self._remove(names)
 
-    def require_unlinkable(self, name: str) -> None:
-        """Check that the link with a node is not one that the login pool would make again."""
+    def is_pooled(self, name: str) -> bool:
+        """Return whether the link with a node is one that the login pool would make again."""
         folder = loader.config_folder(os.environ)
         cards = (read_card(folder, host) for host in (members(folder) if self._in_pool else ()))
-        if any(card and card.is_called(name) for card in cards):
+        return any(card and card.is_called(name) for card in cards)
+
+    def may_log_in(self, entry: peers.Peer) -> bool:
+        """Return whether the user may have an ssh login on a peer's box. Only for local callers."""
+        return entry.same_user or entry.name in self.memo.ssh
+
+    def require_unlinkable(self, name: str) -> None:
+        """Check that :meth:`is_pooled` is false."""
+        if self.is_pooled(name):
             raise SotbusError(
                 f"{name} is linked through the login pool; nothing was changed",
                 hint="run 'sotbus setup --pool' with a pattern that leaves a host out, or 'sotbus setup --no-pool'",

@@ -314,8 +314,10 @@ class Pairing:
         for line in lines:
             self.say(line)
 
-    def unlink(self, node: str, destination: str | None, command: str) -> None:
+    def unlink(self, node: str, destination: str | None, command: str) -> str:
         """Remove the link with ``node`` on this box, and also on the other box if ssh can reach it.
+
+        Return what somebody must still do on the other box, or ``""`` if that was reached.
 
         :param destination: the ssh destination of the other box. If None, the one that ``sotbus link`` saved is used,
             or else one is guessed if both nodes belong to the same user. If ``""``, only this box is changed.
@@ -325,7 +327,7 @@ class Pairing:
         self.local.require_unlinkable(entry.name)
         if destination is not None:
             ways = [[destination, command]] if destination else []
-        elif entry.same_user or entry.name in self.local.memo.ssh:
+        elif self.local.may_log_in(entry):
             ways = [[way[0], command or way[1]] for way in self._ways_to(entry, command)]
             if entry.name in new_names and may_select(node, new_names[entry.name]):  # the user gave the new name
                 ways.append([f"{entry.user}@{node.removeprefix(f'{entry.user}.')}", ways[0][1]])
@@ -371,11 +373,10 @@ class Pairing:
                 error.hint = error.hint if side is here else by_hand
                 raise
             self.say(f"Removed {name} from {side.facts.name}.")
-        if there is None:
-            self.say(by_hand)
         if not (entry.public_key or entry.via):  # known by a certificate, which the transport's servers check
             self.say(f"The servers still accept the certificate of {entry.name}.")
             self.say("To revoke it, reload them with the output of 'sotbus config server'.")
+        return "" if there else by_hand
 
     def _refresh(self, side: Side) -> None:
         for note in side.refresh():

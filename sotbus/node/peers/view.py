@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from sotbus.address import Recipient
+    from sotbus.config.peers import Peer
     from sotbus.node.peers.links import Links
     from sotbus.node.peers.name_exchange import NameExchange
 
@@ -68,12 +69,14 @@ class View:
         """Return the names of the nodes that match ``selector``, the part of an address after the ``@``.
 
         The candidates are this node and the peers that can be reached by address.
+
+        :param nicknames: false for another node's selector. Only a nickname that is an own box's host counts then.
         """
         peers = self._links.federated
         if self._named_for is not peers:  # the peers file was read again
             self._named, self._named_for = {}, peers
         if (found := self._named.get((selector, nicknames))) is None:
-            known = [KnownNode(peer.user, peer.host, (nicknames and peer.nickname) or "") for peer in peers.values()]
+            known = [_as_known(peer, nicknames) for peer in peers.values()]
             found = select(selector, [self._own, *known])
             if found == [selector]:  # cache only full node names, which replies use, to keep the cache bounded
                 self._named[selector, nicknames] = found
@@ -275,3 +278,9 @@ def _describe_state(claim: Claim) -> str:
     if claim.live:
         return "live"
     return "parked" if claim.parked else "down"
+
+
+def _as_known(peer: Peer, nicknames: bool) -> KnownNode:
+    nickname = peer.nickname or ""
+    is_own_host = nickname.lower() == peer.host.lower() and not peer.is_colleague
+    return KnownNode(peer.user, peer.host, nickname if nicknames or is_own_host else "")

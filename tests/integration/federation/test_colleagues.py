@@ -3,6 +3,7 @@
 import json
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -11,7 +12,7 @@ from support.agents import U, V
 from support.federation import NFS3, NFS4, TALK, converse
 from support.world import until
 
-from sotbus.config import peers_edit
+from sotbus.config import peers, peers_edit
 from sotbus.wire.message import is_from_own_user
 
 PRIVATE = {"project", "summary", "status", "unread", "unread_since"}
@@ -390,3 +391,17 @@ def test_the_host_of_ones_own_spoke_never_selects_a_colleague(federation):
     peers_edit.remove(hub.peers_file, "ann.gpu")
     hub.trust(ws, role="linked", allow=(*TALK, "forward"), same_user=True)
     assert web.send("train@gpu")["to"]["address"] == "train@bob.gpu"
+
+
+@pytest.mark.slow
+def test_a_hub_forwards_to_the_own_box_that_has_its_host_as_a_nickname(federation):
+    hub, laptop, gpu = person(federation, "ann", "fs", "laptop", "gpu")
+    federation.link(hub, federation.site("bob.gpu"))
+    federation.start()
+    writer, trainer = laptop.agent("writer"), gpu.agent("trainer")
+    assert writer.send("trainer@gpu")["error"] == "ambiguous"
+    entry = next(peer for peer in peers.read(hub.peers_file) if peer.name == gpu.name)
+    peers_edit.put(hub.peers_file, replace(entry, nickname="gpu"))
+    hub.process.reload()
+    assert writer.send("trainer@gpu")["to"]["address"] == "trainer@ann.gpu"
+    assert len(trainer.mail()) == 1

@@ -1,6 +1,7 @@
 """Invitations between two real nodes on loopback. tests/netns/test_link.py has the links over ssh."""
 
 import json
+import os
 import re
 import shlex
 import socket
@@ -11,7 +12,8 @@ import pytest
 from support.config_files import load_config
 from support.setup_home import SYSTEMCTL, UNIT, setup_home
 
-from sotbus.config import loader, peers
+from sotbus.config import loader, peers, peers_edit
+from sotbus.config.key_file import KeyPair
 
 
 @pytest.fixture
@@ -76,6 +78,39 @@ def test_a_systemd_unit_gets_the_new_config_file_and_keeps_its_path(homes):
     vm.run("unlink", "lab", "--yes")
     assert "/config.toml" in unit.read_text()
     assert not vm.config.exists()
+
+
+@pytest.mark.slow
+def test_removing_the_setup_unlinks_and_leaves_no_call_of_sotbus(homes):
+    vm, lab = homes
+    vm.run("setup", "--yes")
+    vm.run("link", "--accept", invite(lab, "--no-listen"), *listening(), "--yes")
+    (peer,) = entries(vm)
+    vm.run("send", "--from", "me", "human", "keep this")
+    vm.write(".bashrc", '# sotbus completion\neval "$(sotbus completion bash)"\n')
+    vm.write("bin/crontab", "#!/bin/sh\necho '@reboot ~/.local/bin/sotbus node restart'\n").chmod(0o755)
+
+    assert f"unlink {peer.name}" in vm.run("setup", "--remove", status=2)
+    assert entries(vm) == (peer,)
+    notes = vm.run("setup", "--remove", "--yes").partition("Removed.")[2]
+    assert f"sotbus unlink --local {peer.user}.vm' on lab" in notes
+    assert ": ~/.bashrc, line 2; your crontab, line 1." in notes
+    assert (entries(vm), vm.nodes()) == ((), [])
+    programs = [path for path in vm.path.rglob("*") if path.is_file() and os.access(path, os.X_OK)]
+    assert programs == [vm.bin / "crontab"]
+    assert vm.run("setup", "--remove") == "Nothing to remove.\n"
+    vm.run("setup", "--yes")
+    assert "keep this" in vm.run("human")
+
+
+@pytest.mark.slow
+def test_a_colleague_on_the_host_of_an_own_box_does_not_take_its_address(homes):
+    vm, lab = homes
+    own = peers.Peer("me", "lab", KeyPair.new().public, allow=("send",), same_user=True, address="tcp://127.0.0.1:1")
+    vm.write(vm.config.with_suffix(".peers.toml"), "")
+    peers_edit.put(str(vm.config.with_suffix(".peers.toml")), own)
+    assert 'nickname me.lab "lab"' in vm.run("link", "--accept", invite(lab, "--no-listen"), *listening(), "--yes")
+    assert "held -> trainer@me.lab" in vm.run("send", "--from", "me", "trainer@lab", "hello")
 
 
 @pytest.mark.quick

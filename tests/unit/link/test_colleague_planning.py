@@ -114,9 +114,20 @@ def test_a_nickname_that_is_in_use_stays():
 def test_an_inbox_on_a_host_that_becomes_ambiguous_gets_its_full_name(box, host):
     box = replace(box, inbox=f"human@{host}")
     change = accept(box, replace(BOB, host=host))
-    assert f"NAME@ann.{host}" in rows(box, change, "address")
+    assert f"ann.{host}" in rows(box, change, "address")
     assert addresses.pin_inbox(box, [change.entry]) == f"human@ann.{host}"
     assert not addresses.pin_inbox(box, [accept(box, BOB).entry])
+
+
+def test_only_an_own_box_without_a_nickname_gets_its_host_as_one():
+    rival = entry(replace(BOB, host="GPU1"))
+    assert [(peer.name, peer.nickname) for peer in addresses.keep_own_hosts(HUB, [rival])] == [("ann.gpu1", "gpu1")]
+    assert not addresses.keep_own_hosts(HUB, [entry(BOB)])
+    assert not addresses.keep_own_hosts(HUB, [entry(replace(GPU, user="alee", public_key=NEW_KEY), "linked")])
+    for other in (entry(GPU, "linked", nickname="big"), entry(replace(CY, host="gpu1"))):
+        box = replace(ANN, peers=(other,))
+        assert not addresses.keep_own_hosts(box, [rival])
+        assert "ambiguous" in rows(box, accept(box, replace(BOB, host="gpu1")), "address")
 
 
 def test_an_inbox_on_an_unknown_spoke_is_not_redirected():

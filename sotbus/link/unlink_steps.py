@@ -1,0 +1,51 @@
+"""The steps of ``sotbus setup --remove`` that end this box's links."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from functools import partial
+
+from sotbus.config import loader, peers
+from sotbus.errors import ConfigError
+from sotbus.link.local import LocalBox
+from sotbus.link.pairing import Pairing
+from sotbus.setup.control import NodeControl
+from sotbus.setup.plan import SetupPlan
+from sotbus.text import counted
+
+
+def remove(plan: SetupPlan, node: NodeControl, say: Callable[[str], None]) -> None:
+    """Add a step that unlinks each peer, except those of the login pool, which has its own step.
+
+    They must come before the step that stops the node, because unlinking writes the node's unit again.
+    """
+    if not node.record.node:
+        return
+    try:
+        entries = peers.read(peers.peers_file(loader.config_folder(os.environ), node.box.declared_host))
+    except ConfigError as error:
+        plan.notes.append(f"The links were kept ({error}). Run 'sotbus unlink --local' on each linked box.")
+        return
+    if not entries:
+        return
+    with closing(LocalBox(node.box)) as local:
+        for entry in entries:
+            if local.is_pooled(entry.name):
+                continue
+            where = "here, and there if ssh reaches it" if local.may_log_in(entry) else "here"
+            details = []
+            if held := local.held_for(entry.name):
+                details.append(f"{counted(held, 'message')} held for it will be returned undelivered")
+            apply = partial(_unlink, plan, node, entry.name, say)
+            plan.add("link", f"unlink {entry.name}, {where}", apply, details, group=entry.name)
+
+
+def _unlink(plan: SetupPlan, node: NodeControl, name: str, say: Callable[[str], None]) -> str:
+    with ExitStack() as stack, closing(LocalBox(node.box)) as local:
+        remedy = Pairing(local, stack, say, lambda _: False).unlink(name, None, "")
+    node.reload()
+    if remedy:
+        plan.notes.append(f"{name} still lists this box. {remedy}")
+    return "unlinked"
