@@ -69,6 +69,24 @@ def test_mail_replies_and_notices_cross_both_ways(star):
         assert notice.startswith(f'Job {job["id"]} "false" failed')
 
 
+def test_bare_names_cross_and_work_while_a_box_is_off(star):
+    hub, gpu, rig = star
+    for sender, reader in ((hub, rig), (rig, hub), (gpu, hub), (hub, gpu)):
+        sender("send", reader.host, "by name")
+        assert texts(reader) == ["by name"]
+    if hub.machine.version == WORKING_TREE:
+        gpu("send", rig.host, "through the hub")
+        assert texts(rig) == ["through the hub"]
+
+    old = next(box for box in star if box.machine.version != WORKING_TREE)
+    kill(old.machine.node)
+    neighbour = gpu if old is hub else hub
+    until(lambda: not neighbour.is_linked())
+    agent = neighbour.start_agent("web", TOPIC)
+    neighbour("send", "web", "while it is off")
+    assert texts(agent) == ["while it is off"]
+
+
 def test_each_box_lists_and_checks_the_others_and_sends_to_many(star):
     agents = {box.name: box.start_agent("web", TOPIC) for box in star}
     for name, sender in agents.items():
