@@ -984,7 +984,7 @@ def _run(parser: Parser) -> None:
     )
     parser.usage, parser.read = "%(prog)s [OPTION ...] -- COMMAND [ARGUMENT ...]", _read_run
     _add_job_options(parser)
-    parser.flag("--stdin", "pass this command's standard input to the job")
+    parser.flag("--stdin", "pass standard input to the job even if others are reading it")
     parser.add("command", "the program and its arguments; no shell is used", nargs="*", metavar="COMMAND")
 
 

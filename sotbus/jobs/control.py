@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import json
 import os
 import shlex
@@ -65,7 +64,7 @@ def start(client: Client, command: JobCommand) -> Job:
         ours.settimeout(START_S)
         with theirs, ExitStack() as stack:
             # The supervisor's own standard input is the socket.
-            if stdin := fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, 3) if passes_stdin else None:
+            if stdin := inputs.copy_stdin() if passes_stdin else None:
                 stack.callback(os.close, stdin)
             script = [installation.python(), system.SCRIPT_OPTIONS, supervisor.__file__]
             quiet = subprocess.DEVNULL  # an agent waits until its command's output is closed

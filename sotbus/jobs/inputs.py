@@ -30,6 +30,9 @@ NAMED = re.compile(r"(?:/fd/|[<>]&)(\d{1,9})")
 def passes_stdin(argv: Sequence[str], is_asked: bool, notify: Callable[[str], object]) -> bool:
     """Return whether a command gets this process's standard input, and give a note if input is dropped.
 
+    It gets input that is meant for it: a file at its start, or a pipe that nobody else reads. The rest of a list that a
+    ``while read`` loop is working through stays with that loop.
+
     :param is_asked: whether ``--stdin`` was given.
 
     *Errors*: BadRequest if the command would wait for a terminal, or would succeed without having run anything.
@@ -49,9 +52,25 @@ def passes_stdin(argv: Sequence[str], is_asked: bool, notify: Callable[[str], ob
         )
     if is_asked and os.isatty(0):
         raise BadRequest("a job cannot read from the terminal", hint="use --stdin with a pipe or with '< FILE'")
-    if is_open and not is_asked and (_has_data() or _is_stream_of_neighbour(0, 1)):
-        notify("note: the job does not get this command's standard input; add --stdin to pass it, or '< /dev/null'")
-    return is_open and is_asked
+    if is_asked or not is_open:
+        return is_open
+    if not (_has_data() or _is_stream_of_neighbour(0, 1)):
+        return False
+    if _is_file_at_start() or _is_own_pipe():
+        return True
+    notify("note: the job does not get this command's standard input; add --stdin to pass it, or '< /dev/null'")
+    return False
+
+
+def copy_stdin() -> int:
+    """Return a new descriptor of standard input, above 2.
+
+    A file at its start is opened again if possible, so that the job does not move the position of its caller.
+    """
+    if _is_file_at_start():
+        with suppress(OSError), open("/dev/fd/0", "rb") as file:
+            return fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, 3)
+    return fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, 3)
 
 
 def other_descriptors(argv: Sequence[str], notify: Callable[[str], object]) -> list[int]:
@@ -92,6 +111,20 @@ def _has_data() -> bool:
             return status.st_size > os.lseek(0, 0, os.SEEK_CUR)
         return int.from_bytes(fcntl.ioctl(0, termios.FIONREAD, bytes(4)), sys.byteorder) > 0
     return False
+
+
+def _is_file_at_start() -> bool:
+    return stat.S_ISREG(os.fstat(0).st_mode) and os.lseek(0, 0, os.SEEK_CUR) == 0
+
+
+def _is_own_pipe() -> bool:
+    """Return whether standard input is a pipe that certainly is no other process's standard input too."""
+    pipe = [_pipe_name(0)]
+    is_visible = _open_files(os.getpid())[:1] == pipe and bool(_open_files(os.getppid()))
+    if not is_visible:  # as on macOS, or below sudo
+        return False
+    others = (pid for pid in system.own_pids(PROC) if pid != os.getpid())
+    return all(_open_files(pid)[:1] != pipe for pid in others)
 
 
 def _may_be_awaited(fd: int) -> bool:

@@ -56,6 +56,19 @@ def test_the_documented_commands_work(network):
     assert shells["gpu"].settings() == ("gpu", LISTEN)
 
 
+def test_removing_the_setup_of_a_hub_unlinks_the_boxes_that_it_reaches(network):
+    desk, gpu, lab = (network.shell(name) for name in ("desk", "gpu", "lab"))
+    for spoke in (gpu, lab):
+        spoke.run("sotbus link desk --yes")
+    desk.run("sotbus link gpu --yes --inbox")
+    assert set(roles(desk).values()) == {"linked"}
+    lab.run("rm ~/.ssh/authorized_keys")
+    notes = desk.run("sotbus setup --remove --yes").partition("\nRemoved.")[2]
+    assert ("unlink --local ann.desk' on lab" in notes, "gpu" in notes) == (True, False)
+    assert (roles(desk), roles(gpu), desk.box.open_ports()) == ({}, {}, set())
+    assert "human@ann.gpu" in gpu.run("sotbus send --from me human hello")
+
+
 def test_a_jump_host_a_password_and_a_login_shell_need_one_login(network):
     desk, gpu, _ = (network.shell(name) for name in ("desk", "gpu", "lab"))
     gpu.run("rm ~/.ssh/authorized_keys; mv ~/.local/bin ~/tools")

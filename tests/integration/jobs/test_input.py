@@ -34,6 +34,9 @@ sh -c 'cat x | python'; sh -c 'echo "&& python"'; sh -c 'python x.py & wait'; sh
 
 DROPPED = "does not get this command's standard input"
 
+COPY = "sh -c 'cat >$0; echo end >>$0'"
+"""A command that copies its input to the file that follows it."""
+
 
 def test_interpreters_without_a_script_are_recognised():
     for lines, wanted in ((READERS, True), (OTHERS, False)):
@@ -121,15 +124,36 @@ def test_interpreter_without_input_is_refused(nodes, shell):
 
 
 @pytest.mark.slow
-def test_other_input_passes_only_on_request_and_is_never_consumed(nodes, shell):
-    job = "sh -c 'cat >$0; echo end >>$0'"
-    errors = shell(f"printf 'a\\nb\\n' | while read name; do run -- {job} $name; done")[1]
-    assert errors.count(DROPPED) == 1
-    assert DROPPED not in shell(f"echo data | run --stdin -- {job} c")[1]
-    for name, text in {"a": "end\n", "b": "end\n", "c": "data\nend\n"}.items():
-        until_text(nodes.base / name, text)
-    assert DROPPED in shell("run -- true <c")[1]
-    assert DROPPED in shell("(until test -e ran; do sleep 0.05; done) | run -- touch ran")[1]  # a slow writer
+@pytest.mark.parametrize("program", ["bash", "sh", "zsh"])
+def test_job_gets_the_input_that_is_meant_for_it(nodes, shell, program):
+    (nodes.base / "in").write_text("data\n")
+    option = "--stdin" if program == "sh" else ""  # dash makes a here-document its own input too, as in a loop
+    script = f"""
+        run -- {COPY} file <in
+        cat in | run -- {COPY} pipe
+        run {option} -- {COPY} document <<EOF\ndata\nEOF
+        {{ run -- {COPY} first; run -- {COPY} second; until test -s first; do sleep 0.05; done; cat >caller; }} <in
+        (until test -e slow; do sleep 0.05; done; cat in) | run -- {COPY} slow
+        cat in | {{ run --stdin -- {COPY} asked; true; }}
+        run -- {COPY} null </dev/null
+    """
+    status, errors = shell(script, require_tool(program, program))
+    assert (status, DROPPED in errors) == (0, False), errors
+    for name in ("file", "pipe", "document", "first", "second", "slow", "asked"):
+        until_text(nodes.base / name, "data\nend\n")
+    until_text(nodes.base / "null", "end\n")
+    assert (nodes.base / "caller").read_text() == "data\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", ["bash", "sh", "zsh"])
+@pytest.mark.parametrize("loop", ["cat list | {}", "{} <list", "{} <<EOF\na\nb\nEOF"], ids=["pipe", "file", "document"])
+def test_loop_keeps_its_list(nodes, shell, loop, program):
+    (nodes.base / "list").write_text("a\nb\n")
+    script = loop.format(f"while read name; do run -- {COPY} $name; done")
+    assert shell(script, require_tool(program, program))[1].count(DROPPED) == 1
+    for name in "ab":
+        until_text(nodes.base / name, "end\n")
 
 
 @pytest.mark.slow
