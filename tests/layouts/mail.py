@@ -32,11 +32,37 @@ def answer(session, asker, text):
 
 
 def plain(sender, recipient, target, text):
-    sender.terminal.run("send", target, text, says="filed")
+    sender.terminal.run("comm", "send", target, text, says="filed")
     yield
     recipient.agent.run("send", recipient.agent.read(text).sender, f"re {text}")
     yield
     sender.terminal.read(f"re {text}")
+
+
+def alike(sender, recipient, target, text):
+    """Every form of a name gets an ID, a receipt and a reply, is refused by a mute, and is answered by a service."""
+    to, service = (target.replace("NAME", name) for name in (recipient.agent.handle, recipient.stage))
+    sent = json.loads(sender.terminal.run("send", "--json", to, text))
+    yield
+    assert recipient.agent.read(text).id == sent["id"]
+    assert json.loads(sender.terminal.run("message", "--json", sent["id"]))["state"] == "shown"
+    answer(recipient.agent, sender.terminal, text)
+    yield
+    sender.terminal.read(f"re {text}")
+
+    muted = f"{sender.terminal.handle}@{sender.node}"
+    recipient.agent.run("mute", muted)
+    refusal = sender.terminal.run("send", to, "muted", status=None)
+    recipient.agent.run("unmute", muted)
+    assert "has muted you" in refusal, refusal
+
+    request = text.replace("/", ":")
+    yield recipient.start_stage
+    try:
+        sender.terminal.run("send", service, request)
+        sender.terminal.read(request)
+    finally:
+        yield recipient.stop_stage
 
 
 def letter(sender, recipient, target, text):
@@ -435,7 +461,10 @@ AGENT_AT_HUB = "{to.agent.handle}@{to.hub.name}"
 """The address under which a guest's agent is listed. Its answer comes from another node than the one that was asked."""
 
 MAIL = (
-    Mail("send-handle", plain, "@{to.agent.handle}"),
+    Mail("send-plain", plain, "@{to.agent.handle}"),
+    Mail("alike-name", alike, "NAME", applies=Layout.sees_handles),
+    Mail("alike-handle", alike, "@NAME"),
+    Mail("alike-address", alike, "NAME@{to.name}"),
     Mail("send-address", letter, AGENT),
     Mail("ask-handle", ask, "@{to.agent.handle}"),
     Mail("ask-address", ask, AGENT),
