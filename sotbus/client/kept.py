@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 import weakref
 from contextlib import suppress
 from functools import partial
@@ -16,7 +15,6 @@ from sotbus.client.connection import (
     NO_SIGNAL,
     RESPONSE_WAIT_S,
     NoDaemonError,
-    ProtocolMismatch,
     encode,
     is_stopping,
     wait_for,
@@ -86,10 +84,6 @@ class KeptConnections:
             return await connection.call(request, wait_for(request), shield=True)
         except NoDaemonError:
             pass
-        except ProtocolMismatch:
-            deadline = time.monotonic() + RESPONSE_WAIT_S
-            if not await self._in_thread(partial(self._node.negotiate, request.for_agents, deadline)):
-                raise
         except Refused as error:
             if not (request.for_agents and is_stopping(error)):
                 raise

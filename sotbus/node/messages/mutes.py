@@ -12,7 +12,7 @@ from sotbus.label import clean
 from sotbus.text import quoted
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from sotbus.node.store.store import Store
 
@@ -93,27 +93,13 @@ class MuteLists:
         """Return a recipient's mutes as (sender, expiry) pairs. The expiry is a Unix time, or ``FOREVER``."""
         return sorted((sender, until) for (owner, sender), until in self._until.items() if owner == recipient)
 
+    def rows(self) -> list[tuple[str, str, float]]:
+        """Return all mutes as (recipient, sender, expiry)."""
+        return [(recipient, sender, until) for (recipient, sender), until in self._until.items()]
+
     def until(self, recipient: str, sender: str, *labels: str) -> float | None:
-        """Return when a sender's mute expires, or None if it is not muted. Muting a session mutes its subagents too.
-
-        A session ID without a node is muted on every node, since a conversation can move.
-
-        :param labels: the sender's label and handle. A mute of ``name@node`` or ``ID/name`` matches too, because this
-            node cannot resolve another node's names to IDs, nor that of a subagent which has yet to start.
-        """
-        own, at, node = _plain(sender).partition("@")
-        parent, slash, _ = own.partition("/")
-        names = [own, parent]
-        if slash:
-            names += [f"{parent}/{label}" for label in labels]
-        if at:
-            anywhere = names if UUID.match(own) else []
-            names = [*(f"{name}@{node}" for name in (*names, *labels)), *anywhere]
-        matching = set(map(_folded, names))
-        for muted, until in self.of(recipient):
-            if _folded(muted) in matching and (until == FOREVER or until > self._clock()):
-                return until
-        return None
+        """Return when a recipient's mute of a sender expires, or None if there is none; see :func:`find_mute`."""
+        return find_mute(self.of(recipient), self._clock(), sender, *labels)
 
     def check(self, recipient: str, sender: str, *labels: str) -> None:
         """Raise :class:`Muted` if the recipient has muted the sender."""
@@ -136,6 +122,30 @@ class MuteLists:
         )
         with self._mutex:
             self._until = {pair: until for pair, until in self._until.items() if until == FOREVER or until > now}
+
+
+def find_mute(mutes: Iterable[tuple[str, float]], now: float, sender: str, *labels: str) -> float | None:
+    """Return when a sender's mute expires, or None if it is not muted. Muting a session mutes its subagents too.
+
+    A session ID without a node is muted on every node, since a conversation can move.
+
+    :param mutes: one recipient's, as from :meth:`MuteLists.of`.
+    :param labels: the sender's label and handle. A mute of ``name@node`` or ``ID/name`` matches too, because this
+        node cannot resolve another node's names to IDs, nor that of a subagent which has yet to start.
+    """
+    own, at, node = _plain(sender).partition("@")
+    parent, slash, _ = own.partition("/")
+    names = [own, parent]
+    if slash:
+        names += [f"{parent}/{label}" for label in labels]
+    if at:
+        anywhere = names if UUID.match(own) else []
+        names = [*(f"{name}@{node}" for name in (*names, *labels)), *anywhere]
+    matching = set(map(_folded, names))
+    for muted, until in mutes:
+        if _folded(muted) in matching and (until == FOREVER or until > now):
+            return until
+    return None
 
 
 def _may_match(sender: str) -> bool:

@@ -32,9 +32,9 @@ def begun(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
     event = threading.Event()
     real = Outbox.file_here
 
-    def file_here(self: Outbox, to: str, text: str, *, broadcast: bool = False) -> object:
+    def file_here(self: Outbox, to: str, text: str, **options: object) -> object:
         event.set()
-        return real(self, to, text, broadcast=broadcast)
+        return real(self, to, text, **options)
 
     monkeypatch.setattr(Outbox, "file_here", file_here)
     return event

@@ -698,7 +698,7 @@ def test_a_message_id_is_filed_once_and_keeps_its_first_text(nodes: NodeWorld) -
         done = nodes.sotbus("a", "send", "--id", "m1", "@far", text)
         return done.returncode, done.stdout, done.stderr
 
-    assert [send("once") for _ in range(3)] == [(0, "filed -> @far\n", "")] * 3
+    assert [send("once") for _ in range(3)] == [(0, "  filed -> @far\n", "")] * 3
     status, out, errors = send("another text")
     assert (status, out) == (1, "")
     assert errors.startswith("FAILED -> @far: ")

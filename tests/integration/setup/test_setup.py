@@ -74,7 +74,7 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     assert (texts(), home.nodes()) == (after, nodes)
     home.run("join", "--name", "a")
     home.run("join", "--name", "b", SOT_COMM_SELF_FILE=str(home.path / "b"))
-    imports = home.run("send", "@b", "keep this", PYTHONPROFILEIMPORTTIME="1")
+    imports = home.run("comm", "send", "@b", "keep this", PYTHONPROFILEIMPORTTIME="1")
     assert "autostart" not in imports
 
     home.run("setup", "--remove", "--yes")

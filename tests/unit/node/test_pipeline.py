@@ -167,7 +167,7 @@ async def test_a_failed_append_returns_file_failed_with_its_message(listed: View
     bench = Bench(listed)
     bench.append_error = InboxLockHeld("the inbox lock for @b was held for 2s — nothing was appended")
     words = "the inbox lock for @b was held for 2s — nothing was appended"
-    assert await bench.ask() == {"error": words, "code": "file_failed"}
+    assert await bench.ask() == {"error": words, "code": "file_failed", "subcode": "inbox_locked"}
     bench.append_error = FilingFailed("the append failed: Input/output error", outcome_unknown=True)
     assert (await bench.ask())["outcome_unknown"] is True
 
