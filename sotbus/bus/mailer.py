@@ -73,6 +73,7 @@ class Mailer:
         if has_relay and self._is_for_relay(request.to[1:]):
             return self._send_plain(request)
         try:
+            self._check_node_folder()
             sent = self._call_node(request)
         except NeedsNode:
             self._absent_until = time.monotonic() + ABSENT_S
@@ -95,6 +96,17 @@ class Mailer:
 
                 explain(self._client, request.to[1:], error)
             raise
+
+    def _check_node_folder(self) -> None:
+        """Check that the node in reach looks up handles in the caller's comm folder. *Errors*: NeedsNode."""
+        from sotbus.client.served_folder import OtherFolderError, describe_mismatch, is_served, read_served_folder
+        from sotbus.comm.session.autostart import make_node_client
+
+        home = self._client.folder.root
+        socket = make_node_client(self._client).candidates()[0]
+        served = read_served_folder(socket)
+        if served and not is_served(home, served, socket):
+            raise OtherFolderError(describe_mismatch(socket, served, home))
 
     def _has_relay(self) -> bool:
         from sotbus.comm.session.relay import Relay

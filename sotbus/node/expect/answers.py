@@ -1,6 +1,6 @@
 """The search for an answer in the mailboxes of a session that expects one.
 
-The mailboxes are read because a plain send to ``@handle`` does not pass through the node.
+The mailboxes are read because plain mail need not pass through the node.
 """
 
 from __future__ import annotations

@@ -95,6 +95,15 @@ def test_a_socket_that_is_set_with_the_folder_is_used(nodes, laser, scratch, mon
     assert received(laser) == ["meant"]
 
 
+def test_a_handle_is_looked_up_in_the_callers_folder_whichever_node_is_set(nodes, laser, scratch, monkeypatch):
+    monkeypatch.setenv("SOT_COMM_HOME", scratch)
+    with open_bus("laser") as namesake:
+        monkeypatch.setenv("SOT_SOCKET", str(nodes.socket))
+        sotbus.send("@laser", "a test")
+        assert received(namesake) == ["a test"]
+    assert received(laser) == []
+
+
 def test_another_path_to_the_same_folder_is_served(nodes, laser, scratch):
     os.symlink(nodes.home, scratch)
     with open_bus("test", comm_home=scratch) as bus:

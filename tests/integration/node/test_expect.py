@@ -79,6 +79,19 @@ def test_a_plain_answer_counts_although_the_asker_has_ended_before_the_next_chec
     assert query(desk.nodes, "SELECT text FROM notices") == []
 
 
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("command", [("send",), ("comm", "send")])
+@pytest.mark.parametrize("name", ["id", "handle"])
+def test_an_answer_to_a_handle_counts_although_its_author_has_exited(desk, command, name):
+    recipient = desk.claude(conversation(1), lost=["wait"])
+    expect(desk.sender, recipient.conversation if name == "id" else recipient.whoami()["handle"])
+    assert recipient.poll() == ["question"]
+    assert recipient.run(*command, "@sender", "the answer")[0] == 0
+    recipient.exit()
+    until(lambda: not query(desk.nodes, "SELECT message_id FROM expectations WHERE ended = 0"))
+    assert query(desk.nodes, "SELECT text FROM notices") == []
+
+
 def test_the_notice_is_early_if_the_recipient_cannot_answer(desk):
     ending, cleared = (desk.claude(conversation(n), f"project{n}", lost=["wait"]) for n in (1, 2))
     to_handle = expect(desk.sender, f"@{cleared.whoami()['handle']}")
