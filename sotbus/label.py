@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 MAX_LABEL = 64
 """Maximum length of a sender's label, in characters. The address shown after the label is never truncated."""
 
+SHORT_ID = 8
+"""Number of characters of a session's ID that stand for it if its name is unknown or not unique."""
+
 REMOVED = frozenset("\"'`<>")
 IMITATING = frozenset("@·")
 
@@ -66,13 +69,24 @@ def clean_script_name(raw: str) -> str:
 
     *Errors*: :class:`BadSender`, also for ``human`` and the reserved names, in any case and with any marks around them.
     """
-    from sotbus.address import RESERVED  # slow to import, and a plain poll does not need it
-
     label = clean_from(raw)
-    marks = "".join(character for character in label if not character.isalnum())
-    if label.strip(marks).lower() in (HUMAN, *RESERVED):
+    if is_reserved(label):
         raise BadSender(f"the sender name {quoted(raw)} is reserved; nothing was sent", hint="choose another name")
     return label
+
+
+def is_reserved(label: str) -> bool:
+    """Check whether a label reads as the name of the person, or as a reserved one, apart from its case and marks."""
+    from sotbus.address import RESERVED  # slow to import, and a plain poll does not need it
+
+    marks = "".join(character for character in label if not character.isalnum())
+    return label.strip(marks).lower() in (HUMAN, *RESERVED)
+
+
+def qualify(label: str, handle: str, instance: str) -> str:
+    """Tell a label apart from another's name, as in ``human (api-vm)``. Without a handle, the ID's beginning serves."""
+    suffix = f" ({handle if handle not in ('', label) else instance[:SHORT_ID]})"
+    return label[: max(1, MAX_LABEL - len(suffix))] + suffix
 
 
 def shown(label: str | None, attested: str) -> str:

@@ -7,7 +7,7 @@ import time
 
 from sotbus.cli import output, poll_page
 from sotbus.cli.context import open_client
-from sotbus.cli.conversations import format_lines, print_body, whole_text
+from sotbus.cli.conversations import format_line, print_body, whole_text
 from sotbus.cli.send import Results, choose_sender, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
@@ -177,12 +177,12 @@ def is_agent(client: Client, given: Namespace) -> bool:
 
 def _print_message(client: Client, given: Namespace, line: str) -> bool:
     """Print the reply as ``poll`` does. Return whether an agent program may show only a part of it."""
-    shown = format_lines([line], given, client)
-    may_be_shortened = is_agent(client, given) and not given.json and not all(map(poll_page.fits, shown))
+    shown = format_line(line, given, client)
+    may_be_shortened = is_agent(client, given) and not given.json and not poll_page.fits(shown)
     if may_be_shortened:  # first, because an agent program keeps the start of long output
         output.err("note: this reply is long, so it also stays unread; 'sotbus poll' shows it in parts")
-    for text in shown:
-        output.out(text)
+    if shown:
+        output.out(shown)
     return may_be_shortened
 
 

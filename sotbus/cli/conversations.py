@@ -5,13 +5,12 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import messages, output
+from sotbus.cli import messages, output, poll_page
 from sotbus.cli.context import open_caller, sending_child
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.comm.session.autostart import make_node_client
-from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, TooLarge, UsageError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.text import bounded
@@ -116,20 +115,14 @@ def print_body(text: str) -> None:
         output.out_lines(text.encode("utf-8", "backslashreplace"))
 
 
-def format_lines(lines: list[str], given: Namespace, client: Client) -> list[str]:
-    """Return stored messages, whole, in the format of ``poll``.
+def format_line(line: str, given: Namespace, client: Client) -> str:
+    """Return a stored message, whole, in the format of ``poll``.
 
-    A message that has been pruned (deleted from its mailbox) is shown as a placeholder, or omitted with ``--json``.
+    One that has been pruned (deleted from its mailbox) gives a placeholder, or ``""`` with ``--json``.
     """
-    ages, nickname = messages.Ages(client.clock()), Nicknames(client).of
-    texts = []
-    for line in lines:
-        value = message.parse(line.encode())
-        if value is None:
-            if not given.json:
-                texts.append("(pruned message)")
-        elif given.json:
-            texts.append(messages.as_json(line.encode()))
-        else:
-            texts.append(messages.as_text(value, getattr(given, "raw", False), ages, nickname))
-    return texts
+    value = message.parse(line.encode())
+    if value is None:
+        return "" if given.json else messages.PRUNED
+    if given.json:
+        return messages.as_json(line.encode())
+    return poll_page.make_renderer(client, getattr(given, "raw", False), messages.Ages(client.clock()))(value)

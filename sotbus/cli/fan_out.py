@@ -8,7 +8,7 @@ from functools import partial
 
 from sotbus.cli import ask, output, poll_page
 from sotbus.cli.context import open_client
-from sotbus.cli.conversations import format_lines
+from sotbus.cli.conversations import format_line
 from sotbus.cli.send import (
     Results,
     build_request,
@@ -193,7 +193,7 @@ class Answers:
             self.seen.append(line)
         else:
             self.status = max(self.status, ask.reply_status(line))
-            (text,) = format_lines([line], self._given, self._client) or [""]
+            text = format_line(line, self._given, self._client)
             size = len(text.encode(errors="replace"))
             is_limited = ask.is_agent(self._client, self._given) and not self._given.json
             if is_limited and self._printed_bytes + size > poll_page.MESSAGE_BYTES:

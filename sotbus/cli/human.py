@@ -27,9 +27,6 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.wire.results import InboxMessage
 
-LOG_COUNT = 20
-"""Number of messages that ``sotbus human log`` shows by default."""
-
 
 def run_human(given: Namespace) -> int:
     client = open_client()
@@ -45,11 +42,7 @@ def run_human(given: Namespace) -> int:
     if given.action in ("send", "reply"):
         _send(client, inbox, given)
     elif given.action == "log":
-        page = inbox.latest(given.n or LOG_COUNT)
-        for message in page.messages:
-            _show(message, page.address, ages, given, "* " if message.unread else "  ")
-        if not (page.messages or given.json):
-            output.out("No messages.")
+        _show_past(client, inbox, ages, given)
     else:
         _read_new(inbox, ages, given)
         if not given.json:
@@ -107,6 +100,22 @@ def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
         output.err("note: a stall may be over by now; 'sotbus top' shows what still needs you")
 
 
+def _show_past(client: Client, inbox: InboxClient, ages: Ages, given: Namespace) -> None:
+    """Show the messages that ``log`` shows the person, with their numbers."""
+    from sotbus.cli.reading import DEFAULT_COUNT, MailView  # slow to import
+    from sotbus.feed.reader import SessionReader
+
+    address = inbox.latest(1).address  # unlike a request for the status, this fails if the inbox is on another box
+    client.as_person = True
+    view = MailView(client)
+    found = SessionReader(view.find_scope(None), output.err).read_numbered(given.n or DEFAULT_COUNT)
+    for number, entry in found:
+        if message := view.naming.describe_for_inbox(entry.line, number, is_unread=entry.is_new):
+            _show(message, address, ages, given, "* " if message.unread else "  ")
+    if not (found or given.json):
+        output.out("No messages.")
+
+
 def _is_anonymous(message: InboxMessage) -> bool:
     return message.from_.rpartition("@")[0].endswith(f" · {ANONYMOUS}")
 
@@ -118,7 +127,7 @@ def _show(message: InboxMessage, inbox: str, ages: Ages, given: Namespace, mark:
         return
     remarks = f"{ages.of(message.at)}{', expired' * message.expired}{', a reply' * bool(message.re)}"
     remarks += f", written {local_stamp(message.written)}{ages.of(message.written)}" if message.written else ""
-    heading = output.shown(f"#{message.number} from {message.from_} ({local_stamp(message.at)}{remarks})")
+    heading = output.shown(f"#{message.number} from {message.from_name} ({local_stamp(message.at)}{remarks})")
     output.out(mark + output.colour(heading, output.BOLD))
     text = shown_text(pasteable_text(message, inbox)).removesuffix("\n")
     if message.cut:

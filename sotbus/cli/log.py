@@ -86,5 +86,5 @@ def run_thread(given: Namespace) -> int:
         elif entry is not None:
             output.out(view.format(entry.value, raw=given.raw, ages=ages, state=entry.state))
         elif not given.json:
-            output.out("(pruned message)")
+            output.out(messages.PRUNED)
     return 0

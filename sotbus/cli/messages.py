@@ -31,6 +31,8 @@ def named_mailboxes(client: Client, named: str | None, *, waits: bool = False) -
     return Mailboxes([named_inbox(client, named)])
 
 
+PRUNED = "(pruned message)"
+
 CONTINUATION = "    "
 """The indentation of every line of a message after the first, so that none looks like a separate message."""
 

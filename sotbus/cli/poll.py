@@ -10,7 +10,6 @@ from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.session.mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
 from sotbus.comm.session.outbox import touch
-from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError, UsageError
 from sotbus.wire import message, plain_lines
 
@@ -56,18 +55,13 @@ def _show_rest(client: Client, given: Namespace) -> int:
 
     if given.json or given.ack or given.wait is not None:
         raise UsageError("sotbus poll: --rest cannot be combined with --json, --ack or --wait")
-    render = _renderer(client, given, messages.Ages(client.clock()))
+    render = poll_page.make_renderer(client, given.raw, messages.Ages(client.clock()))
     room = None if given.raw else poll_page.MESSAGE_BYTES
     part, is_cut = poll_page.render_part(*find_rest(client, given.rest), render, room)
     output.out(part)
     if is_cut:
         output.err(poll_page.INCOMPLETE)
     return 0
-
-
-def _renderer(client: Client, given: Namespace, ages: messages.Ages) -> poll_page.Render:
-    nickname = Nicknames(client).of
-    return lambda value: messages.as_text(value, given.raw, ages, nickname)
 
 
 def run_inbox(given: Namespace) -> int:
@@ -193,7 +187,7 @@ class _MailPrinter:
         self._given = given
         self._room = room
         self._ages = messages.Ages(client.clock())
-        self._render = _renderer(client, given, self._ages)
+        self._render = poll_page.make_renderer(client, given.raw, self._ages)
         self._expired_texts: list[str] = []
         self._message_count = 0
         self._invalid_count = 0

@@ -9,7 +9,9 @@ the limit depends only on the options, and output that it shortens is also repor
 
 from __future__ import annotations
 
+from sotbus.cli import messages
 from sotbus.comm.session.mail import merged
+from sotbus.config.nicknames import Nicknames
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
 
     from sotbus.bus.values import Message
     from sotbus.comm.mailbox.reader import Snapshot
+    from sotbus.comm.session.client import Client
 
     Render = Callable[[dict[str, Any]], str]
 
@@ -135,3 +138,14 @@ def render_part(whole: Message, start: int, render: Render, room: int | None) ->
         f"{part(length)}\nnote: this message has {len(text) - length} more characters; run "
         f"'sotbus poll --rest {fingerprint(whole)}.{start + length}' to read them"
     ), True
+
+
+def make_renderer(client: Client, raw: bool, ages: messages.Ages) -> Render:
+    """Return the formatter of new mail. The person gets names, and any other caller addresses."""
+    if client.as_person:
+        from sotbus.cli.reading import MailView  # slow to import
+
+        view = MailView(client)
+        return lambda value: view.format(value, raw=raw, ages=ages)
+    nickname = Nicknames(client).of
+    return lambda value: messages.as_text(value, raw, ages, nickname)

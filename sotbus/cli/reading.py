@@ -92,7 +92,7 @@ class MailView:
         from sotbus.cli.message_ids import whole_id
 
         try:
-            lines = make_node_client(self.client).thread(whole_id(self.client, typed))
+            pages = make_node_client(self.client).thread_pages(whole_id(self.client, typed))
         except Refused as error:
             if not (self.client.as_person and error.code in ("not_found", "not_recipient")):
                 raise
@@ -100,7 +100,9 @@ class MailView:
             thread = self.find_thread(reader, typed)
             with reader.search(lambda entry: entry.thread == thread, None) as found:
                 return list(found)
-        return [parse_stored(StoredLine(line=line, to="")) for line in lines]
+        states = pages[-1].states
+        entries = (parse_stored(StoredLine(line=line, to="")) for page in pages for line in page.lines)
+        return [entry and entry._replace(state=states.get(entry.id, "")) for entry in entries]
 
     def find_thread(self, reader: MailReader, typed: str) -> str:
         """Return the thread of a message, given its ID or ending. *Errors*: NotFound if the whole box has none."""

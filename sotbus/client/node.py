@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Destination, Job, Listed, Overview, Recipients, Session
+    from sotbus.wire.results import Destination, Job, Listed, Overview, Recipients, Session, Thread
 
 SOCKET = "SOT_SOCKET"
 RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
@@ -296,12 +296,16 @@ class NodeClient:
 
         *Errors*: as :meth:`call`.
         """
+        return [line for page in self.thread_pages(message_id) for line in page.lines]
+
+    def thread_pages(self, message_id: str) -> list[Thread]:
+        """Return all pages of a message's thread. *Errors*: as :meth:`call`."""
         from sotbus.wire.operations import ThreadRequest
 
-        lines: list[str] = []
-        while (page := self.call(ThreadRequest(message_id, len(lines)))).more:
-            lines += page.lines
-        return lines + page.lines
+        pages = [self.call(ThreadRequest(message_id, 0))]
+        while pages[-1].more:
+            pages.append(self.call(ThreadRequest(message_id, sum(len(page.lines) for page in pages))))
+        return pages
 
     def jobs(self) -> list[Job]:
         """Return the node's unfinished and recent jobs, oldest first. *Errors*: as :meth:`call`."""

@@ -65,6 +65,8 @@ class FeedEntry(NamedTuple):
     @property
     def sort_key(self) -> str:
         """The time stamp, and the ID to order one second's messages. A reply follows its question on any two clocks."""
+        if self._is_handed_over:  # its ID is a hash, and it is later than what the subagent has read
+            return f"{self.ts}~"
         made = self.id if len(self.id) == ULID_LENGTH else ""
         question = read_text(self.fields, "re")
         if len(question) == ULID_LENGTH:

@@ -10,19 +10,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from sotbus.address import UUID
 from sotbus.bus.values import as_data, parse_message
 from sotbus.comm.registry.entry import age_s
+from sotbus.comm.registry.handles import is_handle
 from sotbus.feed.entry import read_fields, read_origin, read_text
-from sotbus.label import ANONYMOUS, clean
+from sotbus.label import ANONYMOUS, SHORT_ID, clean, is_reserved, qualify
 from sotbus.text import bounded
 from sotbus.wire import message
-from sotbus.wire.results import PastMessage
+from sotbus.wire.results import InboxMessage, PastMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.feed.entry import FeedEntry
-
-SHORT_ID = 8
-"""Number of characters of a session's ID that stand for it if its name is unknown."""
 
 NAMES_KEPT = 4096
 
@@ -96,6 +94,8 @@ class Naming:
         session, slash, subagent = party.address.partition("/")
         if not UUID.match(session):
             return party.name or party.address
+        if not slash and is_reserved(party.name):  # its own node may not have qualified it
+            return qualify(party.name, party.handle if is_handle(party.handle) else "", session)
         if party.name and ("/" in party.name or not slash):
             return party.name
         known = "" if party.node else self._look_up(session)
@@ -124,6 +124,17 @@ class Naming:
         data["verified"] = _is_verified(entry.value)
         if entry.state:
             data["state"] = entry.state
+        return data
+
+    def describe_for_inbox(self, line: bytes, number: int, *, is_unread: bool) -> InboxMessage | None:
+        """Convert a line of the person's inbox, or return None if it is no message."""
+        mail = parse_message(line, "")
+        if mail is None:
+            return None
+        data = InboxMessage(**as_data(mail, message.stamp()), number=number, unread=is_unread)
+        data["from_name"] = self.format_sender(dict(mail.raw))
+        if mail.notice:
+            data["notice"] = mail.notice
         return data
 
 

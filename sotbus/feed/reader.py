@@ -13,6 +13,7 @@ from itertools import accumulate, groupby, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
+from sotbus.comm.mailbox.blocks import newlines_between
 from sotbus.comm.mailbox.reader import open_history
 from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, SERVICE
 from sotbus.errors import SotbusError
@@ -97,6 +98,18 @@ class SessionReader(MailReader):
                 later = [box]
             found = heapq.merge(*streams, key=attrgetter("sort_key"))
             yield list(found)[-most:] if most else found
+
+    def read_numbered(self, most: int) -> list[tuple[int, FeedEntry]]:
+        """Return the last messages of a scope that has one mailbox, each with the number of its line."""
+        numbered = []
+        with ExitStack() as opened:
+            for box in self._open(self._scope.polled, opened, is_polled=True):
+                number, offset = 1, 0
+                for entry in box.read(lambda _: True, most):
+                    number += newlines_between(box.history.fd, offset, entry.offset)
+                    offset = entry.offset
+                    numbered.append((number, entry))
+        return numbered
 
     def _open(self, boxes: Iterable[Mailbox], opened: ExitStack, *, is_polled: bool) -> Iterator[_OpenHistory]:
         for box in boxes:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.address import UUID, without_label
-from sotbus.feed.naming import SHORT_ID
-from sotbus.label import is_from
+from sotbus.label import SHORT_ID, is_from
 from sotbus.text import SEPARATOR
 from sotbus.wire import message
 from sotbus.wire.history import NO_END

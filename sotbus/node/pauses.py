@@ -73,7 +73,7 @@ class Pauses:
             raise FolderError(
                 f"cannot {action}: cannot write {error.filename}: {error.strerror}", hint="run 'sotbus doctor'"
             ) from error
-        name = next(map(name_or_id, self._instances.with_id(instance)), instance)
+        name = next((name_or_id(session, self._instances) for session in self._instances.with_id(instance)), instance)
         if instance and not chosen:
             raise Unavailable(f"cannot {action} {name}: it is not running")
         if instance and not changed:

@@ -531,7 +531,12 @@ def _build_session_stalls(state: State, router: Router, waking: Waking, version:
         successors=sessions.successors, receipts=state.receipts, expected=state.expected, jobs=jobs, clock=time.time
     )
     inspector = SessionInspector(
-        successors=sessions.successors, statuses=waking.statuses, mailboxes=mailboxes, reader=reader, clock=time.time
+        names=sessions.recipients.names,
+        successors=sessions.successors,
+        statuses=waking.statuses,
+        mailboxes=mailboxes,
+        reader=reader,
+        clock=time.time,
     )
     return SessionStalls(
         watchlist=watchlist,
@@ -615,7 +620,9 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         hints=hints,
         asked=asked,
     )
-    inbox = InboxService(auth=auth, person=state.sessions.recipients.person, client=clients[SERVICE])
+    feed = FeedService(auth=auth, router=router, receipts=state.receipts)
+    person = state.sessions.recipients.person
+    inbox = InboxService(auth=auth, person=person, client=clients[SERVICE], make_naming=feed.make_naming)
     return Handlers(
         agents=agents,
         asked=asked,
@@ -638,7 +645,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         held=HeldService(auth=auth, held=bus.held, receipts=state.receipts, returns=bus.returns, nodes=router.nodes),
         moved=moved,
         overview=overview,
-        feed=FeedService(auth=auth, router=router, receipts=state.receipts),
+        feed=feed,
         hints=hints,
         boxes=boxes,
         notifications=supervision.notifications,

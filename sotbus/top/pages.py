@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.address import UUID
 from sotbus.comm.registry.entry import age_s
 from sotbus.feed.naming import format_route
+from sotbus.label import SHORT_ID
 from sotbus.top import tables
 from sotbus.top.tables import StyledLine, remedy
 from sotbus.top.widgets import wrapped
@@ -71,7 +72,7 @@ def how_to_run(session: Session, words: str) -> str:
 
 def short_ids(text: str) -> str:
     """Shorten the session IDs in a text."""
-    return UUID.sub(lambda found: f"{found[0][: tables.SHORT_ID]}…", text)
+    return UUID.sub(lambda found: f"{found[0][:SHORT_ID]}…", text)
 
 
 def latest_failures(events: Sequence[Event], width: int) -> list[StyledLine]:

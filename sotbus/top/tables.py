@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.display.caller import for_caller
 from sotbus.display.layout import cells, padded
+from sotbus.label import SHORT_ID, is_reserved, qualify
 from sotbus.text import counted
 from sotbus.times import local_stamp
 from sotbus.wire.boxes import UNCHECKED
@@ -34,8 +35,6 @@ STATE_STYLES = {
 
 WAITING_STATES = ("idle", "done")
 """The states in which a session that will get a job's notice is shown as waiting for it."""
-
-SHORT_ID = 8
 
 STATE_WIDTH = len("suspended")
 
@@ -65,6 +64,8 @@ def age(seconds: float) -> str:
 
 
 def display_name(session: Session) -> str:
+    if session.id and is_reserved(session.label):  # another box lists the label as it is
+        return shown(qualify(session.label, session.handle, session.id))
     if session.label not in ("", session.handle):
         return shown(session.label)
     if session.colleague and session.handle:  # "@name" would reach one's own session of that name

@@ -593,10 +593,14 @@ class Messages(Result):
 
 
 class InboxMessage(Message):
-    """A message in the person's inbox. Its ``number`` never changes. ``notice`` has a notice's structured fields."""
+    """A message in the person's inbox. Its ``number`` never changes. ``notice`` has a notice's structured fields.
+
+    ``from_name`` is the sender as the feed shows it.
+    """
 
     number: int
     unread: bool
+    from_name: str = ""
     notice: dict[str, "Any"] | None = None
 
 
@@ -623,13 +627,15 @@ class Thread(Result):
 
     ``copies`` says where the message named in the request is stored. There can be several copies, for example in the
     mailboxes of a subagent and of its parent. It maps each copy's ID to a description of its location, such as "the
-    mailbox of NAME".
+    mailbox of NAME". ``states`` maps the ID of each message that no other node has confirmed to ``held``, ``returned``
+    or ``unconfirmed``.
     """
 
     thread: str
     lines: list[str]
     more: bool
     copies: dict[str, str]
+    states: dict[str, str] = {}
 
 
 class Mute(Result):

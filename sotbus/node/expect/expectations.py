@@ -463,7 +463,7 @@ class Expectations:
         if receipt is not None and receipt.recipient:
             recipient = receipt.recipient
         sessions = self._instances.with_id(expected.asker.partition("/")[0])
-        name = name_or_id(sessions[-1]) if sessions else expected.asker
+        name = name_or_id(sessions[-1], self._instances) if sessions else expected.asker
         target = name_in_commands(sessions[-1]) if sessions else expected.asker
         text, fields = wording.report(expected, recipient, name, target)
         self._table.end_unanswered(expected.message_id, self._person.address, text, fields)

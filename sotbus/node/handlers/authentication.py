@@ -31,7 +31,7 @@ from sotbus.label import USER, clean_script_name
 from sotbus.machine.harnesses import is_shared
 from sotbus.machine.namespaces import has_folder, inner_pid
 from sotbus.machine.processes import Ancestry, Process, ancestry, environ_at_start, pid_namespace, read_process
-from sotbus.node.sessions.directory import own_entry, session_label
+from sotbus.node.sessions.directory import own_entry
 from sotbus.node.values import SAID, TOOL, Sender, anonymous, in_thread
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from sotbus.machine.process_watch import Processes
     from sotbus.machine.processes import ProcessId
     from sotbus.node.send.routing import Router
+    from sotbus.node.sessions.directory import LocalRecipients
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.services import ServiceTable
     from sotbus.node.sessions.subagents import Children
@@ -432,7 +433,7 @@ class Authenticator:
         else:  # reading a process's command line may block
             owner = await in_thread(partial(self._owner, caller), bound_s, self._threads)
         snapshot = await self._router.snapshot(trio.current_time() + bound_s)
-        sender = _make_sender(owner, self._recipients.node, snapshot.agents, caller.name)
+        sender = _make_sender(owner, self._recipients, snapshot.agents, caller.name)
         parent = None if isinstance(owner, str) else owner.instance
         if child:
             named = self._children.named(parent, child) if parent is not None else []
@@ -563,19 +564,22 @@ def _has_session(caller: Caller, sender: Sender) -> bool:
     return caller.sender is None and sender.kind != SUBAGENT and not caller.as_person
 
 
-def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str, Any], named: str) -> Sender:
+def _make_sender(
+    owner: RegisteredSession | str, recipients: LocalRecipients, agents: Mapping[str, Any], named: str
+) -> Sender:
     """Build the sender for a session, or for a service given by name.
 
     :param agents: the registry's entries. A session that holds a handle sends under it, so that programs that know only
         handles can reply.
     :param named: the handle that the caller names. It must be the session's, which may have one in each project.
     """
+    node = recipients.node
     if isinstance(owner, str):
         return Sender(SERVICE, Name(owner), node, is_service=True)
     if named != owner.handle and Entry.find_or_empty(agents, named).instance == str(owner.instance):
         owner = replace(owner, handle=named)
     entry = own_entry(owner, agents)
+    label = recipients.names.of_session(owner, agents)
     if entry is None:
-        return Sender(INSTANCE, owner.instance, node, owner.label or "")
-    label = session_label(owner, agents)
+        return Sender(INSTANCE, owner.instance, node, label if owner.label else "")
     return Sender(INSTANCE, owner.instance, node, label, owner.handle, entry.repo, is_service=entry.is_service)

@@ -84,7 +84,7 @@ class DismissalService:
             hint = "close it first, or run 'sotbus top --once' to see what it needs"
             raise BadRequest(f"{quoted(name)} is running, and only an ended agent can be dismissed", hint=hint)
         last = max(sessions, key=lambda session: session.seen)
-        return Dismissal(subject=str(last.instance), name=name_or_id(last))
+        return Dismissal(subject=str(last.instance), name=name_or_id(last, self._instances))
 
 
 def dismissal_name(stall: Stall, reported: Sequence[Stall]) -> str:

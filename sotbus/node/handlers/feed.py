@@ -70,11 +70,14 @@ class FeedService:
         return await in_thread(check_and_work, bound_s, self._threads)
 
     def _read_latest(self) -> History:
-        node = self._receipts.node
         reader = BoxReader(self._receipts.index.clients, partial(read_page, self._receipts), lambda _: None)
-        naming = Naming(node, self._names.of, self._nickname)
+        naming = self.make_naming()
         with reader.search(lambda entry: not entry.state, FEED_LENGTH) as found:
             return History(messages=[self._for_top(naming.describe(entry)) for entry in found])
+
+    def make_naming(self) -> Naming:
+        """Return a source of names for one request, since it caches them."""
+        return Naming(self._receipts.node, self._names.of, self._nickname)
 
     def _nickname(self, node: str) -> str:
         peer = self._links.peers.get(node)

@@ -12,19 +12,18 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.bus.values import as_data, parse_message
 from sotbus.comm.mailbox import reader
 from sotbus.errors import BadRequest
 from sotbus.node.messages.messages import PAGE_BYTES
 from sotbus.node.values import in_thread
 from sotbus.resolve.errors import NotFound
-from sotbus.wire import message
 from sotbus.wire.results import InboxMessage, InboxPage
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from sotbus.comm.session.client import Client
+    from sotbus.feed.naming import Naming
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.sessions.person import PersonInbox
     from sotbus.node.values import Caller
@@ -46,10 +45,13 @@ class InboxService:
     *Errors*: SotbusError if the inbox is not on this node, or cannot be read.
     """
 
-    def __init__(self, auth: Authenticator, person: PersonInbox, client: Client) -> None:
+    def __init__(
+        self, auth: Authenticator, person: PersonInbox, client: Client, make_naming: Callable[[], Naming]
+    ) -> None:
         self._auth = auth
         self._person = person
         self._client = client
+        self._make_naming = make_naming
         self._key = person.name.lower()
         self._thread = trio.CapacityLimiter(1)
 
@@ -107,16 +109,14 @@ class InboxService:
 
     def _fitting(self, lines: Iterable[NumberedLine], read_to: int) -> Iterator[InboxMessage]:
         """Yield the messages in these lines for as long as they fit in one response, but at least one."""
-        size, now = 0, message.stamp()
+        size, naming = 0, self._make_naming()
         for number, line in lines:
-            if (mail := parse_message(line, self._key)) is None:
+            if (data := naming.describe_for_inbox(line, number, is_unread=number > read_to)) is None:
                 continue
-            data = InboxMessage(**as_data(mail, now), number=number, unread=number > read_to)
-            if mail.notice:
-                data["notice"] = mail.notice
+            length = len(data.text)
             while len(json.dumps(data.text)) > MAX_TEXT_JSON:
                 kept = len(data.text) * 3 // 4
-                data.update(text=data.text[:kept], cut=f"{len(mail.text) - kept} more characters")
+                data.update(text=data.text[:kept], cut=f"{length - kept} more characters")
             is_first, size = not size, size + len(json.dumps(data))
             if size > PAGE_BYTES and not is_first:
                 return

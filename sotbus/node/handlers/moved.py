@@ -17,7 +17,6 @@ from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.following import FILE
 from sotbus.node.peers import rights
 from sotbus.node.send import folder_nodes
-from sotbus.node.sessions.names import known_name
 from sotbus.node.values import Sender, in_thread
 from sotbus.resolve.errors import NotFound, UnknownNode
 from sotbus.resolve.local import INSTANCE
@@ -110,7 +109,8 @@ class MovedService:
             return {}
         _require(node == peer.name or peer.role == HUB)
         session = known[-1]
-        caller = replace(caller, sender=Sender(INSTANCE, session.instance, self._node, known_name(session)))
+        label = self._router.recipients.names.of_session(session)
+        caller = replace(caller, sender=Sender(INSTANCE, session.instance, self._node, label))
         if request.action == AckRequest.op:
             return await ack(AckRequest.read(request.body), caller, bound_s)
         if request.action == SendRequest.op and request.body.get("re"):

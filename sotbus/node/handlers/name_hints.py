@@ -13,8 +13,9 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.status import CLOSED
 from sotbus.config.peers import LIST
 from sotbus.errors import NotHere, Refused, SotbusError
-from sotbus.label import MAX_LABEL
+from sotbus.label import MAX_LABEL, is_reserved
 from sotbus.node.sessions.directory import own_entry, session_label, try_resolve
+from sotbus.node.sessions.names import is_among
 from sotbus.node.sessions.shortest import is_typable
 from sotbus.node.values import GRACE_S, in_thread
 from sotbus.resolve.errors import Gone, NotFound
@@ -139,10 +140,11 @@ class NameHints:
         """Return the sessions with a name, the latest first. This blocks."""
         self._endings.update()  # or a session that began since the last round would seem to have lost its name
         left_at = dict(self._store.read("SELECT instance, until FROM former_handles WHERE handle = ?", (name,)))
+        is_outranked = is_reserved(name) or is_among(name, agents, self._recipients.services)
         found = []
         for session in self._instances:
             instance = str(session.instance)
-            has_name = name in (session.label, session.handle)
+            has_name = name == session.handle or (name == session.label and not is_outranked)
             if not (has_name or instance in left_at):
                 continue
             is_current = name == session.label or (has_name and own_entry(session, agents) is not None)

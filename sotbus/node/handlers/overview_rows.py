@@ -38,7 +38,7 @@ from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_jobs import JobsBySession
 from sotbus.node.sessions.directory import own_entry, try_resolve
-from sotbus.node.sessions.names import known_name, name_in_commands
+from sotbus.node.sessions.names import name_in_commands
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
 from sotbus.node.wake.history import NO_WAKER
@@ -272,7 +272,7 @@ class LocalSessions:
                     ended = "is not running" if self._has_died(session) else "was closed"
                     why = f"the conversation {ended}; it gets its mail once it is resumed"
                     hint = local.row.status.remedy if local.row.status else ""
-                    local.row.update(why=why, label=known_name(session), hint=hint)
+                    local.row.update(why=why, label=self._recipients.names.of_session(session, agents), hint=hint)
                     found[local.row.id] = session, local
         self._parked = [session for session, _ in found.values()]
         return [local for _, local in found.values()]
@@ -303,7 +303,7 @@ class LocalSessions:
             for session in self._instances.with_id(name):
                 if self._keeps_row(session, directory):
                     found[name] = self._session(session, agents)
-                    found[name].row["label"] = known_name(session)
+                    found[name].row["label"] = self._recipients.names.of_session(session, agents)
         return list(found.values())
 
     def _session(self, session: RegisteredSession, agents: Mapping[str, Any]) -> Local:
@@ -311,7 +311,8 @@ class LocalSessions:
         name, entry, status = str(session.instance), own_entry(session, agents), judge(facts, time.time())
         row = self._row(INSTANCE, f"{name}@{self._recipients.node}", status.state)
         add_status(row, status, name_in_commands(session))
-        row.update(id=name, label=session.label or "", harness=session.harness[:MAX_TEXT])
+        label = self._recipients.names.of_session(session, agents) if session.label else ""
+        row.update(id=name, label=label, harness=session.harness[:MAX_TEXT])
         if entry is not None:
             row.update(handle=session.handle, summary=entry.summary[:MAX_TEXT])
         services = self._mail.clients[SERVICE]  # services have their own rows

@@ -17,7 +17,7 @@ from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.peers import public
 from sotbus.node.sessions.directory import session_label
-from sotbus.node.sessions.names import known_name, name_in_commands
+from sotbus.node.sessions.names import name_in_commands
 from sotbus.node.sessions.successors import is_same_conversation
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.node.values import hung, in_thread
@@ -170,7 +170,7 @@ class RecipientNotes:
                 )
                 return _Recipient(name, status)
         elif sent.kind == INSTANCE and (session := self._session(sent.mailbox)) is not None:
-            name = known_name(session)
+            name = self._router.recipients.names.of_session(session, agents)
         else:
             return None
         if not (session.harness or self._instances.is_live(session)):

@@ -10,11 +10,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.address import UUID
+from sotbus.feed.entry import read_origin, read_text
 from sotbus.node.messages.lines import ID_ENDS_WITH, id_on_links
 from sotbus.node.store.database import StoreError
 from sotbus.node.values import Indexed
 from sotbus.resolve.local import HANDLE, REMOTE
-from sotbus.wire.message import stamp
+from sotbus.wire.message import parse, stamp
 
 if TYPE_CHECKING:
     from sotbus.node.store.store import Store
@@ -173,6 +174,12 @@ class Crossings:
         """Return the sender's copy of a message as a mailbox line, or ``b""`` if none was kept."""
         found = self._store.read("SELECT line FROM crossings WHERE link_id = ?", (crossing.link_id,))
         return next((line for (line,) in found), b"")
+
+    def find_label(self, message_id: str) -> str:
+        """Return the label under which a local sender sent a message away, or ``""``."""
+        crossing = self.own(message_id)
+        value = parse(self.line_of(crossing)) if crossing is not None else None
+        return read_text(read_origin(value or {}), "label")
 
     def _select(self, where: str, *values: str) -> list[Crossing]:
         return [Crossing(*row) for row in self._read(f"SELECT {_COLUMNS} FROM crossings WHERE {where}", *values)]

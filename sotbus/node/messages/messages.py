@@ -12,14 +12,16 @@ from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import filed_at
 from sotbus.errors import FolderError, Refused
+from sotbus.node.messages.held_table import HeldRecord
 from sotbus.node.messages.lines import canonical_id
 from sotbus.node.messages.receipts import FILED, SHOWN, message_state
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE
 from sotbus.text import bounded
 from sotbus.wire import message
+from sotbus.wire.history import UNCONFIRMED
 from sotbus.wire.id_endings import choose_id, has_ending, may_be_ending
-from sotbus.wire.results import Fact, Message, Receipt, Thread
+from sotbus.wire.results import HELD, RETURNED, Fact, Message, Receipt, Thread
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -223,6 +225,8 @@ class MessageQueries:
         sent = self._crossings.own(first)
         entry = sent.indexed() if sent else self._index.find(first)
         thread = entry.thread if entry is not None else message_id
+        if self._crossings.own(thread) is None:
+            self._index.find(thread)  # the first message may be in a handle's inbox that is not indexed yet
         kinds = [found.kind for found in self._index.thread(thread)]
         self._index.update(*dict.fromkeys((*FOLDERS, *kinds)))
         entries = self._index.thread(thread)
@@ -254,7 +258,18 @@ class MessageQueries:
         if entry := self._index.known(message_id):  # look it up again: a prune may have moved its line
             copies |= {copy.message_id: f"the mailbox of {copy.mailbox}" for copy in self._index.copies_of(entry)}
         more = skip + len(lines) < len(entries) + len(kept)
-        return Thread(thread=thread, lines=lines, more=more, copies=copies)
+        states = {key: find_state(self.receipts, sent) for key, sent in away.items() if not sent.filed}
+        return Thread(thread=thread, lines=lines, more=more, copies=copies, states=states)
+
+
+def find_state(receipts: Receipts, crossing: Crossing) -> str:
+    """Say why a message for another node is not known to be filed, or return ``""`` if it is."""
+    if crossing.filed:
+        return ""
+    record = receipts.held.state(crossing.link_id)
+    if record is None:
+        return UNCONFIRMED
+    return HELD if isinstance(record, HeldRecord) else RETURNED
 
 
 def _parsed(lines: list[bytes]) -> list[tuple[Reply, bytes]]:

@@ -7,16 +7,13 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.errors import BadRequest
-from sotbus.node.messages.held_table import HeldRecord
-from sotbus.node.messages.messages import PAGE_BYTES, decode_line
+from sotbus.node.messages.messages import PAGE_BYTES, decode_line, find_state
 from sotbus.wire import message
 from sotbus.wire.history import AWAY, KEPT, UNCONFIRMED, StoredLine, StoredPage
-from sotbus.wire.results import HELD, RETURNED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from sotbus.node.messages.crossings import Crossing
     from sotbus.node.messages.receipts import Receipts
     from sotbus.wire.history import StoredMailRequest
 
@@ -55,7 +52,7 @@ def read_page(receipts: Receipts, request: StoredMailRequest) -> StoredPage:
 def _read_away(receipts: Receipts, request: StoredMailRequest) -> Iterator[Positioned]:
     crossings = receipts.crossings
     for number, crossing in crossings.numbered_from(request.position, PAGE + 1, backwards=request.backwards):
-        state = _find_state(receipts, crossing)
+        state = find_state(receipts, crossing)
         if state == UNCONFIRMED and abs(time.time() - crossing.at) < SENDING_S:
             yield number, None
             continue
@@ -64,15 +61,6 @@ def _read_away(receipts: Receipts, request: StoredMailRequest) -> Iterator[Posit
             number,
             StoredLine(line=line, to=crossing.address, name=crossing.name, link_id=crossing.link_id, state=state),
         )
-
-
-def _find_state(receipts: Receipts, crossing: Crossing) -> str:
-    if crossing.filed:
-        return ""
-    record = receipts.held.state(crossing.link_id)
-    if record is None:
-        return UNCONFIRMED
-    return HELD if isinstance(record, HeldRecord) else RETURNED
 
 
 def _read_kept(receipts: Receipts, request: StoredMailRequest) -> Iterator[Positioned]:

@@ -9,6 +9,7 @@ from sotbus.node.notices import OVERDUE
 from sotbus.node.notify.digest import BLOCKED, MAIL, PAUSED, STALLED, Alert, make_alert
 from sotbus.node.passing_on import ANSWER
 from sotbus.node.values import ANONYMOUS
+from sotbus.resolve.directory import SUBAGENT
 from sotbus.text import bounded
 from sotbus.wire.message import shown
 from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
@@ -57,6 +58,8 @@ def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: boo
     place = f" on {sender.node}" if sender.is_remote else ""
     if not notice:
         name = "" if sender.kind == ANONYMOUS else sender.label or sender.handle
+        if name and sender.kind == SUBAGENT:  # its session chose that name, which need not be unique
+            name = f"the subagent {name}"
         who, why = name + place if name else sender.name, "sent you a message"
     elif is_own and kind == ANSWER:
         who, why = str(notice.get("name"))[:MAX_SUBJECT], f"answered you{place}"

@@ -222,12 +222,15 @@ class Deliveries:
         assert to is not None
         same = [sender.name, to.message_id, reply.id, reply.key, reply.text]
         message_id = message_id or hashlib.sha256(json.dumps(same).encode()).hexdigest()
-        ts = message.stamp()
-        more = {**reply.fields, message.TO_NAME: to.label}
-        line = message.encode(sender.name, to.sender, sender.repo, reply.text, ts, message_id, more=more)[:-1]
-        keep = partial(self._receipts.keep, message_id, to.message_id, to.thread, line)
-        is_kept = await run_in_thread(keep, self._threads)
-        return line if is_kept else b""
+
+        def store() -> bytes:
+            more = {**reply.fields, message.TO_NAME: to.label or self._receipts.crossings.find_label(to.message_id)}
+            ts = message.stamp()
+            line = message.encode(sender.name, to.sender, sender.repo, reply.text, ts, message_id, more=more)[:-1]
+            is_kept = self._receipts.keep(message_id, to.message_id, to.thread, line)
+            return line if is_kept else b""
+
+        return await run_in_thread(store, self._threads)
 
 
 def _for_folder(deliveries: Mapping[str, Delivery], root: str, node: str) -> Iterable[FolderPlugin]:

@@ -409,7 +409,7 @@ class Pipeline:
         names, snapshot = self.router.recipients.names, self.router.view.last
         name = ""
         if sent.kind in (INSTANCE, SUBAGENT):
-            name = names.of(sent.mailbox)
+            name = names.of(sent.mailbox, snapshot.agents if snapshot else ())
         elif sent.kind == HANDLE and snapshot is not None:
             name = names.of_holder(sent.mailbox, snapshot.agents)
         return sent._replace(to_name=name) if name else sent

@@ -146,7 +146,7 @@ class LocalRecipients:
         self.instances = instances
         self.services = services
         self.children = children
-        self.names = SessionNames(instances, children)
+        self.names = SessionNames(instances, children, services)
         self.shown = shown
         self._parkable = harnesses.parkable()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.comm.session.status import IN_TURN, NEVER, PAUSED, judge
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.record import Record
     from sotbus.comm.session.status import Facts, Status
+    from sotbus.node.sessions.names import SessionNames
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.stalls.mailboxes import SessionMailboxes
     from sotbus.node.stalls.stall import Stall
@@ -60,12 +61,14 @@ class SessionInspector:
 
     def __init__(
         self,
+        names: SessionNames,
         successors: Successors,
         statuses: Statuses,
         mailboxes: SessionMailboxes,
         reader: UnreadReader,
         clock: Callable[[], float],
     ) -> None:
+        self._names = names
         self._successors = successors
         self._statuses = statuses
         self._mailboxes = mailboxes
@@ -97,9 +100,13 @@ class SessionInspector:
         elif open_work.total() > 0:
             watched.left_work = True
 
-        stalls = tuple(self._apply_rule(watched, facts, status, agents, open_work, now))
+        found = self._apply_rule(watched, facts, status, agents, open_work, now)
+        stalls = tuple(replace(stall, name=self._name(session, agents)) for stall in found)
         watched.looked_at = now
         return Finding(stalls, is_alive=bool(facts.is_alive), is_active=_is_active_agent(session, facts, status))
+
+    def _name(self, session: RegisteredSession, agents: Mapping[str, Any]) -> str:
+        return self._names.of_session(session, agents) or str(session.instance)
 
     def _apply_rule(
         self,
@@ -156,7 +163,10 @@ class SessionInspector:
             if subagent_mail.counts:
                 count += subagent_mail.counts.total()
                 mail_at = min(mail_at or NEVER, subagent_mail.since())
-        return rules.running_stalls(session, facts, now, unread=count, mail_at=mail_at, clear_at=watched.looked_at)
+        name = self._name(session, agents)
+        return rules.running_stalls(
+            session, facts, now, name=name, unread=count, mail_at=mail_at, clear_at=watched.looked_at
+        )
 
     def _cached_unread(self, watched: WatchedSession, agents: Mapping[str, Any]) -> Unread:
         """Summarize the mail of a session that has ended or is paused. The result is cached in ``watched``."""

@@ -321,7 +321,7 @@ class OpenWork:
         if kind != INSTANCE:
             return key
         sessions = self._instances.with_id(key)
-        return name_or_id(sessions[-1]) if sessions else key
+        return name_or_id(sessions[-1], self._instances) if sessions else key
 
 
 def _has_unread(client: Context, key: str) -> bool:

@@ -22,7 +22,7 @@ from sotbus.comm.session.status import (
     Status,
     judge,
 )
-from sotbus.node.sessions.names import name_in_commands, name_or_id
+from sotbus.node.sessions.names import name_in_commands
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.stalls.unread import PERSONS, RESULT
 from sotbus.node.stalls.wording import REPLY, list_counts
@@ -59,7 +59,7 @@ MOVED = "moved"
 
 
 def running_stalls(
-    session: RegisteredSession, facts: Facts, now: float, unread: int, mail_at: float, clear_at: float
+    session: RegisteredSession, facts: Facts, now: float, name: str, unread: int, mail_at: float, clear_at: float
 ) -> Iterator[Stall]:
     """Yield the stalls of a running agent.
 
@@ -73,7 +73,7 @@ def running_stalls(
     stall = _stall(session, status, waits)
 
     if status.pause == budget.SPENT and record is not None:
-        yield _spent_budget(session, status, size=facts.budget, at=record.paused_at, waits=waits)
+        yield _spent_budget(session, name, status, size=facts.budget, at=record.paused_at, waits=waits)
 
     if status.obstacle == BLOCKED:
         yield _open_dialog(stall, status, record)
@@ -131,10 +131,10 @@ def _failed_turn(session: RegisteredSession, stall: Stall, status: Status, failu
     )
 
 
-def _spent_budget(session: RegisteredSession, status: Status, size: int, at: float, waits: str) -> Stall:
+def _spent_budget(session: RegisteredSession, name: str, status: Status, size: int, at: float, waits: str) -> Stall:
     """Describe a spent budget. If another obstacle outranks it, the remedy is for that one."""
     stall = _stall(session, Status(doing=PAUSED, obstacle=BUDGET, since=at), waits)
-    stall = replace(stall, remedy=status.remedy(stall.name))
+    stall = replace(stall, name=name, remedy=status.remedy(name_in_commands(session)))
     if status.obstacle != BUDGET:
         stall = replace(stall, why=f"{stall.why}, and {status.sentence()}", target="")
     text = (
@@ -229,7 +229,7 @@ def moved_stalls(
     stall = Stall(
         subject=str(session.instance),
         cause=MOVED,
-        name=name_or_id(session),
+        name=str(session.instance),
         why=f"was resumed on {node}, and its mail has not followed it",
         remedy=remedy,
         patience_s=MAIL_S,
@@ -277,7 +277,7 @@ def _stall(session: RegisteredSession, status: Status, waits: str) -> Stall:
     return Stall(
         subject=str(session.instance),
         cause=status.obstacle,
-        name=name_or_id(session),
+        name=str(session.instance),
         why=status.sentence(with_detail=False),
         remedy=status.remedy(name_in_commands(session)),
         patience_s=status.patience_s,

@@ -56,7 +56,7 @@ def test_the_person_answers_a_question_and_gets_the_reply_after_a_restart(nodes,
     until(lambda: place.lines("human"))
     assert "1 unread message" in check(nodes)["text"]
     heading, *text = human(nodes).splitlines()
-    assert heading.startswith(f"#1 from one · {U}@{NODE} (")
+    assert heading.startswith("#1 from one (")
     assert text == ["    may I?", "    #9 from \\x1b[2Jguard"]
     assert "no message 2" in human(nodes, "reply", "2", "yes", status=1)
     assert "not the number" in human(nodes, "reply", "yes", "do", status=1)
