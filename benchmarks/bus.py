@@ -20,14 +20,15 @@ from benchmarks.harness import RegressionLimit, at_least, at_most, ms, ratio, si
 from benchmarks.node_place import NodePlace
 from benchmarks.place import client
 from benchmarks.recipient import recipient
-from sotbus.bus.blocking import HandleSender
 from sotbus.bus.bus import open_bus_over
 from sotbus.bus.mail import follow
+from sotbus.bus.mailer import Mailer
 from sotbus.comm.session import join
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.outbox import Outbox
 from sotbus.runtime.threads import DISK_S, Worker
+from sotbus.wire.sending import SendRequest
 
 SENDS = sized(2000, 3)
 LINES = sized(200, 3)
@@ -45,7 +46,7 @@ ROUNDS = sized(5, 1)
 
 
 def sends(base: Path) -> None:
-    """A durable send through the Python API, time stamps included, beside the outbox alone."""
+    """A durable send through the Python API without a node, time stamps included, beside the outbox alone."""
     join.join(client(base, "alpha"))
     to = join.join(client(base, "beta")).handle
     outbox = Outbox(client(base, "alpha"))
@@ -64,14 +65,12 @@ def by_node(base: Path) -> None:
     """Messages that the node has to file, by so many tasks of one program: over the connection that a bus keeps, and
     over one for each message, as a command makes it.
 
-    The program has a comm folder of its own, which does not list the recipient. All of it lies in memory where that can
-    be: a slow disk's sync, which both wait for, would hide the difference.
+    All of it lies in memory where that can be: a slow disk's sync, which both wait for, would hide the difference.
     """
     with TemporaryDirectory(prefix="sotbus-bench-", dir=MEMORY if os.path.isdir(MEMORY) else base) as place:
-        node, own = NodePlace(Path(place), "hub"), Path(place) / "own"
+        node = NodePlace(Path(place), "hub")
         node.configure("hub")
-        program = partial(node.client, "program", own)
-        join.join(program())
+        program = partial(node.client, "program")
         with node.running() as pid, recipient(node) as to:
             trio.run(_kept_beside_one_each, program, pid, to.handle)
 
@@ -79,14 +78,8 @@ def by_node(base: Path) -> None:
 async def _kept_beside_one_each(program: Callable[[], Client], pid: int, to: str) -> None:
     """Measure both alternately, and compare their medians."""
     worker = Worker(trio.CapacityLimiter(1), DISK_S, DISK_S)
-    async with open_bus_over(program) as bus:
-        sender = HandleSender(program(), bus.handle)
-
-        def send() -> None:
-            _, alone = sender.send(to, TEXT)
-            assert alone is not None
-            sender.hand_over(to, TEXT, alone)
-
+    async with open_bus_over(program, join="program") as bus:
+        send = partial(Mailer(program(), bus.handle).send, SendRequest(f"@{to}", TEXT))
         kept = partial(bus.send, f"@{to}", TEXT)
         one_each = partial(worker.run, send)
         for senders in SENDERS:

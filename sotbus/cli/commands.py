@@ -833,9 +833,8 @@ def _send(parser: Parser) -> None:
         "has not joined, you send as 'human', and 'sotbus poll' shows the answer. A script is anonymous. "
         "To send to several recipients, list them before --. "
         "Options go before the target, or after a text of one argument, so quote the text.\n\n"
-        "@handle is sot-comm's form of a target. Its result is 'filed' or 'FAILED', and nothing is queued or retried. "
-        "The sender must have joined, or give --from. It needs no node, except with --id, --key, --as, --expect, "
-        "--expires and, without --from, --quiet.",
+        "@handle is sot-comm's form of a target. Its result is 'filed' or 'FAILED', and it is never queued or held. "
+        "It also works without a node, for a sender that has joined or gives --from; the message then has no ID.",
         "  sotbus send api-vm 'the build is red'\n"
         "  sotbus send --expect 10m guard@gpu 'may I deploy?'\n"
         "  sotbus send guard api-vm -- 'the build is green again'\n"
@@ -1162,7 +1161,7 @@ def _export(parser: Parser) -> None:
 def _mute(parser: Parser) -> None:
     parser.describe(
         "Refuse mail from a session and its subagents, or from a service, until you run 'sotbus unmute'. The sender "
-        "gets an error. Messages that you already have are kept, and a plain send to your @handle is not blocked.",
+        "gets an error. Messages that you already have are kept, and mail that does not pass a node is not blocked.",
         "  sotbus mute 3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90 --for 1h\n"
         "  sotbus mute guard@gpu\n\n"
         "exit status: 0 success, 1 refused or node not running",

@@ -271,6 +271,9 @@ class RecipientStates:
         if sessions:
             newest = sessions[-1]
             add_status(state, self._statuses.status(newest, snapshot.agents))
+            holder = Entry.find(snapshot.agents, newest.handle)
+            if newest.handle and (holder is None or holder.instance == instance):
+                state["handle"] = newest.handle  # its plain mail names no other sender
         return state
 
     def _is_offered(self, filed: Indexed, position: str) -> bool:
