@@ -119,7 +119,7 @@ def report(expected: Expectation, recipient: RecipientState, asker: str, target:
     text = (
         f"{asker} has had no answer from {name} by its deadline. It asked at {local_minute(expected.at)}: "
         f'"{expected.excerpt}"\n{doing}{asker} was sent a notice of that, and may have stopped there. '
-        f"To tell it how to go on, run 'sotbus human send {target} TEXT' on its box."
+        f"To tell it how to go on, run 'sotbus send {target} TEXT' on its box."
     )
     return text, {"kind": OVERDUE, "message": expected.message_id, "to": expected.address, "name": asker}
 

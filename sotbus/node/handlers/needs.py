@@ -177,8 +177,7 @@ class NeedsService:
             target=found.target if is_plain_word(found.target) else "",
             advice=found.advice if is_local else "",
         )
-        inbox = "" if person.name else person.address.partition("@")[2] or None
-        need["advice"], need["command"] = remedy(need, inbox, is_local=is_local)
+        need["advice"], need["command"] = remedy(need, can_send=bool(person.mailbox), is_local=is_local)
         need["dismiss"] = dismissal(found, "" if is_local else need.box)
         if is_local and found.dismiss_by:
             need["dismiss_by"] = found.dismiss_by

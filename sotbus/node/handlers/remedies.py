@@ -58,10 +58,10 @@ def dismissal(need: Need, box: str) -> str:
     return ""
 
 
-def remedy(need: Need, inbox: str | None, *, is_local: bool) -> tuple[str, str]:
+def remedy(need: Need, *, can_send: bool, is_local: bool) -> tuple[str, str]:
     """Return the advice and the command for a need. Either may be empty.
 
-    :param inbox: the box that has the person's inbox: ``""`` for this one, None if there is none.
+    :param can_send: whether the person can send from this box.
     """
     box, target = "" if is_local else need.box, need.target if is_plain_word(need.target) else ""
     if need.kind == MAIL:
@@ -73,8 +73,8 @@ def remedy(need: Need, inbox: str | None, *, is_local: bool) -> tuple[str, str]:
         return advice, command_on(box, f"jobs cancel {target}" if cause == JOB_STUCK else "jobs")
     if need.kind == STALL and target and need.cause in BY_NAME:
         return "", command_on(box, f"{BY_NAME[need.cause]} {target}")
-    if need.kind == STALL and target and need.cause in BY_MAIL and inbox is not None and is_plain_word(need.node):
-        return BY_MAIL[need.cause], command_on(inbox, f"human send {target}@{need.node} 'go on'")
+    if need.kind == STALL and target and need.cause in BY_MAIL and can_send and is_plain_word(need.node):
+        return BY_MAIL[need.cause], command_on("", f"send {target}@{need.node} 'go on'")
     if need.cause == TASK_FAILS and target:
         return f"if it returns, see '{command_on(box, 'doctor')}'", command_on(box, "node restart")
     if is_local and need.advice and need.cause != TASK_FAILS:

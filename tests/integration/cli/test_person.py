@@ -64,7 +64,7 @@ def test_the_person_sends_and_reads_the_answer(terminal, agent):
     assert is_from_person(question)
     assert terminal.type("sotbus unread") == "1 1\n"
     shown = terminal.type("sotbus poll --wait 60")
-    assert re.fullmatch(r"\[.*, id (\w+)\] \[api.*\] 8080\n", shown)
+    assert re.fullmatch(r"\[.*, id (\w+)\] \[api\] 8080\n", shown)
     assert "No new messages" in terminal.type("sotbus human")
     assert terminal.type(f"sotbus message {question['id']}").startswith("replied")
     assert "delivered" in terminal.type(f"sotbus reply {re.search(r'id (.*?)]', shown)[1]} thanks")

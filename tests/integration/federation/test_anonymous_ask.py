@@ -56,10 +56,10 @@ def test_cron_gets_only_the_text_and_the_feed_shows_the_reply(site):
     assert sorted((shown.to, shown.text) for shown in feed) == [("@stage", "where"), ("anon@ann.alpha", TEXT)]
 
 
-def test_a_person_gets_a_note_unless_the_sender_is_named(site):
+def test_a_script_gets_a_note_unless_the_sender_is_named(site):
     agent = site.agent("api")
     _, (status, out, errors) = answered(agent, lambda: from_cron(site, "--wait", "1m", "api", "q"), "8080")
-    assert (status, out.endswith("] 8080\n"), "sotbus human send" in errors) == (0, True, True)
+    assert (status, out.endswith("] 8080\n"), "anonymously" in errors) == (0, True, True)
     named, result = answered(agent, lambda: from_cron(site, "--from", "ci", "--json", "--wait", "1m", "@api", "q"))
     assert (named["from"], json.loads(result[1])["msg"], result[2]) == ("ci · anon@ann.alpha", TEXT, "")
 

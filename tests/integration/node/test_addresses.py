@@ -244,7 +244,7 @@ def test_a_call_without_a_session_may_list_and_asks_anonymously(bench: Bench) ->
     assert U in stranger.run("recipients", "--json")[1]
     assert stranger.run("resolve", "one")[0] == 0
     status, _, errors = stranger.run("ask", "--wait", "0.1s", U, "from nobody")
-    assert (status, "anonymously" in errors, "human send" in errors) == (75, True, False)
+    assert (status, "anonymously" in errors) == (75, True)
     assert [line["sotbus"]["origin"]["kind"] for line in bench.mailbox("instance", U)] == ["anonymous"]
     assert stranger.run("register", "--label", "a stranger")[0] == 0
     assert stranger.run("send", U, "from a stranger")[0] == 0
