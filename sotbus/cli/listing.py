@@ -13,6 +13,7 @@ from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.selection import select
 from sotbus.display import layout
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
+from sotbus.label import HUMAN
 from sotbus.text import ago
 
 TYPE_CHECKING = False
@@ -150,10 +151,13 @@ def run_whoami(given: Namespace) -> int:
 
 
 def _person_facts(client: Client) -> dict[str, Any]:
-    """Return the ``whoami`` field that has the address of the person's inbox. *Errors*: NeedsNode, ConfigError."""
+    """Return the ``whoami`` field that has the address of the person's inbox, or ``human`` if that is unknown."""
     from sotbus.comm.session.person_mail import find_inbox
 
-    return {"person": find_inbox(client).address}
+    try:
+        return {"person": find_inbox(client).address}
+    except SotbusError:  # the count of unread mail says why
+        return {"person": HUMAN}
 
 
 def _own_facts(client: Client) -> dict[str, Any]:

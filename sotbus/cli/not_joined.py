@@ -42,7 +42,8 @@ def explain(client: Client) -> NotJoined:
         )
     files = _elsewhere(client)[:NAMED_AT_MOST]
     if not files:
-        or_inbox = "" if session.harness else ", or 'sotbus human' for your own inbox"
+        may_be_person = session.shared_path and not session.harness  # it is no job, and has no pin or agent's variables
+        or_inbox = ", or 'sotbus human' for your own inbox" if may_be_person else ""
         return NotJoined(text, hint=f"run 'sotbus join'{or_inbox}")
     elsewhere = ", ".join(f"@{file.handle} in {file.root}" for file in files)
     return NotJoined(text, hint=f"this session is {elsewhere}; go back with: cd {shlex.quote(files[0].root)}")

@@ -226,7 +226,7 @@ def test_a_terminal_that_has_not_joined_can_give_a_task(boss):
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_joined", [True, False])
-def test_the_reply_to_a_task_reaches_the_spawner(served_boss, has_joined):
+def test_the_reply_to_a_task_reaches_the_spawner_or_else_the_person(served_boss, has_joined):
     boss = served_boss
     if not has_joined:
         boss("leave")
@@ -236,7 +236,7 @@ def test_the_reply_to_a_task_reaches_the_spawner(served_boss, has_joined):
     assert boss("spawn", str(boss.api), "--task", "review it", "--", *child).stderr == ""
     until((boss.api / "ready").exists)
     assert (boss.api / "replied").read_text().startswith("delivered")
-    assert boss("poll").stdout.endswith("] finished\n")
+    assert boss("poll" if has_joined else "human").stdout.endswith(" finished\n")
 
 
 def test_a_task_with_an_id_is_withdrawn_if_the_program_fails(served_boss):

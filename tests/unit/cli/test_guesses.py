@@ -20,7 +20,7 @@ from sotbus.errors import SotbusError
         ("read", 2, ["poll"]),
         ("status", 2, ["top"]),
         ("--config f status --json", 2, ["top"]),
-        ("inbox", 2, ["poll", "human"]),
+        ("inbox", 2, ["poll"]),
         ("jobs list", 2, ["jobs"]),
         ("prune --older-than 7d", 2, ["prune", "prune --ended --older 30"]),
         ("notify 'it is done'", 2, ["send human TEXT"]),

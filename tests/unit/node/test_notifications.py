@@ -48,7 +48,7 @@ class Person:
         table = AlertTable(self.store)
         table.save = trio.lowlevel.checkpoint  # the mock clock would jump while a thread runs
         self.node = Notifications(guarded, table, "ann.vm", log)
-        inbox = SimpleNamespace(has_received=lambda sent: sent.mailbox == "human")
+        inbox = SimpleNamespace(name="human", has_received=lambda sent: sent.mailbox == "human")
         router = SimpleNamespace(recipients=SimpleNamespace(person=inbox))
         self._alerts = MailAlerts(self.node, router, self.store, notices=None, with_text=with_text)
         nursery.start_soon(self.node.run)
