@@ -310,7 +310,7 @@ def run_unread(given: Namespace) -> int:
 
     If counting fails, nothing is printed on standard output.
     """
-    client = open_caller()
+    client = open_caller() if given.handle is None else open_client()
     boxes = messages.named_mailboxes(client, given.handle)
     total, count = boxes.totals(output.err)
     if given.json:

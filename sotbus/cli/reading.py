@@ -12,6 +12,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mailboxes import HANDLE
 from sotbus.comm.session.node_presence import is_contained
 from sotbus.config.nicknames import Nicknames
+from sotbus.display import caller
 from sotbus.errors import Refused, SotbusError
 from sotbus.feed import scope as scopes
 from sotbus.feed.entry import parse_stored
@@ -166,6 +167,8 @@ class MailView:
     def format(self, value: dict[str, Any], *, raw: bool, ages: messages.Ages | None = None, state: str = "") -> str:
         """Format a stored message as a line of ``poll``; see :func:`sotbus.cli.messages.as_text`."""
         sender = "" if raw else self.format_sender(value)
+        if self.client.as_person and not raw:
+            value = _with_pasteable_commands(value)
         return messages.as_text(value, raw, ages, self._nicknames.of, sender=sender, state=state)
 
     def stop_starting(self) -> None:
@@ -200,6 +203,17 @@ class MailView:
         if str(error) not in self.problems:
             self.problems.add(str(error))
             output.err(output.shown(f"WARNING: a mailbox is left out: {error}"))
+
+
+def _with_pasteable_commands(value: dict[str, Any]) -> dict[str, Any]:
+    """Point a notice's commands at the box that sent it. Here, ``jobs cancel 7`` would end another job."""
+    fields = value.get("sotbus")
+    if not (isinstance(fields, dict) and message.is_from_node(fields) and isinstance(value.get("msg"), str)):
+        return value
+    from sotbus.top.needs import point_commands  # slow to import
+
+    box = str(fields["origin"].get("node")) if "via" in fields else caller.called_as
+    return value | {"msg": point_commands(value["msg"], box)}
 
 
 def format_since(given: Namespace) -> str:

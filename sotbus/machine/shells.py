@@ -67,7 +67,7 @@ def _is_controlling(fd: int) -> bool:
 
 def _split_arguments(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """Split a shell's arguments into its options, without their values, and its operands."""
-    options = []
+    options: list[str] = []
     words = iter(arguments)
     for word in words:
         if not word.startswith(("-", "+")):

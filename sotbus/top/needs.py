@@ -103,4 +103,9 @@ def pasteable_text(message: Message, inbox: str) -> str:
     box = caller.called_as if node == inbox.partition("@")[2] else node
     if sender != NOTICE_SENDER:
         return message.text
-    return IN_NOTICES.sub(lambda found: command_on(box, found[1]), message.text)
+    return point_commands(message.text, box)
+
+
+def point_commands(notice: str, box: str) -> str:
+    """Make the commands in a notice's text run on a box, or here if ``box`` is empty."""
+    return IN_NOTICES.sub(lambda found: command_on(box, found[1]), notice)

@@ -112,6 +112,11 @@ def test_a_hub_passes_on_mail_for_its_former_inbox(network):
     laptop.run("sotbus human reply 1 agreed")
     assert "agreed" in desk.finish()
 
+    gpu.run("sotbus human send asker@desk 'which port?'")
+    question = json.loads(desk.run("sotbus poll --json").splitlines()[-1])
+    desk.run(f"sotbus reply {question['sotbus']['id']} 8080")
+    expect_mail(laptop, "> 8080")
+
     laptop.run("sotbus node stop")
     assert desk.run("sotbus send human overnight").startswith("held")
     desk.run("touch ~/go")

@@ -195,7 +195,8 @@ class AgentService:
         """Return the author of the answer that another box has passed on in this message, or ``""``."""
         if got.sender != NOTICE_SENDER:
             return ""
-        return find_author(await in_thread(partial(self._receipts.index.line_of, got), bound_s, self._searching) or b"")
+        line = await in_thread(partial(self._receipts.index.line_of, got), bound_s, self._searching)
+        return find_author(line or b"")
 
     async def resolve(self, request: ops.ResolveRequest, caller: Caller, bound_s: float) -> results.Resolved:
         """Resolve an address and report each step, without sending anything."""

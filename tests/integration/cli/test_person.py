@@ -268,3 +268,14 @@ def test_the_person_works_while_the_inbox_is_asleep(lab):
     until(lambda: len(laptop.texts()) == 2, 90)
     result, silence = laptop.texts()
     assert ("succeeded" in result, "No reply" in silence) == (True, True)
+
+
+@pytest.mark.slow
+def test_a_command_in_another_boxs_notice_runs_on_that_box(lab):
+    with Terminal(lab["gpu"]) as terminal, Terminal(lab["laptop"]) as laptop:
+        terminal.type("sotbus run --expect 1s -- sleep 100")
+        try:
+            assert "sotbus on ann.gpu jobs cancel 1" in laptop.type("sotbus poll --wait 30")
+            assert "sotbus jobs cancel 1" in terminal.type("sotbus poll")
+        finally:
+            terminal.type("sotbus jobs cancel 1")
