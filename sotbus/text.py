@@ -5,8 +5,20 @@ Otherwise an error could exceed the frame size limit, or overwrite a terminal wi
 
 from __future__ import annotations
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
 MAX_QUOTED = 64
 """Maximum length of a value quoted in an error, including escapes. It fits the longest handle."""
+
+MAX_TYPED = 256
+"""Maximum length of the part of a mistyped name that is compared, which bounds the time."""
+
+SUGGESTED = 3
+
+SIMILARITY = 0.8
+"""The least similarity of a suggested name. The handles of one box all end alike, so a lower one suggests any."""
 
 SEPARATOR = " · "
 """The separator between a sender's label and its address."""
@@ -170,3 +182,29 @@ def _as_json(value: object) -> str:
         return json.dumps(value, ensure_ascii=False)
     except (TypeError, ValueError, RecursionError):
         return f"a value of type {type(value).__name__}"
+
+
+def similar_names(typed: str, known: Iterable[str], similarity: float = SIMILARITY) -> list[str]:
+    """Return the few known names that a mistyped one may mean, the likeliest first. Case is ignored.
+
+    :param similarity: the least :meth:`difflib.SequenceMatcher.ratio` of a result.
+    """
+    from difflib import get_close_matches
+
+    by_key = {name.lower(): name for name in sorted(known) if name != typed}
+    key = typed[:MAX_TYPED].lower()
+    swapped = [other for other in by_key if sorted(other) == sorted(key)]  # in a short name, that is no close match
+    return [by_key[other] for other in swapped[:SUGGESTED] or get_close_matches(key, by_key, SUGGESTED, similarity)]
+
+
+def did_you_mean(names: Sequence[str], otherwise: str) -> str:
+    """Return a hint that suggests these names, if there are any, before the advice ``otherwise``."""
+    if not names:
+        return otherwise
+    question = f"did you mean {' or '.join(map(bounded, names[:SUGGESTED]))}?"
+    return f"{question} If not, {otherwise}" if otherwise else question
+
+
+def suggest(typed: str, known: Iterable[str], otherwise: str = "") -> str:
+    """Return the hint for an unknown name. ``known`` must have only names that the reader may list."""
+    return did_you_mean(similar_names(typed, known), otherwise)

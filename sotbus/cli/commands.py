@@ -201,9 +201,9 @@ def _declare_branch(parser: Parser, name: str, *, script: bool) -> None:
 
 
 def _unknown(name: str, program: str, names: list[str]) -> UsageError:
-    from difflib import get_close_matches
+    from sotbus.text import similar_names
 
-    close = get_close_matches(name, names, n=1, cutoff=0.7)  # a typing error, and not another word
+    close = similar_names(name, names, similarity=0.7)  # a typing error, and not another word
     if name in COMMANDS:
         hint = f"run 'sotbus {name}' instead"
     elif known := _hint(name, []):

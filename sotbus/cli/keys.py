@@ -25,6 +25,7 @@ from sotbus.link.planning import GRANTS
 from sotbus.machine.mounts import find_mount
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
+from sotbus.text import suggest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -328,7 +329,8 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
             raise UsageError("sotbus keys trust: --remove accepts only a name")
         old = peers_edit.remove(here.peers_file, given.name)
         if old is None:
-            raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
+            hint = suggest(given.name, (peer.name for peer in peers.read(here.peers_file)))
+            raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed", hint=hint)
         _revoke_all_boxes(here, old)
         _save_roaming(here, replace(old, marked_roaming=False))
         output.answer(f"removed     {old.name}")

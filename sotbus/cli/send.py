@@ -26,7 +26,7 @@ from sotbus.errors import (
     RegistryUnreadable,
     SotbusError,
 )
-from sotbus.text import UndecodableTextError, decode_text, quoted
+from sotbus.text import UndecodableTextError, decode_text, did_you_mean, quoted, similar_names
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -346,17 +346,14 @@ def _check_recipients(client: Client, given: Namespace) -> None:
     for to in given.targets:
         is_listed = to.startswith("@") and to[1:] in client.entries()
         if not is_listed and (found := make_node_client(client).call(ResolveRequest(to)).resolution).error:
-            raise Refused(f"{found.detail}, so nothing was sent to any recipient", found.error, hint=hint)
+            advice = "; ".join(filter(None, (found.hint, hint)))
+            raise Refused(f"{found.detail}, so nothing was sent to any recipient", found.error, hint=advice)
 
 
 def _suggest_handles(client: Client, to: str) -> str:
     """Return the hint for an unknown handle, suggesting similar handles if there are any."""
-    from difflib import get_close_matches
-
-    close = get_close_matches(to, client.entries(), n=3)
-    if not close:
-        return "run 'sotbus list' to list handles"
-    return f"did you mean {' or '.join(f'@{name}' for name in close)}? Run 'sotbus list' to list handles"
+    similar = [f"@{name}" for name in similar_names(to, client.entries())]
+    return did_you_mean(similar, "run 'sotbus list' to list handles")
 
 
 def _broadcast(outbox: Outbox, results: Results, send: Callable[[str], str], *, as_json: bool) -> None:

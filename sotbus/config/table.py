@@ -8,7 +8,7 @@ from __future__ import annotations
 import tomli
 
 from sotbus.config.key import MAX_SHOWN, NAME_CHARACTERS
-from sotbus.text import UndecodableTextError, decode_text, lookalike_note, syntax_error
+from sotbus.text import UndecodableTextError, decode_text, lookalike_note, similar_names, syntax_error
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -185,9 +185,7 @@ def _truncate(text: str) -> str:
 
 def similar_name(word: str, known: Iterable[str]) -> str:
     """Return the known word that was probably meant by a misspelt one, or ``""`` if none is similar."""
-    from difflib import get_close_matches
-
-    return "".join(get_close_matches(word[:MAX_SHOWN], sorted(known), n=1))
+    return "".join(similar_names(word, known, similarity=0.6)[:1])
 
 
 def nearest(word: str, known: Iterable[str]) -> str:

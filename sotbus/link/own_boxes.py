@@ -19,8 +19,8 @@ from sotbus.link.remote_command import Route
 from sotbus.machine import installation, ssh_command
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
-from sotbus.resolve.nodes import KnownNode, select
-from sotbus.text import quoted
+from sotbus.resolve.nodes import KnownNode, select, similar_nodes
+from sotbus.text import did_you_mean, quoted
 from sotbus.wire.boxes import NeedsRequest
 
 if TYPE_CHECKING:
@@ -94,7 +94,9 @@ class OwnBoxes:
         if linked and not found:
             raise self._not_own(linked[0])
         problem = "matches several" if found else "is not one"
-        raise BadRequest(f"{quoted(name)} {problem} of your linked boxes; nothing was run", hint=self._choices(found))
+        similar = [] if found else similar_nodes(name, list(map(self._split, self.names())))
+        hint = did_you_mean(similar, self._choices(found))
+        raise BadRequest(f"{quoted(name)} {problem} of your linked boxes; nothing was run", hint=hint)
 
     def _matching(self, name: str, nodes: list[str]) -> list[str]:
         """Return the nodes with this name or host, or else with this recorded destination."""

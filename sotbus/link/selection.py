@@ -8,8 +8,8 @@ from sotbus.comm.settings import HUB
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
 from sotbus.link import endpoints
-from sotbus.resolve.nodes import may_select
-from sotbus.text import quoted
+from sotbus.resolve.nodes import KnownNode, may_select, similar_nodes
+from sotbus.text import did_you_mean, quoted
 
 
 def select(peers: Sequence[Peer], node: str, ssh: Mapping[str, Sequence[str]], new_names: Mapping[str, str]) -> Peer:
@@ -23,6 +23,9 @@ def select(peers: Sequence[Peer], node: str, ssh: Mapping[str, Sequence[str]], n
     for peer in peers:
         if peer.role == HUB and not found:
             hint += f"; to remove another spoke or a colleague, run this on the hub {peer.name}"
+    if not found:
+        known = [KnownNode(peer.user, peer.host, peer.nickname or "") for peer in peers]
+        hint = did_you_mean(similar_nodes(node, known), hint)
     raise BadRequest(f"{quoted(node)} {problem}", hint=hint)
 
 

@@ -5,6 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from sotbus.text import similar_names
+
+NODE_SIMILARITY = 0.75
+"""The least similarity of a suggested node. It allows one wrong letter in a host of four."""
+
 
 class KnownNode(NamedTuple):
     """This node or a peer. The user and the host are separate, because either may contain dots."""
@@ -31,6 +36,12 @@ def select(selector: str, nodes: Sequence[KnownNode]) -> list[str]:
         if lower == node.nickname.lower() or (lower == node.name.lower() and selector.startswith(node.user))
     ]
     return exact or [node.name for node in nodes if lower == node.host.lower()]
+
+
+def similar_nodes(selector: str, nodes: Sequence[KnownNode]) -> list[str]:
+    """Return the names, nicknames and hosts that a mistyped selector may mean. Each selects exactly one node."""
+    spellings = {text for node in nodes for text in (node.name, node.nickname, node.host) if text}
+    return similar_names(selector, (text for text in spellings if len(select(text, nodes)) == 1), NODE_SIMILARITY)
 
 
 def may_select(selector: str, node: str) -> bool:

@@ -27,6 +27,7 @@ from sotbus.comm.session.record import OwnRecordEditor, Record, RecordReader, lo
 from sotbus.errors import FolderError, GateRefused, NotHere, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there, read_whole
 from sotbus.machine.processes import ancestry, is_alive
+from sotbus.text import suggest
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
@@ -253,7 +254,8 @@ def named_inbox(client: Client, named: str) -> Mailbox:
     if ancestry(os.getpid(), client.box.proc).job:  # other callers need not be identified
         client.session.check_not_barred(inbox.key, client.registry.find(inbox.key))
     if not inbox.exists() and inbox.key not in client.registry.agents():
-        raise NotHere(f"no such handle: {inbox.key}", hint="run 'sotbus list' to list handles")
+        hint = suggest(inbox.key, client.registry.agents(), "run 'sotbus list' to list handles")
+        raise NotHere(f"no such handle: {inbox.key}", hint=hint)
     return inbox
 
 

@@ -15,7 +15,7 @@ from sotbus.comm.session.record import Record, Records, paths_in, read
 from sotbus.comm.session.status import DIED, RESUME_BY_HAND
 from sotbus.errors import NotHere, SlotTaken, SotbusError
 from sotbus.machine import harnesses
-from sotbus.text import quoted
+from sotbus.text import quoted, suggest
 from sotbus.times import local_minute
 from sotbus.wire.message import shown
 
@@ -87,9 +87,11 @@ class Resumable:
             if len({other.instance.partition("~")[0] for other in by_id}) > 1:
                 raise SotbusError(f"several IDs begin with {name}; nothing was started", hint="give the whole ID")
         else:
+            known = {other for record in self._all for other in (record.label, record.handle) if other}
+            hint = "run this on the box where it ran; 'sotbus recipients --status parked' lists the conversations"
             raise NotHere(
                 f"no agent called {quoted(name)} has run on this box; nothing was started",
-                hint="run this on the box where it ran; 'sotbus recipients --status parked' lists the conversations",
+                hint=suggest(name, known, hint),
             )
         lost = next(filter(self._was_lost, earlier), None)
         if where := self._find_running(record):

@@ -24,6 +24,7 @@ from sotbus.comm.session.register import register_session
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
 from sotbus.label import SPAWN
+from sotbus.text import suggest
 from sotbus.wire import message
 from sotbus.wire.message import stamp
 from sotbus.wire.operations import SendRequest
@@ -252,7 +253,11 @@ class Spawned:
         self._client = client
         found = _read_record(client, handle)
         if found.get("host") != client.box.declared_host:
-            raise NotHere(f"@{handle} was not started by 'sotbus spawn' on this box; nothing was stopped")
+            spawned = (name for name in client.entries() if _read_record(client, name))
+            raise NotHere(
+                f"@{handle} was not started by 'sotbus spawn' on this box; nothing was stopped",
+                hint=suggest(handle, spawned),
+            )
         self.pid = int(found["pid"])
         self.start = str(found["start"] or "")
         self._slot = str(found["slot"])

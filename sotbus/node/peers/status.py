@@ -13,8 +13,8 @@ from sotbus.errors import SotbusError
 from sotbus.node.peers.advice import advise, needs_person
 from sotbus.plugin.protocols import Destination
 from sotbus.resolve.errors import UnknownNode
-from sotbus.resolve.nodes import KnownNode, select
-from sotbus.text import bounded
+from sotbus.resolve.nodes import KnownNode, select, similar_nodes
+from sotbus.text import bounded, did_you_mean
 from sotbus.times import LAST_S
 from sotbus.wire.results import Hello, LinkStatus, PeerStatus
 
@@ -97,7 +97,8 @@ async def contact_peers(links: Links, selector: str) -> list[PeerStatus]:
     known = [KnownNode(peer.user, peer.host, peer.nickname or "") for peer in peers.values()]
     names = sorted(select(selector, known) if selector else peers)
     if selector and not names:
-        raise UnknownNode(f"unknown peer {bounded(selector)}", hint="run 'sotbus peers' to list peers")
+        hint = did_you_mean(similar_nodes(selector, known), "run 'sotbus peers' to list peers")
+        raise UnknownNode(f"unknown peer {bounded(selector)}", hint=hint)
     found: dict[str, PeerStatus] = {}
 
     async def contact(name: str) -> None:

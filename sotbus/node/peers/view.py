@@ -18,9 +18,9 @@ from sotbus.node.peers.spokes import OtherSpokes
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
 from sotbus.resolve.local import LIST_HINT, REMOTE, ResolvedTarget, ResolveResult, rank
-from sotbus.resolve.nodes import KnownNode, select
+from sotbus.resolve.nodes import KnownNode, select, similar_nodes
 from sotbus.resolve.view import choose, claim_address, looked_up
-from sotbus.text import bounded
+from sotbus.text import bounded, did_you_mean
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -140,7 +140,15 @@ class View:
             hint += "; run 'sotbus peers' to list the others"
         elif links.peers:
             hint += f"; {HANDLE_HINT}"
-        return UnknownNode(f"unknown node {selector}", hint=hint)
+        return UnknownNode(f"unknown node {selector}", hint=did_you_mean(self.similar(selector), hint))
+
+    def similar(self, selector: str) -> list[str]:
+        """Return the selectors that an unknown one may mean. They are for this user, never for a peer."""
+        known = [self._own, *(_as_known(peer, nicknames=True) for peer in self._links.federated.values())]
+        for name in self.spokes.known_names():
+            user, _, host = name.rpartition(".")
+            known.append(KnownNode(user, host))
+        return [] if select(selector, known) else similar_nodes(selector, known)
 
     def _behind_colleague(self, selector: str) -> UnknownNode | None:
         """Build the error for an unknown node of a colleague with whom this hub has not linked all boxes."""

@@ -26,7 +26,7 @@ from sotbus.machine.processes import ProcessId
 from sotbus.node.store.database import StoreError
 from sotbus.resolve.directory import ServiceStatus
 from sotbus.resolve.errors import NotFound
-from sotbus.text import quoted
+from sotbus.text import quoted, suggest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -271,7 +271,8 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         with self._mutex:
             there = self.registered(name)
             if there is None:
-                raise NotFound(f"no service {quoted(name)} is registered", hint="run 'sotbus service' to list services")
+                hint = suggest(name, self, "run 'sotbus service' to list services")
+                raise NotFound(f"no service {quoted(name)} is registered", hint=hint)
             if there.process not in family and self._processes.runs(there.process):
                 raise Conflict(
                     f"the service {there.name} is still running (pid {there.process.pid})",

@@ -138,7 +138,8 @@ def test_an_argument_with_invalid_unicode_is_refused(two: World) -> None:
 def test_an_unknown_handle_gets_suggestions(two: World) -> None:
     done = two.sotbus("a", "send", "@b-mv", "x")
     assert done.stderr == (
-        "FAILED -> @b-mv: no box knows that handle: b-mv\nhint: did you mean @b-vm? Run 'sotbus list' to list handles\n"
+        "FAILED -> @b-mv: no box knows that handle: b-mv\n"
+        "hint: did you mean @b-vm? If not, run 'sotbus list' to list handles\n"
     )
     done = two.sotbus("a", "send", "@nosuch", "x")
     assert done.stderr.splitlines()[1:] == ["hint: run 'sotbus list' to list handles"]
