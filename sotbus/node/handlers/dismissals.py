@@ -16,7 +16,7 @@ from sotbus.errors import BadRequest, Busy
 from sotbus.node.sessions.names import name_or_id
 from sotbus.node.values import in_thread
 from sotbus.resolve.errors import Ambiguous, NotFound
-from sotbus.text import quoted
+from sotbus.text import quoted, suggest
 from sotbus.wire.boxes import command_on, is_plain_word
 from sotbus.wire.results import Dismissal
 
@@ -79,6 +79,8 @@ class DismissalService:
         ]
         if not sessions:
             hint = "run 'sotbus top --once', which shows the command for each entry of each box"
+            ended = (session for session in self._instances if not self._instances.is_live(session))
+            hint = suggest(name, (name_or_id(session, self._instances) for session in ended), hint)
             raise NotFound(f"no ended agent or reported service on this box is called {quoted(name)}", hint=hint)
         if any(map(self._instances.is_live, sessions)):
             hint = "close it first, or run 'sotbus top --once' to see what it needs"

@@ -282,7 +282,7 @@ class JobService:
         when it is closed.
 
         The notice will carry the caller's text, so the caller's rate limit and the recipient's mutes apply now.
-        A mute on another node does not stop the notice, and a target behind a hub is not checked.
+        A mute on another node does not stop the notice, and a name behind a hub is not checked.
 
         *Errors*: those of a send to ``to``, except that its node may be unreachable for now.
         """
@@ -291,6 +291,7 @@ class JobService:
         target = found.destination()
         is_inbox = str(target.address) == self._router.full_inbox_address()  # its former node passes mail on, unlisted
         if target.kind == REMOTE and found.claim is None and not is_inbox:
+            await self._router.nodes.check_spelling(target, deadline)
             outcome = (await self._router.nodes.inspect(target, deadline)).outcome
             if isinstance(outcome, SotbusError) and not isinstance(outcome, Unavailable):
                 raise outcome

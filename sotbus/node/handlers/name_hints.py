@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from difflib import get_close_matches
 from typing import TYPE_CHECKING
 
 import trio
@@ -13,14 +12,14 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.status import CLOSED
 from sotbus.config.peers import LIST
 from sotbus.errors import NotHere, Refused, SotbusError
-from sotbus.label import MAX_LABEL, is_reserved
+from sotbus.label import is_reserved
 from sotbus.node.sessions.directory import own_entry, session_label, try_resolve
 from sotbus.node.sessions.names import is_among
 from sotbus.node.sessions.shortest import is_typable
 from sotbus.node.values import GRACE_S, in_thread
-from sotbus.resolve.errors import Gone, NotFound
+from sotbus.resolve.errors import Gone, NotFound, UnknownNode
 from sotbus.resolve.local import LIST_HINT
-from sotbus.text import ago, bounded
+from sotbus.text import ago, did_you_mean, similar_names
 from sotbus.wire.boxes import command_on
 from sotbus.wire.history import NO_END, Bearer, Bearers, NameHint, PeerNameHint
 from sotbus.wire.message import shown
@@ -46,11 +45,6 @@ MAX_BEARERS = 5000
 
 MAX_HINT = 500
 """Maximum length of another node's advice, in characters."""
-
-SUGGESTED = 3
-
-SIMILARITY = 0.8
-"""The least similarity of a suggested name. The handles of one box all end alike, so a lower one suggests any."""
 
 
 class NameHints:
@@ -93,7 +87,9 @@ class NameHints:
             error.hint = "; ".join(filter(None, (f"its name was {name}", error.hint)))
 
     async def add_to(self, error: SotbusError, to: str, deadline: float, *, is_for_peer: bool = False) -> None:
-        """Give the error for an unknown name a better hint, if there is one. This never raises."""
+        """Give the error for an unknown name or node a better hint, if there is one. This never raises."""
+        if not is_for_peer:
+            self._suggest_node(error, to)
         if not isinstance(error, NotFound) and error.code != NotHere.code:
             return  # another node's refusal of an address has its own
         with suppress(SotbusError), trio.move_on_at(min(deadline - GRACE_S, trio.current_time() + LOOK_S)):
@@ -112,6 +108,23 @@ class NameHints:
             own = await self._advise(name, deadline, is_for_peer=is_for_peer) if here in nodes else NameHint()
             others = [] if own.former else await self._ask_peers(name, nodes)
             error.hint = _choose([own, *others]) or error.hint
+
+    async def add_local(self, error: SotbusError, named: str, deadline: float) -> None:
+        """Do as :meth:`add_to` for a request that looks for a name on this node, and keep the error's own hint."""
+        self._suggest_node(error, named)
+        if isinstance(error, NotFound):
+            with suppress(SotbusError), trio.move_on_at(min(deadline, trio.current_time() + LOOK_S)):
+                own = await self._advise(named.removeprefix("@"), deadline, is_for_peer=False)
+                error.hint = did_you_mean(own.similar, error.hint)
+
+    def _suggest_node(self, error: SotbusError, to: str) -> None:
+        """Suggest an address with a similar node, also if it is a hub that does not know the node."""
+        if error.code != UnknownNode.code:
+            return
+        with suppress(SotbusError):
+            target = parse_target(to)
+            if isinstance(target, Address) and (nodes := self._router.nodes.similar(target.node)):
+                error.hint = did_you_mean([f"{target.recipient}@{node}" for node in nodes], LIST_HINT)
 
     async def _ask_peers(self, name: str, nodes: list[str]) -> list[NameHint]:
         links, hints = self._router.links, []
@@ -195,10 +208,7 @@ class NameHints:
         names |= {service.name for service in self._recipients.list_services(agents)}
         if self._recipients.person.name:
             names.add(self._recipients.person.name)
-        by_key = {other.lower(): other for other in names if other != name and is_typable(other)}
-        typed = name[:MAX_LABEL].lower()
-        swapped = [key for key in by_key if sorted(key) == sorted(typed)]  # in a short name, that is no close match
-        return [by_key[key] for key in swapped or get_close_matches(typed, by_key, SUGGESTED, SIMILARITY)]
+        return similar_names(name, filter(is_typable, names))
 
 
 def _at(name: str, box: str) -> str:
@@ -210,5 +220,5 @@ def _choose(hints: list[NameHint]) -> str:
     for hint in hints:
         if hint.former:
             return shown(hint.former[:MAX_HINT])
-    similar = [bounded(name) for hint in hints for name in hint.similar][:SUGGESTED]
-    return f"did you mean {' or '.join(similar)}? If not, {LIST_HINT}" if similar else ""
+    similar = [name for hint in hints for name in hint.similar]
+    return did_you_mean(similar, LIST_HINT) if similar else ""

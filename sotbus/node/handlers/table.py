@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -23,6 +23,7 @@ from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.feed import FeedService
 from sotbus.node.handlers.jobs import JobService
+from sotbus.node.handlers.name_hints import NameHints
 from sotbus.node.handlers.overview import ALERT_TEXTS
 from sotbus.node.handlers.peers import PeerService
 from sotbus.node.handlers.sessions import SessionService
@@ -57,7 +58,7 @@ from sotbus.wire.message import OTHER_USER
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
 
     from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.dismissals import DismissalService
@@ -65,7 +66,6 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.held import HeldService
     from sotbus.node.handlers.inbox import InboxService
     from sotbus.node.handlers.moved import MovedService
-    from sotbus.node.handlers.name_hints import NameHints
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.handlers.service_names import ServiceNames
     from sotbus.node.log.log import EventLog
@@ -338,6 +338,24 @@ def _own(
     return Operation(request.op, callers, request.read, method, bound_s)
 
 
+def _advising(
+    advise: Callable[[NameHints, SotbusError, str, float], Awaitable[None]],
+    field: str,
+    operation: Operation[NodeService, R],
+) -> Operation[NodeService, R]:
+    """Make an operation's errors suggest names that resemble the one in a field of its request."""
+
+    async def handle(service: NodeService, request: R, caller: Caller, bound_s: float) -> Any:
+        deadline = trio.current_time() + bound_s
+        try:
+            return await operation.handler(service, request, caller, bound_s)
+        except SotbusError as error:
+            await advise(service.handlers.hints, error, getattr(request, field), deadline)
+            raise
+
+    return replace(operation, handler=handle)
+
+
 def _of_agents(
     request: type[R], callers: frozenset[str], method: Handler[AgentService, R]
 ) -> Operation[NodeService, R]:
@@ -400,7 +418,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_sessions(ops.TurnRequest, SessionService.turn),
         _of_sessions(ops.ToolRequest, SessionService.tool),
         _of_sessions(ops.PruneRequest, SessionService.prune),
-        _of_sessions(ops.PauseRequest, SessionService.pause),
+        _advising(NameHints.add_local, "address", _of_sessions(ops.PauseRequest, SessionService.pause)),
         _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
         _of_agents(ops.HistoryRequest, AGENTS, AgentService.history),
         _of_agents(history.WholeIdRequest, AGENTS, AgentService.whole_id),
@@ -408,7 +426,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_feed(history.StoredMailRequest, FeedService.stored),
         _of_feed(history.SessionNameRequest, FeedService.name),
         _own(history.BearersRequest, AGENTS, lambda service, *arguments: service.handlers.hints.bearers(*arguments)),
-        _of_agents(ops.MuteRequest, AGENTS, AgentService.mute),
+        _advising(NameHints.add_local, "address", _of_agents(ops.MuteRequest, AGENTS, AgentService.mute)),
         _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
         _own(SendManyRequest, AGENTS, lambda service, *arguments: service.handlers.fan_out.begin(*arguments)),
         _own(CopiesRequest, AGENTS, lambda service, *arguments: service.handlers.fan_out.report(*arguments), math.inf),
@@ -421,9 +439,9 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
         _own(ops.HeldRequest, AGENTS, lambda service, *arguments: service.handlers.held.list_mail(*arguments)),
         _own(ops.CancelHeldRequest, AGENTS, lambda service, *arguments: service.handlers.held.cancel(*arguments)),
-        _of_jobs(ops.SuperviseRequest, JobService.supervise),
+        _advising(NameHints.add_to, "to", _of_jobs(ops.SuperviseRequest, JobService.supervise)),
         _of_jobs(ops.CheckJobRequest, JobService.check),
-        _of_jobs(ops.TrackRequest, JobService.track),
+        _advising(NameHints.add_to, "to", _of_jobs(ops.TrackRequest, JobService.track)),
         _of_jobs(ops.JobsRequest, JobService.list_jobs),
         _of_jobs(ops.JobRequest, JobService.find),
         _of_jobs(ops.ForgetJobRequest, JobService.forget),

@@ -150,6 +150,19 @@ class View:
             known.append(KnownNode(user, host))
         return [] if select(selector, known) else similar_nodes(selector, known)
 
+    async def check_spelling(self, to: ResolvedTarget, deadline: float) -> None:
+        """Check the host of an address that the hub will resolve only later, when nobody is there to see an error.
+
+        *Errors*: UnknownNode if the hub lists no such spoke, but a similar node is known. A full name always passes.
+        """
+        assert isinstance(to.address, Address)
+        selector = to.address.node
+        if "." in selector or not self.spokes.hub or not self.similar(selector):
+            return
+        await self.spokes.refresh(min(deadline, trio.current_time() + REFRESH_S))
+        if self.similar(selector):
+            raise self.unknown(selector)
+
     def _behind_colleague(self, selector: str) -> UnknownNode | None:
         """Build the error for an unknown node of a colleague with whom this hub has not linked all boxes."""
         links = self._links
