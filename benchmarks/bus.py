@@ -22,13 +22,13 @@ from benchmarks.place import client
 from benchmarks.recipient import recipient
 from sotbus.bus.bus import open_bus_over
 from sotbus.bus.mail import follow
-from sotbus.bus.mailer import Mailer
 from sotbus.comm.session import join
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.outbox import Outbox
 from sotbus.runtime.threads import DISK_S, Worker
-from sotbus.wire.sending import SendRequest
+from sotbus.wire.operations import SendRequest
 
 SENDS = sized(2000, 3)
 LINES = sized(200, 3)
@@ -79,7 +79,7 @@ async def _kept_beside_one_each(program: Callable[[], Client], pid: int, to: str
     """Measure both alternately, and compare their medians."""
     worker = Worker(trio.CapacityLimiter(1), DISK_S, DISK_S)
     async with open_bus_over(program, join="program") as bus:
-        send = partial(Mailer(program(), bus.handle).send, SendRequest(f"@{to}", TEXT))
+        send = partial(make_node_client(program(), bus.handle).call, SendRequest(f"@{to}", TEXT))
         kept = partial(bus.send, f"@{to}", TEXT)
         one_each = partial(worker.run, send)
         for senders in SENDERS:

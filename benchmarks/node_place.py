@@ -121,11 +121,8 @@ class NodePlace:
         with path.open("a") as file:
             file.write("\n".join(lines) + "\n")
 
-    def client(self, name: str, comm: Path | None = None) -> Client:
-        """A client in this process, for a session pinned to the project ``name``.
-
-        :param comm: its comm folder; by default this node's.
-        """
+    def client(self, name: str) -> Client:
+        """A client in this process, for a session pinned to the project ``name``."""
         from sotbus.comm.session.client import Client
         from sotbus.comm.session.session import find_project
         from sotbus.config.loader import find, load
@@ -134,11 +131,7 @@ class NodePlace:
 
         project = self.base / name
         project.mkdir(exist_ok=True)
-        comm = comm or self.comm
-        pin = str(comm / "self" / f"pin-{name}.txt")
-        environ = self.environ | {"SOT_COMM_HOME": str(comm), "SOT_COMM_SELF_FILE": pin}
-        if comm != self.comm:  # the node of another folder is used only if its socket is named
-            environ["SOT_SOCKET"] = self.socket
+        environ = self.environ | {"SOT_COMM_SELF_FILE": str(self.comm / "self" / f"pin-{name}.txt")}
         box = Box.here(environ)
         made = assemble(box, environ, load(find(environ, box.declared_host, None)), lambda _: None, Client)
         made._project = find_project(str(project))

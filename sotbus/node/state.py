@@ -29,6 +29,7 @@ from sotbus.node.jobs.table import JobTable
 from sotbus.node.messages.index import MessageIndex, Writes
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
+from sotbus.node.messages.shared_mutes import SharedMutes
 from sotbus.node.notices import Notices
 from sotbus.node.notify.table import AlertTable
 from sotbus.node.pruning.ended_programs import EndedPrograms
@@ -104,6 +105,7 @@ class State:
     store: Store
     sessions: Sessions
     mutes: MuteLists
+    shared_mutes: SharedMutes
     wakes: WakeHistory
     attempts: Attempts
     targets: Mapping[str, WriteTarget]
@@ -183,6 +185,8 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         node_presence.announce(client)
     except OSError as error:  # a node can still deliver on a full or read-only comm folder
         log.warning("sessions not recovered", error=str(error))
+    shared_mutes = SharedMutes(client, mutes)
+    shared_mutes.publish()
     person = _open_inbox(setup, sessions, client, log)
     stalls = StallTable(store, notices, person.address)
     summary = open_work_path(client.folder, client.box.declared_host)
@@ -191,6 +195,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         store=store,
         sessions=sessions,
         mutes=mutes,
+        shared_mutes=shared_mutes,
         wakes=wakes,
         attempts=attempts,
         targets=targets,

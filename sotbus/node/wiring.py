@@ -287,6 +287,7 @@ def _build_pipeline(
         deliveries=deliveries,
         deadlines=Deadlines(router, writers[HANDLE].target.folder),
         held=held,
+        shared_mutes=state.shared_mutes,
         find_heir=state.sessions.successors.heir,
         is_awaited=waiters.is_awaited,
     )

@@ -376,13 +376,19 @@ class AgentService:
             raise BadRequest("mute: 'action' must be add, remove or list, and 'for_s' must not be negative")
         remove = partial(mutes.remove, recipient)
         if request.action == "remove" and await in_thread(partial(remove, request.address), bound_s, self._threads):
+            await self._publish_mutes(bound_s)
             return results.Mutes(address=request.address)  # matched as listed, so the sender need not exist
         sender = await self._router.identity(request.address, deadline)
         if request.action == "add":
             await in_thread(partial(mutes.add, recipient, sender, request.for_s), bound_s, self._threads)
         elif not await in_thread(partial(remove, sender), bound_s, self._threads):
             raise NotFound(f"{sender} is not muted", hint="run 'sotbus mutes' to list muted senders")
+        await self._publish_mutes(bound_s)
         return results.Mutes(address=sender)
+
+    async def _publish_mutes(self, bound_s: float) -> None:
+        if self._pipeline.shared_mutes:
+            await in_thread(self._pipeline.shared_mutes.publish, bound_s, self._threads)
 
     def _describe_mute(self, sender: str, until: float) -> results.Mute:
         return results.Mute(address=sender, until=until, **_given(name=self._recipients.names.of(sender)))

@@ -16,6 +16,7 @@ from weakref import WeakSet, WeakValueDictionary
 
 import trio
 
+from sotbus.comm.registry.entry import Entry
 from sotbus.errors import FilingFailed, PluginError, Refused, SotbusError
 from sotbus.node.filing.unread_limit import MailboxFull, Quota
 from sotbus.node.log.log import Rate
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sotbus.node.messages.crossings import Crossing
+    from sotbus.node.messages.shared_mutes import SharedMutes
     from sotbus.node.send.admission import Admission
     from sotbus.node.send.deadlines import Deadlines
     from sotbus.node.send.deliveries import Deliveries
@@ -200,6 +202,7 @@ class Pipeline:
     deliveries: Deliveries
     deadlines: Deadlines
     held: HeldMail | None = None
+    shared_mutes: SharedMutes | None = None
     find_heir: Callable[[str], tuple[str, str] | None] = lambda _: None
     is_awaited: Callable[[Outgoing], bool] = lambda _: False
     will_not_run: Callable[[Outgoing, Dispatch], Awaitable[bool]] | None = None
@@ -347,6 +350,9 @@ class Pipeline:
         """
         if destination.kind != REMOTE and "origin" in new.fields and not self.admission.mutes.is_empty:
             self.admission.check(new, destination, (await self.router.snapshot(new.deadline)).agents)
+        if destination.kind == HANDLE and "origin" in new.fields and self.shared_mutes:
+            agents = (await self.router.snapshot(new.deadline)).agents
+            await self.shared_mutes.check(new, Entry.find_or_empty(agents, destination.mailbox))
         sent = Dispatch.to(destination, message_id, new.sender.name_for(destination))
         if once is not None:
             await self.repeats.record(once, sent)

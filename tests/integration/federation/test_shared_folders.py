@@ -45,6 +45,20 @@ def test_guests_converse_with_the_hub_and_among_their_own_sessions(federation, l
     assert "second on two is idle" in first.run("send", "second@two", "text")[2]
 
 
+def test_a_mute_holds_whichever_node_of_the_folder_files(federation, lab):
+    federation.start()
+    hub, one, two = lab
+    senders, second = (hub.agent("boss"), one.agent("first")), two.agent("second")
+    for sender, name in zip(senders, ("boss", "first@ann.one"), strict=True):
+        second.ok("mute", name)
+        for to in ("second", "@second", "second@two"):
+            assert sender.send(to).get("error") == "op_denied", (name, to)
+        second.ok("unmute", name)
+        assert sender.send("@second", name)["outcome"] == "delivered"
+    assert [line["msg"] for line in second.mail()] == ["boss", "first@ann.one"]
+    assert list(hub.home.glob("state/mutes.*")) == []
+
+
 @pytest.mark.slow
 def test_a_guest_decides_who_reaches_its_sessions_and_whose_user_they_are(federation, lab):
     hub, one, two = lab
