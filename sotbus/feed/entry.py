@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from hashlib import blake2s
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.comm.mailbox.state_folder import moved_id
@@ -25,6 +24,8 @@ class FeedEntry(NamedTuple):
     """A stored message and its place.
 
     :param value: the parsed ``line``.
+    :param id: the ID that other commands take, or ``""`` for plain mail.
+    :param ts: the time stamp, or ``""`` if the line has no valid one.
     :param kind: the kind of its mailbox, or ``STORE``.
     :param mailbox: the mailbox's key, or in the store the recipient's address.
     :param offset: where the line begins in its mailbox. It tells equal lines of plain mail apart.
@@ -35,6 +36,8 @@ class FeedEntry(NamedTuple):
 
     line: bytes
     value: dict[str, Any]
+    id: str
+    ts: str
     kind: str
     mailbox: str
     offset: int = 0
@@ -48,19 +51,8 @@ class FeedEntry(NamedTuple):
         return read_fields(self.value)
 
     @property
-    def id(self) -> str:
-        """The ID that other commands take, or ``""`` for plain mail."""
-        return read_text(self.fields, "id") if "origin" in self.fields else ""
-
-    @property
     def thread(self) -> str:
         return read_text(self.fields, "thread") or self.id
-
-    @property
-    def ts(self) -> str:
-        """The time stamp, or ``""`` if the line has no valid one."""
-        ts = read_text(self.value, "ts")
-        return ts if message.is_stamp(ts) else ""
 
     @property
     def sort_key(self) -> str:
@@ -124,6 +116,16 @@ def read_text(fields: dict[str, Any], key: str) -> str:
     return text if isinstance(text, str) else ""
 
 
+def _read_id(value: dict[str, Any]) -> str:
+    fields = read_fields(value)
+    return read_text(fields, "id") if "origin" in fields else ""
+
+
+def _read_ts(value: dict[str, Any]) -> str:
+    ts = read_text(value, "ts")
+    return ts if message.is_stamp(ts) else ""
+
+
 def parse_filed(line: bytes, kind: str, stem: str, offset: int, *, is_new: bool = False) -> FeedEntry | None:
     """Parse a line of a mailbox, or return None if it is no message.
 
@@ -133,7 +135,7 @@ def parse_filed(line: bytes, kind: str, stem: str, offset: int, *, is_new: bool 
     if value is None:
         return None
     mailbox = read_text(value, "to") if kind == SUBAGENT else stem  # a subagent's file is named by a hash
-    return FeedEntry(line, value, kind, mailbox, offset, is_new)
+    return FeedEntry(line, value, _read_id(value), _read_ts(value), kind, mailbox, offset, is_new)
 
 
 def parse_stored(stored: StoredLine) -> FeedEntry | None:
@@ -143,8 +145,11 @@ def parse_stored(stored: StoredLine) -> FeedEntry | None:
     if value is None:
         return None
     link_id = stored.link_id or read_text(read_fields(value), "id")
-    return FeedEntry(line, value, STORE, stored.to, name=stored.name, link_id=link_id, state=stored.state)
+    entry = FeedEntry(line, value, _read_id(value), _read_ts(value), STORE, stored.to)
+    return entry._replace(name=stored.name, link_id=link_id, state=stored.state)
 
 
 def _digest(data: bytes) -> str:
+    from hashlib import blake2s  # slow to import, and a session's mail seldom needs it
+
     return blake2s(data, digest_size=8).hexdigest()

@@ -34,6 +34,7 @@ class NameMatcher:
     def __init__(self, naming: Naming, typed: str, bearers: Sequence[Bearer]) -> None:
         self._naming = naming
         self._typed = typed
+        self._may_be_pasted = any(mark in typed for mark in "@:/")
         self._name, self._selector = (part.lower() for part in split_name(typed))
         self._ids = {bearer.id for bearer in bearers}
         self._periods = [
@@ -43,10 +44,11 @@ class NameMatcher:
         ]
 
     def has_sent(self, entry: FeedEntry) -> bool:
-        if is_from(entry.value, self._typed):
+        if self._may_be_pasted and is_from(entry.value, self._typed):
             return True
-        is_pasted = SEPARATOR in self._typed  # then it means one sender, and not all scripts or subagents
-        return not is_pasted and self._matches(self._naming.sender(entry.value), entry.ts)
+        if SEPARATOR in self._typed:  # a printed sender means one script, and not all of them
+            return False
+        return self._matches(self._naming.sender(entry.value), entry.ts)
 
     def has_sent_or_received(self, entry: FeedEntry) -> bool:
         return self.has_sent(entry) or self._matches(self._naming.recipient(entry), entry.ts)

@@ -13,11 +13,11 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_ENTRY = "line, kind, mailbox, offset, name, link_id, state"
+_ENTRY = "line, mailbox, id, ts, kind, offset, name, link_id, state"
 
 _SCHEMA = f"CREATE TABLE entries (key UNIQUE, at, rank, is_copy, {_ENTRY}); CREATE INDEX o ON entries (at, rank); BEGIN"
 
-_ADD = "INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_ADD = "INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 
 _DROP_OLDEST = "DELETE FROM entries WHERE rowid = (SELECT rowid FROM entries ORDER BY at, rank LIMIT 1)"
 
@@ -48,11 +48,13 @@ class Sorter:
         """Add a message with its sort key. Of two with the same key, the one that is added later counts as older."""
         self._rank -= 1
         key, is_copy = _to_bytes(entry.key), entry.is_copy
-        place = (entry.kind, _to_bytes(entry.mailbox), entry.offset, entry.name, entry.link_id, entry.state)
+        rest = (entry.id, entry.ts, entry.kind, entry.offset, entry.name, entry.link_id, entry.state)
         with _translated_errors():
             known = self._database.execute("SELECT is_copy FROM entries WHERE key = ?", (key,)).fetchone()
             if known is None or (known[0] and not is_copy):
-                self._database.execute(_ADD, (key, at, self._rank, is_copy, entry.line, *place))
+                self._database.execute(
+                    _ADD, (key, at, self._rank, is_copy, entry.line, _to_bytes(entry.mailbox), *rest)
+                )
             if known is None:
                 self._count += 1
             if self._most is not None and self._count > self._most:
@@ -65,9 +67,9 @@ class Sorter:
         """Yield the messages, oldest first."""
         query = f"SELECT {_ENTRY} FROM entries ORDER BY at, rank"
         with _translated_errors():
-            for line, kind, mailbox, offset, name, link_id, state in self._database.execute(query):
+            for line, mailbox, message_id, ts, kind, offset, *stored in self._database.execute(query):
                 value = message.parse(line) or {}
-                yield FeedEntry(line, value, kind, _to_text(mailbox), offset, name=name, link_id=link_id, state=state)
+                yield FeedEntry(line, value, message_id, ts, kind, _to_text(mailbox), offset, False, *stored)
 
 
 def _to_bytes(text: str) -> bytes:
