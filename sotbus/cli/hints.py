@@ -93,7 +93,7 @@ HINTS = {
     "notify *": "run 'sotbus notify --add' to connect your phone, or 'sotbus send human TEXT' to write to yourself",
     "register *": "run 'sotbus join NAME' to take a name, or 'sotbus service register NAME' for a service",
     "leave *": "run 'sotbus leave' for this session, or 'sotbus leave --name NAME' for another",
-    "poll *": "run 'sotbus log NAME' to see another session's mail",
+    "poll *": "poll takes no name; at a terminal, run 'sotbus log NAME' to see another session's mail",
     "list|recipients *": "run 'sotbus recipients', with '--node BOX' or '--name TEXT' to filter",
     # Options that do not exist
     f"{MESSAGE} --file|-f|--attach|-a|--stdin": "to send a file's text, write '- < FILE' in place of the text",

@@ -35,7 +35,11 @@ def run_log(given: Namespace) -> int:
             output.out(_format(view, entry, given))
     if number == 0 and not given.json:
         output.out("No messages.")
-    if number != most:
+    if view.client.as_person and given.handle is None and not given.json:
+        from sotbus.cli.poll import note_inbox_elsewhere
+
+        note_inbox_elsewhere(view.client, "log")
+    elif number != most:
         _note_other_sessions(view.client, given, scope)
     return 0
 

@@ -33,18 +33,18 @@ def run_poll(given: Namespace) -> int:
     client.folder.ensure()
     status = show(client, boxes, given)
     if client.as_person and not given.json:
-        _note_inbox_elsewhere(client)
+        note_inbox_elsewhere(client, "poll")
     return status
 
 
-def _note_inbox_elsewhere(client: Client) -> None:
+def note_inbox_elsewhere(client: Client, subcommand: str) -> None:
     """Tell the person how to read the rest of their mail, if their inbox is on another box."""
     from sotbus.comm.session.person_mail import find_inbox
     from sotbus.wire.boxes import command_on
 
     inbox = find_inbox(client)
     if not inbox.is_here:
-        command = command_on(inbox.address.partition("@")[2], "poll")
+        command = command_on(inbox.address.partition("@")[2], subcommand)
         note = f"this box has only the answers to what you did here; for your whole inbox, run '{command}'"
         output.err(output.shown(f"note: {note}"))
 
