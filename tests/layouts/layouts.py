@@ -38,14 +38,13 @@ class Layout(NamedTuple):
         return box if self.homes[box] == "disk" or box in self.own_folder else "shared"
 
     def sees(self, sender, recipient):
-        """Whether the recipient's node is in the sender's view, where bare names are looked up."""
+        """Whether the recipient's node is in the sender's view, which bare IDs and registered services need."""
         pair = {sender, recipient}
         return self.hub in pair and not pair <= set(self.pool) and not pair & set(self.roaming)
 
-    def sees_handles(self, sender, recipient):
-        """Whether the sender's view has a node that uses the recipient's comm folder."""
-        view = [box for box in self.homes if box == sender or self.sees(sender, box)]
-        return self.folder(recipient) in map(self.folder, view)
+    def works_without(self, sender, off):
+        """Whether the sender can file mail while another box is off. A guest may need the hub for that."""
+        return off != self.hub or self.folder(sender) == sender
 
     def in_pool(self, sender, recipient):
         return {sender, recipient} <= set(self.pool)
@@ -110,6 +109,9 @@ class People(NamedTuple):
 
     def are_people(self, sender, recipient):
         return SERVICE_ACCOUNT not in (sender, recipient)
+
+    def is_to_hub(self, _sender, recipient):
+        return recipient in self.hubs
 
     def is_to_guest(self, _sender, recipient):
         return recipient not in self.hubs and self.homes[recipient] != "disk"

@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from typing import NamedTuple
 
 from layouts.layouts import Layout, People
@@ -232,6 +233,26 @@ def held(sender, recipient, target, text):
     answer(recipient.agent, sender.terminal, text)
     yield
     sender.terminal.read(f"re {text}")
+
+
+def names_while_off(sender, off, _target, text):
+    """The recipient's node is stopped. The handles on the sender's other boxes work, also after a restart."""
+    boxes = [sender] if off is sender.hub else [box for box in sender.lab if box is not off]
+
+    def send_to_each(text):
+        """Return the results. They are checked last, so that the node is always started again."""
+        return {box: sender.terminal.run("send", box.agent.handle, text, status=None) for box in boxes}
+
+    yield off.stop_node
+    before = send_to_each(f"before {text}")
+    yield sender.restart_node
+    yield partial(sender.wait_for_links, but=off)
+    after = send_to_each(f"after {text}")
+    yield off.start_node
+    for box in boxes:
+        for when, results in (("before", before), ("after", after)):
+            assert "delivered -> " in results[box], f"{when} the restart: {results[box]}"
+            box.agent.read(f"{when} {text}")
 
 
 def job(sender, recipient, target, text):
@@ -462,13 +483,13 @@ AGENT_AT_HUB = "{to.agent.handle}@{to.hub.name}"
 
 MAIL = (
     Mail("send-plain", plain, "@{to.agent.handle}"),
-    Mail("alike-name", alike, "NAME", applies=Layout.sees_handles),
+    Mail("alike-name", alike, "NAME"),
     Mail("alike-handle", alike, "@NAME"),
     Mail("alike-address", alike, "NAME@{to.name}"),
     Mail("send-address", letter, AGENT),
     Mail("ask-handle", ask, "@{to.agent.handle}"),
     Mail("ask-address", ask, AGENT),
-    Mail("ask-bare-name", ask, "{to.agent.handle}", Layout.sees_handles),
+    Mail("ask-bare-name", ask, "{to.agent.handle}"),
     Mail("ask-bare-id", ask, "{to.agent.id}", Layout.sees),
     Mail("ask-id", ask, "{to.agent.id}@{to.name}"),
     Mail("ask-bare-service", ask, "{to.service}", Layout.sees),
@@ -495,6 +516,7 @@ MAIL = (
     Mail("person", person, "human@{to.name}", Layout.has_inbox),
     Mail("stall", stall, "", applies=Layout.reports_to),
     Mail("held", held, AGENT, batch=by_recipient),
+    Mail("names-while-off", names_while_off, "", batch=by_recipient, applies=Layout.works_without),
 )
 
 BETWEEN_PEOPLE = (
@@ -524,6 +546,7 @@ BETWEEN_PEOPLE = (
     Mail("expect-at-hub", expect_answer, "{to.terminal.handle}@{to.hub.name}", applies=People.is_to_guest),
     Mail("wake-at-hub", wake, AGENT_AT_HUB, batch=one_for_each_recipient, applies=People.is_to_guest),
     Mail("held", held, AGENT, batch=by_recipient),
+    Mail("names-while-off", names_while_off, "", batch=by_recipient, applies=People.is_to_hub),
 )
 """Mail from each box of a user to each box of every other."""
 

@@ -60,6 +60,7 @@ class Matrix(ExitStack):
                 stack.callback(box.close)
             for box in self.boxes.values():
                 box.hub = self.boxes[self.layout.find_hub(box.name)]
+                box.lab = [other for other in self.boxes.values() if other.user == box.user]
                 box.open_sessions()
             for box in self.boxes.values():
                 box.wait_for_links()

@@ -53,6 +53,8 @@ class Box:
         self.host = shell.box.name
         self.node = f"{self.user}.{self.host}"
         self.hub = self
+        self.lab = [self]
+        """All boxes of its user."""
         self._driver = shell.box.popen(shell.user, "env", "-C", str(TESTS), sys.executable, "-m", "layouts.driver")
         self.terminal = Session(self, f"term-{name.replace('.', '-')}", "bash", {})
         self.script = Session(self, f"script-{name.replace('.', '-')}", "sh", {})  # it never joins
@@ -85,15 +87,20 @@ class Box:
     def stop_node(self):
         self.terminal.run("node", "stop")
 
-    def start_node(self):
+    def restart_node(self):
         self.terminal.run("node", "restart")
+
+    def start_node(self):
+        self.restart_node()
         self.wait_for_links()
 
-    def wait_for_links(self):
+    def wait_for_links(self, but=None):
+        """:param but: a box that is off."""
         deadline, pause_s = time.monotonic() + COMMAND_S, 0.1
         while True:
             peers = self.terminal.run("peers", "--json")
-            if {json.loads(line)["state"] for line in peers.splitlines()} == {"up"}:
+            rows = list(map(json.loads, peers.splitlines()))
+            if rows and all(row["state"] == "up" or (but and row["node"] == but.node) for row in rows):
                 return
             assert time.monotonic() < deadline, peers
             time.sleep(pause_s := min(2 * pause_s, 1))

@@ -161,7 +161,10 @@ class Roster:
         rows = list(map(_describe_claim, best))
         for row in rows:
             if row.kind == HANDLE and peer.same_user:
-                row["instance"] = Entry.find_or_empty(snapshot.agents, str(wanted)).instance
+                entry = Entry.find_or_empty(snapshot.agents, str(wanted))
+                row["instance"] = entry.instance
+                if not entry.is_on(self._router.host):
+                    row["host"] = entry.host
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
     def _expand(self, name: str) -> str:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from sotbus.address import Recipient
     from sotbus.node.peers.links import Links
     from sotbus.resolve.directory import Claim
+    from sotbus.wire.results import Listed
 
 ROAMING_S = 1.0
 """Seconds that a box outside the view has for an answer on which little depends.
@@ -93,14 +94,17 @@ class Lookup:
         skipped = {node for node in self._users if not self._links.is_up(node) and self._had(node) is False}
         found = {node: _down(node) for node in skipped}
         found |= await self._ask(self._users.keys() - skipped)
+        if not self._claims:
+            found = await _ask_guests(self._links, found, self._text, self._deadline)
         decision = await self._decide(name, found)
         if isinstance(decision.outcome, Unavailable) and skipped.issuperset(decision.outcome.nodes):
             found |= await self._ask(skipped)  # a request makes the transport dial at once
             return await self._decide(name, found)
         if isinstance(decision.outcome, NotFound) and self._own:
             again = await self._ask(self._own, named=True)  # a session may have been renamed a moment ago
-            if any(listing.rows for listing in again.values()):
-                return await self._decide(name, found | again)
+            labelled = {node: listing for node, listing in again.items() if any(row.label for row in listing.rows)}
+            if labelled:
+                return await self._decide(name, found | labelled)
         return decision
 
     async def _ask(self, nodes: Iterable[str], *, named: bool = False) -> dict[str, Listing]:
@@ -179,7 +183,7 @@ async def ask_own_boxes(links: Links, nodes: Iterable[str], name: str, deadline:
 
     A peer that cannot be asked is in the result only if it was last seen to have the name.
     """
-    listings: list[Listing] = []
+    found: dict[str, Listing] = {}
 
     async def ask(node: str, *, had: bool) -> None:
         now = trio.current_time()
@@ -187,14 +191,40 @@ async def ask_own_boxes(links: Links, nodes: Iterable[str], name: str, deadline:
         listing = await list_node(links, node, now + bound_s, name)
         _remember(links, name, listing)
         if listing.answer.status == OK or had:
-            listings.append(listing)
+            found[node] = listing
 
     async with trio.open_nursery() as nursery:
         for node in nodes:
             had = bool(links.known_names.had(node, name))
             if had or links.is_up(node):
                 nursery.start_soon(partial(ask, node, had=had))
-    return listings
+    return list((await _ask_guests(links, found, name, deadline)).values())
+
+
+async def _ask_guests(links: Links, found: dict[str, Listing], name: str, deadline: float) -> dict[str, Listing]:
+    """Look for a handle on the guests of a comm folder whose owner, which lists their handles, may be off.
+
+    Return ``found``, with the answer of the guest that runs the handle's session in place of the owner's.
+    """
+    own = {node for node, peer in links.federated.items() if peer.same_user}
+    failed = {node for node, listing in found.items() if listing.answer.status != OK}
+    is_any_off = bool(failed & own) or not all(map(links.is_up, own - found.keys()))
+    if not is_any_off or any(listing.rows for listing in found.values()):
+        return found
+    owners = [node for node in failed if links.known_names.had(node, name)]
+    if len(owners) > 1 or any(links.known_names.had(node, name, handles=False) for node in owners):
+        return found
+    named = await list_nodes(links, own & (found.keys() - failed), deadline, name, named=True)
+    homes = [node for node, listing in named.items() if any(map(_is_at_home, listing.rows))]
+    if len(homes) != 1:
+        return found
+    others = {node: listing for node, listing in found.items() if node not in owners}
+    return others | {homes[0]: named[homes[0]]}
+
+
+def _is_at_home(row: Listed) -> bool:
+    """Check whether a row is a live handle whose session runs on the box that has listed it."""
+    return row.kind == HANDLE and row.live and not row.host
 
 
 def _remember(links: Links, name: str, listing: Listing) -> None:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from support.agent_world import Claude, conversation
 from support.agents import Agent
-from support.federation import TALK
+from support.federation import NFS4, TALK
 from support.world import until
 
 
@@ -100,6 +100,19 @@ def test_a_name_that_a_box_has_given_up_is_free_while_it_is_off(lab):
     until_known(desk, gpu)
     switch_off(gpu, desk)
     assert_reaches(desk.agent("me"), "api", desk.agent("api"))
+
+
+@pytest.mark.slow
+def test_a_guests_handle_works_while_the_owner_of_its_folder_is_off(federation):
+    hub, owner, guest, other, far = (federation.site(f"ann.{host}") for host in ("hub", "a", "b", "c", "far"))
+    federation.star(hub, owner, guest, other, far)
+    federation.share_folder(owner, dict.fromkeys((guest, other), NFS4))
+    federation.start()
+    senders, worker = (hub.agent("boss"), far.agent("me")), guest.agent("worker")
+    assert_reaches(senders[0], "worker", worker)
+    switch_off(owner, hub)
+    for sender in senders:
+        assert_reaches(sender, "worker", worker)
 
 
 @pytest.mark.slow
