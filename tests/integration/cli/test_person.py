@@ -8,6 +8,7 @@ import sys
 import pytest
 from support.agents import NODE, OWN, U
 from support.federation import federation
+from support.reader import PageBox, PageTerminal
 from support.sshd import Sshd
 from support.subagents import Parent
 from support.terminal import BASH, Terminal
@@ -279,3 +280,13 @@ def test_a_command_in_another_boxs_notice_runs_on_that_box(lab):
             assert "sotbus jobs cancel 1" in terminal.type("sotbus poll")
         finally:
             terminal.type("sotbus jobs cancel 1")
+
+
+@pytest.mark.slow
+def test_a_terminal_is_the_person_while_the_node_is_down_but_not_before_setup():
+    with PageBox("vm") as box:
+        terminal = PageTerminal(box)
+        assert not is_person(terminal.run(WHOAMI, 1))
+        terminal.run("sotbus setup --yes && sotbus node stop")
+        assert is_person(terminal.run(WHOAMI))
+        assert "sotbus node restart" in terminal.run("sotbus send @api hello", 1)
