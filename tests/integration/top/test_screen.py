@@ -381,7 +381,7 @@ async def test_the_person_follows_the_feed_pauses_agents_and_gets_a_late_reply(f
     federation.start()
     enter(here, monkeypatch)
     api, web = here.agent("api"), here.agent("web")
-    web.ok("send", "@api", "plain\nmail")
+    web.ok("comm", "send", "@api", "plain\nmail")
     asked = api.send("human", "may I deploy?")
     async with top(inbox=True) as screen:
         await screen.shows("> human", "(you)", "web (unverified) -> api │ plain ↵ mail", "api -> human │ may I deploy?")
