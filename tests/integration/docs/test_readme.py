@@ -19,15 +19,14 @@ def test_an_agent_and_the_service_answer_as_the_readme_shows():
     with PageBox("vm") as box:
         terminal = PageTerminal(box)
         terminal.run("sotbus setup --yes")
-        web = PageAgent(box, "web")
-        web.later_output = web.finish  # it waits in ask, and not for a wake
+        you = PageTerminal(box)
         api = PageAgent(box, "api")
-        reader = Reader(hide_notes, web=lambda: web, api=lambda: api)
+        reader = Reader(hide_notes, you=lambda: you, api=lambda: api)
         reader.follow(exchange)
 
         box.write("shouter.py", *code_blocks(service, "python"))
         terminal.start("python shouter.py")
-        until(lambda: "shouter" in web.run("sotbus recipients"))
+        until(lambda: "shouter" in you.run("sotbus recipients"))
         reader.follow(service)
 
 

@@ -50,19 +50,18 @@ def test_each_step_prints_what_the_page_shows():
         desk.write(".config/sotbus/desk.toml", '[topology]\nfolder = "own"\n')  # its home may be on tmpfs
         reader = Reader(
             unattended,
-            left=lambda: PageTerminal(desk),
-            right=lambda: PageTerminal(desk),
+            desk=lambda: PageTerminal(desk),
             api=lambda: PageAgent(desk, "api"),
             gpu=lambda: PageTerminal(gpu),
         )
-        terminals, agent, linked = re.split(r"(?=## An agent|`link` pairs)", PAGE.replace(TWO_BOXES, ""))
-        reader.follow(terminals)
+        setup, agent, linked = re.split(r"(?=## An agent|`link` pairs)", PAGE.replace(TWO_BOXES, ""))
+        reader.follow(setup)
         reader.open("api")
         reader.follow(agent)
         config = gpu.home / ".config/sotbus/gpu.toml"  # without an address there, link opens a port on all interfaces
         config.write_text(f'plugins = ["filesystem", "zmq"]\n{config.read_text()}[plugin.zmq]\nlisten = "{address}"\n')
         reader.follow(linked)
-        reader.open("left").run("sotbus unlink gpu --yes && sotbus setup --remove --yes")
+        reader.open("desk").run("sotbus unlink gpu --yes && sotbus setup --remove --yes")
 
 
 class JobTerminal(PageTerminal):
@@ -114,7 +113,7 @@ def test_two_boxes_on_one_machine_get_a_reply_and_leave_the_real_bus_alone():
         left.run("box one sotbus node stop; :")  # without a node of its own, it must not find the real one
         left.run(f"set -e\n{start}set +e")
         until(lambda: ": up" in left.run("box one sotbus peers; :"))
-        Reader(left=lambda: left).follow(TWO_BOXES)
+        Reader(desk=lambda: left).follow(TWO_BOXES)
         left.run(f"{clean_up}wait")
 
         assert not boxes.exists()
