@@ -105,7 +105,8 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
 
 
 def _manages_node(name: str) -> bool:
-    return commands.COMMANDS[name].group == commands.ADMINISTRATION
+    group: str = commands.COMMANDS[name].group
+    return group == commands.ADMINISTRATION
 
 
 def _is_served_by_sotd(endpoint: str) -> bool:

@@ -28,6 +28,7 @@ from sotbus.text import quoted
 from sotbus.wire import operations as ops
 from sotbus.wire import results
 from sotbus.wire.fields import Result
+from sotbus.wire.message import PERSON
 
 if TYPE_CHECKING:
     from sotbus.machine.processes import ProcessId
@@ -244,7 +245,8 @@ class JobService:
             sender = self._auth.script(caller, SCRIPT)
             owner, owner_name = f"{handles.check(handle)}@{sender.node}" if handle else "", handle
         else:
-            owner, owner_name = self._owner(sender), sender.name
+            owner = self._owner(sender)
+            owner_name = str(sender.recipient) if sender.proof == PERSON else sender.name
         recipient = await self._recipient(sender, to, deadline) if to else owner
         job = TrackedJob(0, kind, request.name, owner, owner_name, recipient, None, JobStatus(""), time.time())
         if expect_s:

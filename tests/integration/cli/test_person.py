@@ -90,7 +90,7 @@ def test_each_form_of_send_is_the_persons(terminal, agent, words):
 
 def test_the_inbox_gets_the_result_of_a_job(terminal):
     assert "Your inbox will get" in terminal.type("sotbus run -- sleep 100")
-    assert f"human@{NODE}" in terminal.type("sotbus jobs")
+    assert "  human  " in terminal.type("sotbus jobs")
     terminal.type("sotbus jobs cancel 1")
     assert "cancelled" in terminal.type("sotbus poll --wait 30")
 
