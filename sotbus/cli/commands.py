@@ -1047,7 +1047,7 @@ def _log(parser: Parser) -> None:
     parser.describe(
         "Show the messages that a session has received, newest last, without marking them as read. '*' marks unread "
         "mail. '+' marks messages that the next poll will show but that do not count as unread: broadcasts, a "
-        "handle's messages to its own @handle, and messages addressed to another handle. To see what all sessions "
+        "handle's plain mail to itself, and messages addressed to another handle. To see what all sessions "
         "sent and received, run 'sotbus human feed'.",
         "  sotbus log                 the last 20 messages of this session\n"
         "  sotbus log -n 5 api-vm     the last five of another session\n"

@@ -47,6 +47,9 @@ BROADCAST_NOTE = (
     "note: a broadcast wakes nobody, and stays in this comm folder; to wake every agent on your boxes, use --all"
 )
 
+ID_HINT = "run 'sotbus serve' to start the node and send again, or omit --id"
+"""The hint for plain mail with an ID, whose error has none of its own."""
+
 SLOW_INPUT_S = 0.1
 """Seconds of input after which the command pins its code, since a pipe may stay open until after an upgrade."""
 
@@ -125,14 +128,13 @@ def _send_as_sot_comm(client: Client, mailer: Mailer, given: Namespace, results:
             is_here = outbox.send(to[1:], text, broadcast=given.broadcast, message_id=given.id)
         except SotbusError as error:
             if isinstance(error, NeedsNode):
-                error.hint = error.hint or "run 'sotbus serve' to start the node and send again, or omit --id"
+                error.hint = error.hint or ID_HINT
             elif error.code == NotHere.code and not given.broadcast:
                 error.hint = error.hint or _suggest_handles(client, to[1:])
             raise
         if given.json:
-            return json.dumps(
-                {"id": None, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}}
-            )
+            filed = {"kind": "handle", "address": to, "live": True}
+            return json.dumps({"outcome": "delivered", "id": None, "to": filed})
         return _format_filed(to, is_here=is_here)
 
     if not given.broadcast:
@@ -186,8 +188,9 @@ def _send_to(client: Client, mailer: Mailer, given: Namespace, to: str, text: st
     try:
         return send_request(client, given, to, text, mailer=mailer)
     except NeedsNode as error:
-        if client.as_person or given.id is not None or not may_be_plain(build_request(given, to, text)):
+        if client.as_person or not may_be_plain(build_request(given, to, text)):
             error.hint = _hint_without_node(client, given, to, error.hint)
+        error.hint = error.hint or ID_HINT
         raise
     except Refused as error:
         if not error.no_session or client.as_person or given.subcommand != "send" or given.child or given.expect:

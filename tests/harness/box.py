@@ -111,6 +111,12 @@ class Box:
         assert self.sotbus("send", target, text).lstrip().startswith(outcome)
         return text
 
+    def send_plain(self, handle):
+        """Send a unique text as plain mail, and return the text."""
+        text = unique("mail")
+        assert "filed" in self.sotbus("comm", "send", f"@{handle}", text)
+        return text
+
     def diagnosis(self, name):
         """One check of ``sotbus doctor``."""
         checks = json.loads(self.sotbus("doctor", "--json", status=None))

@@ -50,10 +50,9 @@ def linked(boxes: Boxes) -> None:
 
 
 def send(box: Box, to: str, text: str = "hello") -> Done:
-    """A send of the box's session, without its hints and the note about mail to its own handle."""
-    done: subprocess.CompletedProcess[str] = box.sotbus(SESSIONS[box.name], "send", f"@{to}", text)
-    advice = ("hint: ", f"note: mail to your own @{SESSIONS[box.name]} ")
-    said = [line for line in done.stderr.splitlines(keepends=True) if not line.startswith(advice)]
+    """Plain mail from the box's session, without its hints."""
+    done: subprocess.CompletedProcess[str] = box.sotbus(SESSIONS[box.name], "comm", "send", f"@{to}", text)
+    said = [line for line in done.stderr.splitlines(keepends=True) if not line.startswith("hint: ")]
     return done.returncode, done.stdout, "".join(said)
 
 

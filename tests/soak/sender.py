@@ -139,7 +139,7 @@ class Sender:
                 )
 
     async def _by_bus(self, way: str, targets: list[Target], bus: Bus) -> None:
-        """Here sotbus's own client decides whether an outcome is unknown, and appends to local handles by itself."""
+        """Here sotbus's own client decides whether an outcome is unknown, and appends while its node is down."""
         targets = [one for one in targets if not one.kind.startswith("plain")]
 
         async def send(payload: dict[str, Any]) -> dict[str, Any]:
@@ -184,7 +184,7 @@ class Sender:
         may_hold: bool = False,
         in_order: bool = False,
     ) -> str:
-        """:param is_plain: whether the line has no attested sender; None if that is so unless it has a key."""
+        """:param is_plain: whether the line has no attested sender; None if that is so only without an ID."""
         weights = [share if self._counts[f"{way} {one}: {ACCEPTED}"] else 50 for one, share in ONCE.items()]
         once = self._chance.choices(tuple(ONCE), weights)[0]
         if may_hold and target.mailbox is None:  # a return frees the key, so each retry could be returned too
@@ -199,11 +199,12 @@ class Sender:
             payload["re"], entry["re"] = target.re
         if target.child:
             entry["child"] = target.child
-        is_plain = once == "no key" if is_plain is None else is_plain
-        entry["sender"] = self._name if is_plain else f"{sender}@{self._node}"
 
         repeats = self._chance.random() < REPEAT_SHARE or not self._counts[f"{way} repeat: {ACCEPTED}"]
         responses = [await ask(payload)] if once == "no key" else await self._attempts(ask, wire, payload, repeats)
+        if is_plain is None:
+            is_plain = responses[0].get("id") == ""
+        entry["sender"] = self._name if is_plain else f"{sender}@{self._node}"
         outcomes = [_outcome(response) for response in responses]
         outcome = entry["outcome"] = next(one for one in (ACCEPTED, HELD, UNKNOWN, FAILED) if one in outcomes)
         if may_hold and way != LOCAL:

@@ -209,7 +209,7 @@ def plain_mail_during_turn(box, kind):
     """The agent is told to poll after a tool call, and again if it ends the turn without doing so."""
     agent = box.start(kind)
     agent.begin_turn()
-    text = box.send(f"@{agent.handle}")
+    text = box.send_plain(agent.handle)
     expect_no_turn(box)
 
     def told():

@@ -69,7 +69,7 @@ def turn_is_held(box, kind):
     """Unread mail extends a turn. That is not a wake."""
     agent = box.start(kind)
     agent.begin_turn()
-    text = box.send(f"@{agent.handle}")
+    text = box.send_plain(agent.handle)
     agent.respond("done")
     assert NOTICE.search(agent.next_request().text())
     assert text in agent.read_mail()

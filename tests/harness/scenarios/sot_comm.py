@@ -44,7 +44,7 @@ def check_agents(box, row):
     hook = {"type": "command", "command": shlex.join((sys.executable, "-c", STOP_HOOK))}
     box.home.set_claude(hooks={"Stop": [{"hooks": [hook]}]})
     handle = comm("join").split("@")[1].split()[0]
-    theirs, text = entry(), box.send(f"@{handle}")
+    theirs, text = entry(), box.send_plain(handle)
 
     beside = box.start(Claude)
     assert beside.handle == f"{handle}-2"
@@ -61,13 +61,13 @@ def check_agents(box, row):
     inside.begin_turn()
     comm("join")
     theirs = entry()
-    text = box.send(f"@{handle}")
+    text = box.send_plain(handle)
     inside.respond("done")
     told = inside.next_request("the held turn continues").text("user")
     assert (told.count(HOLD), "sotbus" in told) == (1, True)
     assert text in inside.read_mail()  # left unread, it would wake the agent during the next step
     inside.end_turn()
-    text = box.send(f"@{handle}")
+    text = box.send_plain(handle)
     wait_until(lambda: box.json("node")["not_woken"].get(inside.id) == LEFT_TO_SOTD, "the wake is left to the daemon")
     assert text in inside.check_wake(inside.id)
     inside.check_reply(target=inside.id)

@@ -97,7 +97,7 @@ def text_needs_a_response(box, kind):
 def plain_mail_is_polled(box, kind):
     agent = box.start(kind)
     agent.expect_idle()
-    text = box.send(f"@{agent.handle}")
+    text = box.send_plain(agent.handle)
     agent.expect_wake(0)
     assert text not in agent.request.text()
     assert "from person" in agent.request.text()

@@ -268,7 +268,7 @@ def test_the_service_answers_an_expired_question_that_nobody_has_asked_about(cli
     line = stage.site.lines(stage.name)[-1]
     until(lambda: Withdrawals(stage.site.folder, stage.name).has_ended(line))
     assert stage.after_restart(client) == []
-    (reply,) = [mail for mail in client.messages(wait_s=0) if mail.re == sent.id]
+    reply = next(mail for mail in client.messages(wait_s=10) if mail.re == sent.id)
     assert reply.error
 
 

@@ -141,8 +141,6 @@ def test_from_names_an_anonymous_sender(bench):
     for name in ("", "a@b", "a · b"):
         assert "invalid sender name" in nodes.command("send", "--from", name, "boss", "no").stdout
     refused = (
-        ("send", "@boss", "no"),
-        ("send", "--quiet", "@boss", "no"),
         ("comm", "send", "@boss", "no"),
         ("ask", "--from", "human", "--wait", "1s", "boss", "no"),
         ("ask", "--from", "ci", "--as", "child", "--wait", "1s", "boss", "no"),

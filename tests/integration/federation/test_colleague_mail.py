@@ -81,7 +81,7 @@ def test_another_users_spoke_meets_the_limit_with_mail_for_a_handle(federation):
     assert not results[-1].get("outcome_unknown")
     hub.agent("own").ok("send", "@far", "own")
     for reader in readers:
-        assert reader.ok("poll").count("[web@ann.ws:") == MAX_UNREAD
+        assert reader.ok("poll").count("@ann.ws] text") == MAX_UNREAD
     assert spoke.command("human", "feed").stdout.count("web@ann.ws") == MAX_UNREAD
 
 

@@ -143,7 +143,7 @@ def test_every_kind_of_mail_is_shown_once_and_unverified_senders_are_marked(site
     web.send(f"{U}/scout", "for the subagent")
     parent.ask("turn", action="end", agent_id="a1")
     until(lambda: len(site.texts()) == 2)
-    web.ok("send", "@lead", "plain")
+    web.ok("comm", "send", "@lead", "plain")
     site.command("send", "--from", "cron", "web", "anonymous")
     web.ok("reply", web.mail()[0]["sotbus"]["id"], "to the script")
     web.send("human", "to the person")

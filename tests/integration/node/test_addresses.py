@@ -535,7 +535,7 @@ async def main():
         await bus.send("@worker", "by handle")
         await bus.send(own.address, "by ID")
         async for message in bus.messages():
-            print(message.sender, message.text)
+            print(message.sender.split()[0], message.text)
             if message.text == "by ID":
                 break
         try:

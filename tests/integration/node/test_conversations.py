@@ -208,7 +208,7 @@ def test_several_recipients_each_have_a_line(one: Parent, two: Parent) -> None:
     assert one.run("send", V, "@two", "--", "to all") == (
         0,
         f"delivered -> {V}@{NODE}\n  filed -> @two\n",
-        f"note: two {UNWAKEABLE}\nnote: @two {UNWAKEABLE}\n",
+        f"note: two {UNWAKEABLE}\nnote: two {UNWAKEABLE}\n",
     )
     assert poll(two).count("to all") == 2
     for words in (("git", "checkout"), ("git", "@two"), ("@nosuch",)):

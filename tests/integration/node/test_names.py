@@ -46,7 +46,7 @@ def test_every_listed_address_resolves_and_senders_learn_the_state(federation: F
     assert (here.base / "saved").read_bytes() == DIFF.encode()
     assert shadowed.run("message", sent["id"], "--body")[:2] == (1, "")
     assert api.run("reply", sent["id"], "x") == (0, f"delivered -> {web.address}\n", "note: web is working\n")
-    assert api.run("send", "@web", "x") == (0, "  filed -> @web\n", "note: @web is working\n")
+    assert api.run("send", "@web", "x") == (0, "  filed -> @web\n", "note: web is working\n")
 
     for member in (web, twin):
         member.ok("pause", "web")

@@ -260,7 +260,7 @@ def test_a_node_without_a_runtime_folder_is_found_from_a_login_session(nodes: No
     checked = nodes.command("serve", "--check")
     assert f"{place}: in use by the running node (pid {node.pid}" in checked.stdout
     sent = nodes.sotbus("a", "send", "--id", "m1", "@far", "x")  # only a node takes a message ID
-    assert (sent.returncode, sent.stdout) == (0, "filed -> @far\n"), sent.stderr
+    assert (sent.returncode, sent.stdout) == (0, "  filed -> @far\n"), sent.stderr
     assert nodes.sotbus("a", "doctor", "--json").stdout.count("running, no links") == 1
     other = nodes.command("node", env={"SOT_COMM_HOME": f"{nodes.base}/other"})  # never a node of another folder
     assert (other.returncode, other.stdout) == (1, "")
@@ -634,15 +634,15 @@ def test_the_docs_list_exactly_the_fields_of_the_node_status(nodes: NodeWorld) -
 def test_a_send_that_a_session_may_not_append_goes_through_the_node(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     nodes.serve()
-    here = nodes.sotbus("a", "send", "@far", "here")
+    here = nodes.sotbus("a", "comm", "send", "@far", "here")
     assert (here.returncode, here.stdout) == (0, "  filed -> @far\n")
     other = nodes.base / "mountinfo of the session"
     other.write_text(nodes.mountinfo.read_text())
     nodes.mountinfo, told = other, nodes.mountinfo
     nodes.refuse_appends()
-    there = nodes.sotbus("a", "send", "@far", "there")
+    there = nodes.sotbus("a", "comm", "send", "@far", "there")
     assert (there.returncode, there.stdout, there.stderr) == (0, "filed -> @far\n", "")
-    dead = nodes.sotbus("a", "send", "@nobody", "there")
+    dead = nodes.sotbus("a", "comm", "send", "@nobody", "there")
     assert dead.returncode == 1
     assert dead.stderr.startswith("FAILED -> @nobody: no box knows that handle: nobody")
     nodes.mountinfo = told

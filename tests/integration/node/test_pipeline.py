@@ -161,7 +161,7 @@ def test_ask_and_mute_take_at_name(bench, one, two, tmp_path):
     assert "go ahead" in out.read_text()
     assert two.run("mute", "@one")[:2] == (0, f"muted {U}\n")
     assert one.ask("send", to="@two", text="x")["code"] == "op_denied"
-    assert one.run("send", "@two", "plain mail is not muted")[0] == 0
+    assert one.run("comm", "send", "@two", "plain mail is not muted")[0] == 0
 
 
 @pytest.mark.slow
