@@ -106,7 +106,8 @@ def test_a_name_that_a_box_has_given_up_is_free_while_it_is_off(lab):
 def test_a_guests_handle_works_while_the_owner_of_its_folder_is_off(federation):
     hub, owner, guest, other, far = (federation.site(f"ann.{host}") for host in ("hub", "a", "b", "c", "far"))
     federation.star(hub, owner, guest, other, far)
-    federation.share_folder(owner, dict.fromkeys((guest, other), NFS4))
+    owner.more_config += 'folder = "own"\n'
+    federation.share_folder(owner, dict.fromkeys((owner, guest, other), NFS4))
     federation.start()
     senders, worker = (hub.agent("boss"), far.agent("me")), guest.agent("worker")
     assert_reaches(senders[0], "worker", worker)
