@@ -222,7 +222,7 @@ ALL_HELP = "send a copy to each running agent on your boxes, instead of to a tar
 
 TARGET_HELP = "a name from 'sotbus recipients', NAME@NODE, or @handle"
 
-NAMED_HELP = "another session's name, or @handle for only that inbox (default: this session)"
+NAMED_HELP = "a session's name, or @handle for only that inbox (default: yours, and an agent can name no other)"
 
 FEED_OPTIONS = {
     "--all": "all",
@@ -1047,21 +1047,16 @@ def _log(parser: Parser) -> None:
     parser.describe(
         "Show the messages that a session has received, newest last, without marking them as read. '*' marks unread "
         "mail. '+' marks messages that the next poll will show but that do not count as unread: broadcasts, a "
-        "handle's plain mail to itself, and messages addressed to another handle. To see what all sessions "
-        "sent and received, run 'sotbus human feed'.",
+        "handle's plain mail to itself, and messages addressed to another handle. At a terminal that has not "
+        "joined, this is your inbox. To see what all sessions sent and received, run 'sotbus human feed'.",
         "  sotbus log                 the last 20 messages of this session\n"
         "  sotbus log -n 5 api-vm     the last five of another session\n"
         '  sotbus log --all --json    all messages, as {"unread": ..., "new": ..., "message": {...}}\n\n'
-        "exit status: 0 success, 1 not joined or no such handle, 75 the inbox is locked; try again",
+        "exit status: 0 success, 1 not joined, no such handle or refused, 75 the inbox is locked; try again",
     )
     much = parser.add_mutually_exclusive_group()
-    parser.add(
-        "-n",
-        "show the last N messages (default: 20, or all with --since or --thread)",
-        type=_count,
-        metavar="N",
-        group=much,
-    )
+    about = "show the last N messages (default: 20, or all with --since or --thread)"
+    parser.add("-n", about, type=_count, metavar="N", group=much)
     parser.flag("--all", "show all messages that have not been pruned", group=much)
     parser.add("handle", NAMED_HELP, "handle", nargs="?", metavar="NAME")
     _add_filters(parser)
@@ -1078,7 +1073,7 @@ def _watch(parser: Parser) -> None:
         "  sotbus watch --unread      show the pending messages first\n"
         "  sotbus watch api-vm        follow another session's mail\n"
         "  sotbus watch --json | jq --unbuffered .msg\n\n"
-        "exit status: 1 not joined, no such handle or output closed, 130 interrupted (Ctrl-C)",
+        "exit status: 1 not joined, no such handle, refused or output closed, 130 interrupted (Ctrl-C)",
     )
     parser.add("handle", NAMED_HELP, "handle", nargs="?", metavar="NAME")
     parser.flag("--unread", "first show the messages that the next poll would show")

@@ -336,7 +336,7 @@ def _drop_record(client: Client, handle: str) -> None:
         try:
             withdraw(client, handle, task)
         except (SotbusError, OSError) as error:
-            client.notify(f"warning: an old task may still be unread ({error}); run 'sotbus log @{handle}' to check")
+            client.notify(f"warning: an old task may still be unread ({error}); run 'sotbus unread @{handle}' to check")
             return
     remove_quietly(_record_path(client, handle))
 

@@ -612,3 +612,12 @@ async def test_a_failed_sweep_is_counted_and_leaves_the_list_after_a_week(night)
     assert [need.text for need in needs[5:]] == ["15 more failed jobs"]
     night.slept_s += 8 * 24 * HOUR
     assert await remedies(night) == []
+
+
+async def test_a_report_tells_a_label_apart_from_the_persons_name(night, mock_clock):
+    agent = night.agent("human")
+    agent.hook(WORKING)
+    await night.wait(MINUTE)
+    agent.kill()
+    await night.wait(3 * MINUTE)
+    assert [fields["name"] for _, fields in night.reports()] == [f"human ({agent.id[:8]})"]

@@ -53,15 +53,23 @@ class Person:
         self._alerts = MailAlerts(self.node, router, self.store, notices=None, with_text=with_text)
         nursery.start_soon(self.node.run)
 
-    async def mail(self, name="web", text="private", to="human", message_id="", is_remote=False, **fields):
+    async def mail(
+        self, name="web", text="private", to="human", message_id="", is_remote=False, kind="service", **fields
+    ):
         self._count += 1
-        sender = Sender("service", Name(name), "ann.lab", handle=name, is_remote=is_remote)
+        sender = Sender(kind, Name(name), "ann.lab", handle=name, is_remote=is_remote)
         new = Outgoing(sender, to, text, {"origin": sender.origin(), **fields}, 0)
         await self._alerts.sent(new, Dispatch(message_id or str(self._count), "service", to, to, "", name))
 
     async def bodies(self, after_s=HOUR_S):
         await trio.sleep(after_s)
         return [notification.body for notification in self.waker.notified]
+
+
+async def test_a_subagent_cannot_pose_as_a_session(nursery, autojump_clock):
+    person = Person(nursery)
+    await person.mail(kind="subagent")
+    assert await person.bodies(GATHER_S + 0.1) == ["the subagent web sent you a message"]
 
 
 async def test_a_notification_says_who_and_why_without_the_text(nursery, autojump_clock):
