@@ -40,6 +40,13 @@ def plain(sender, recipient, target, text):
     sender.terminal.read(f"re {text}")
 
 
+SEND_IN_PYTHON = """
+import sys, sotbus
+with sotbus.sync.open_bus() as bus:
+    print(bus.send(*sys.argv[1:]).id)
+"""
+
+
 def alike(sender, recipient, target, text):
     """Every form of a name gets an ID, a receipt and a reply, is refused by a mute, and is answered by a service."""
     to, service = (target.replace("NAME", name) for name in (recipient.agent.handle, recipient.stage))
@@ -60,8 +67,9 @@ def alike(sender, recipient, target, text):
     request = text.replace("/", ":")
     yield recipient.start_stage
     try:
-        sender.terminal.run("send", service, request)
+        request_id = sender.terminal.run("-c", SEND_IN_PYTHON, service, request).split()[-1]
         sender.terminal.read(request)
+        assert json.loads(sender.terminal.run("message", "--json", request_id))["state"] == "replied"
     finally:
         yield recipient.stop_stage
 

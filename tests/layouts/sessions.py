@@ -24,9 +24,9 @@ import logging, sys, sotbus
 def fail(request):
     raise ValueError(request.text)
 logging.disable()
-name, terminal = sys.argv[1:]
+name, terminal, ready = sys.argv[1:]
 with sotbus.sync.open_bus(name) as bus:
-    bus.send(terminal, f"{name} is ready")
+    bus.send(terminal, ready)
     bus.serve(fail)
 """
 
@@ -70,8 +70,9 @@ class Box:
 
     def start_stage(self):
         """Start a Python service whose handler always fails."""
-        self._finish_stage = self.terminal.start("-c", STAGE, self.stage, f"@{self.terminal.handle}")
-        self.terminal.read(f"{self.stage} is ready")
+        ready = f"run {uuid.uuid4()} is ready"
+        self._finish_stage = self.terminal.start("-c", STAGE, self.stage, f"@{self.terminal.handle}", ready)
+        self.terminal.read(ready)
 
     def kill_stage(self):
         """Send SIGKILL to the service, whose name stays registered."""
