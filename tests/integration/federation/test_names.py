@@ -2,6 +2,8 @@
 
 import os
 import signal
+import subprocess
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -72,6 +74,23 @@ def test_a_box_that_is_off_blocks_only_the_handles_that_it_had(lab):
     assert me.ok("resolve", "api").endswith("-> api@ann.desk")
     assert me.run("run", "--to", "api", "--", "true")[0] == 0
     assert "trainer" in me.run("send", "api", "trainer", "stop")[2]
+
+
+STAGE = "import sotbus\nsotbus.sync.open_bus('stage').serve(lambda request: 'at 3 mm')"
+
+
+@pytest.mark.slow
+def test_a_python_service_answers_every_box_while_one_is_off(lab):
+    desk, gpu, laptop = lab
+    with subprocess.Popen([sys.executable, "-c", STAGE], env=desk.environ(), cwd=desk.base) as stage:
+        try:
+            until(lambda: desk.command("service").stdout.split() == ["stage", "up"])
+            desk.until_listed(gpu)
+            switch_off(gpu, desk)
+            for site in (desk, laptop):
+                assert site.command("ask", "--body", "stage", "where").stdout == "at 3 mm\n"
+        finally:
+            stage.kill()
 
 
 def test_a_box_that_was_never_listed_blocks_every_name(federation):
