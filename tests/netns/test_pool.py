@@ -137,7 +137,7 @@ def test_new_settings_of_the_pool_restart_a_node_while_sends_wait_but_not_a_stop
     old = node_pid(second)
 
     def has_restarted():
-        assert "no box knows" in second.run("sotbus send @nobody text", 1)
+        assert "no box knows" in second.run("sotbus comm send @nobody text", 1)
         return node_pid(second) not in (old, None)
 
     wait_until(has_restarted, "the restart", 60)

@@ -103,17 +103,14 @@ def test_a_background_command_wakes_its_agent(desk, harness):
 
 
 @pytest.mark.slow
-def test_own_mail_wakes_unless_it_is_for_the_own_handle(desk):
+def test_own_mail_wakes_unless_it_is_plain(desk):
     agent = desk.claude(conversation(1))
     handle = agent.whoami()["handle"]
     assert agent.run("service", "register", "guard")[0] == 0
-    for options in ((), ("--key", "k")):
-        status, _, errors = agent.run("send", *options, f"@{handle}", "a note")
-        assert (status, "does not count as unread" in errors) == (0, True)
     assert agent.run("comm", "send", f"@{handle}", "a note")[2] == ""
-    assert agent.run("unread")[1].split() == ["3", "0"]
+    assert agent.run("unread")[1].split() == ["1", "0"]
     agent.poll()
-    for to in (handle, f"{handle}@{NODE}", agent.conversation, "guard"):
+    for to in (handle, f"@{handle}", f"{handle}@{NODE}", agent.conversation, "guard"):
         agent.begin_turn()
         assert agent.end_turn() == ""
         assert agent.run("send", to, to)[::2] == (0, "note: guard is up\n" if to == "guard" else "")
@@ -121,7 +118,7 @@ def test_own_mail_wakes_unless_it_is_for_the_own_handle(desk):
         assert agent.run("unread")[1].split()[1] == "1"
         assert agent.poll() == [to]
     own = [line for line in desk.nodes.lines(handle) if line["msg"] != "a note"]
-    assert [line["from"] != line["to"] for line in own] == [True, True]  # so sot-comm's readers count them too
+    assert [line["from"] != line["to"] for line in own] == [True] * 3  # so sot-comm's readers count them too
 
 
 def test_from_names_an_anonymous_sender(bench):

@@ -169,7 +169,7 @@ def test_every_printed_sender_and_recipient_is_a_target(nodes, stack):
     place = Place(nodes)
     one, two, wire = joined(stack, nodes), joined(stack, nodes, "two", V), connect(stack, nodes)
     assert one.ask("turn", action="begin", agent_id="a1", name="re]viewer")["ok"]
-    assert one.run("send", "@two", "plain")[0] == 0
+    assert one.run("comm", "send", "@two", "plain")[0] == 0
     stack.enter_context(nodes.wire()).greet().ask("comm.file", {"from": "one", "to": "two", "text": "relayed"})
     send(one, V, "session")
     send(one, V, "subagent", "--as", "a1")

@@ -109,11 +109,11 @@ def test_a_wrapper_sees_the_mail_that_the_reference_lists(federation):
     web.ok("send", "--key", "k", "@api", "@handle with a key")
     web.ok("send", "--all", "all")
     train.ok("send", "api@desk", "handle, from afar")
-    train.ok("send", "@api", "plain, from afar")
+    train.ok("comm", "send", "@api", "plain, from afar")
     seen = archived(desk)
     assert seen == ["handle", "@handle with a key", "all", "handle, from afar", "plain, from afar"]
 
-    web.ok("send", "@api", "plain")
+    web.ok("comm", "send", "@api", "plain")
     web.ok("send", "--broadcast", "broadcast")
     api.ok("reply", asked, "reply")
     web.ok("send", "train@gpu", "outgoing")
