@@ -115,10 +115,6 @@ class NameRequest(Request[NameCheck], op="is_name"):
 
 
 class DescribeRequest(Request[RecipientNote], op="sotbus.describe"):
-    """A request for the status of the local session with this ID.
-
-    :param name: its name in the result's ``note``; by default its label or handle.
-    """
+    """A request for the status of the local session with this ID."""
 
     id: str
-    name: str = ""

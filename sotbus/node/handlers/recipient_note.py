@@ -116,13 +116,13 @@ class RecipientNotes:
             found, name, by_person=new.sender.proof == PERSON, is_quiet=is_quiet, has_deadline=UNTIL in new.fields
         )
 
-    async def look_up(self, instance: str, name: str, bound_s: float) -> RecipientNote:
-        """Describe the agent with this ID under the given name. *Errors*: NotFound, SotbusError."""
+    async def look_up(self, instance: str, bound_s: float) -> RecipientNote:
+        """Describe the agent with this ID. *Errors*: NotFound, SotbusError."""
         if (session := self._session(instance)) is None:
             raise NotFound(f"this node does not know {bounded(instance)}")
         agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
         found = await self._describe(session_label(session, agents), session, agents)
-        return _build_note(found, bounded(name) or found.name or UNNAMED)
+        return _build_note(found, found.name or UNNAMED)
 
     async def check_all(self, bound_s: float) -> list[WakeCheck]:
         """Report for each live interactive agent whether it could be woken. *Errors*: SotbusError."""

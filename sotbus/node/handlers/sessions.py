@@ -127,7 +127,7 @@ class SessionService:
 
     async def describe(self, request: ops.DescribeRequest, _: Caller, bound_s: float) -> results.RecipientNote:
         """Report what one session is doing, and what keeps it from its mail."""
-        return await self._notes.look_up(request.id, request.name, bound_s)
+        return await self._notes.look_up(request.id, bound_s)
 
     async def check_name(self, request: ops.NameRequest, _: Caller, bound_s: float) -> results.NameCheck:
         """Report whether a word names a recipient, even one that has ended, for the rule about message text."""
