@@ -67,7 +67,7 @@ HINTS = {
     "remote": "run 'sotbus link HOST' to add a box, 'sotbus peers' to list them, or 'sotbus on BOX COMMAND'",
     # Commands that mean something else
     "status --topic|--expertise": "run 'sotbus status --topics LIST'",
-    "status busy|away": "run 'sotbus status working TEXT' or 'sotbus status idle'",
+    "status busy|away|waiting": "run 'sotbus status working TEXT' or 'sotbus status idle'",
     "status": "this sets a session's work state; run 'sotbus top' to see all sessions, or 'sotbus node' for the node",
     "inbox": "this reads a subagent's mail; run 'sotbus poll' for your own",
     "message": "this shows a delivery status; run 'sotbus send NAME TEXT' to send, or 'sotbus log' to see the IDs",

@@ -21,15 +21,25 @@ HELP = ("-h", "--help")
 """These cannot follow the text either: the command would succeed without having sent it."""
 
 FORMS = {
-    "send": "sotbus send NAME 'TEXT' [OPTION ...]; for several recipients, sotbus send NAME NAME -- 'TEXT'",
-    "ask": "sotbus ask NAME 'TEXT' [OPTION ...]; for several recipients, sotbus ask --all|--topic TOPIC 'TEXT'",
+    "send": "sotbus send NAME 'TEXT' [OPTION ...]",
+    "ask": "sotbus ask NAME 'TEXT' [OPTION ...]",
     "reply": "sotbus reply ID 'TEXT' [OPTION ...]",
-    "human send": "sotbus human send NAME 'TEXT'; for several recipients, sotbus human send NAME NAME -- 'TEXT'",
+    "human send": "sotbus human send NAME 'TEXT' [OPTION ...]",
     "human reply": "sotbus human reply NUMBER 'TEXT' [OPTION ...]",
     "status": "sotbus status STATE 'SUMMARY' [OPTION ...]",
     "ack": "sotbus ack ID 'NOTE' [OPTION ...]",
 }
-"""The forms that an error shows, for each command."""
+"""The form that an error shows, for each command."""
+
+FORMS_FOR_SEVERAL = {
+    "send": "sotbus send NAME NAME -- 'TEXT'",
+    "ask": "sotbus ask --all|--topic TOPIC 'TEXT'",
+    "human send": "sotbus human send NAME NAME -- 'TEXT'",
+}
+"""The forms for several recipients.
+
+Unless an option is at fault they come first, or the reader would quote the second name into the text.
+"""
 
 NOTES = ("status", "ack")
 """The commands whose text is optional, and is no message."""
@@ -133,6 +143,9 @@ def _refusal(parser: Parser, command: str, problem: str, option: str = "") -> Am
     from sotbus.cli import hints
 
     hint = f"quote the whole text, or put -- before it: {FORMS[command]}"
+    if command in FORMS_FOR_SEVERAL:
+        several = f"for several recipients, {FORMS_FOR_SEVERAL[command]}"
+        hint = f"{hint}; {several}" if option else f"{several}; for one, {hint}"
     if guess := hints.for_option(command.split()[0], option):
         hint = f"{guess}; otherwise {hint}"
     if command in NOTES:

@@ -61,7 +61,7 @@ def test_each_step_prints_what_the_page_shows():
         config = gpu.home / ".config/sotbus/gpu.toml"  # without an address there, link opens a port on all interfaces
         config.write_text(f'plugins = ["filesystem", "zmq"]\n{config.read_text()}[plugin.zmq]\nlisten = "{address}"\n')
         reader.follow(linked)
-        reader.open("desk").run("sotbus unlink gpu --yes && sotbus setup --remove --yes")
+        reader.open("desk").run("sotbus setup --remove --yes")
 
 
 class JobTerminal(PageTerminal):
