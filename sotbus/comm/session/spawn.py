@@ -129,12 +129,12 @@ class Spawn:
     def give_task(self, text: str, child: str = "") -> None:
         """Send the spawned session its first message.
 
-        The message goes through the node, which gives it an ID. If no node is running or the node refuses, it is sent
-        as plain mail to the handle, without an ID.
+        The message goes through the node, which gives it an ID. It is sent as plain mail only if no node serves this
+        comm folder and its caller.
 
         :param child: the calling subagent, if a subagent is the sender.
 
-        *Errors*: those of :meth:`Outbox.send`; GateRefused, OSError.
+        *Errors*: the node's refusal; those of :meth:`Outbox.send`; GateRefused, OSError.
         """
         outbox = TaskOutbox(self._client)
         message.check_text(text, self._client.settings.max_text_bytes)
@@ -143,9 +143,10 @@ class Spawn:
         try:
             self._send_through_node(text, child, has_handle=outbox.sender.handle != SPAWN)
         except SotbusError as error:
-            if error.outcome_unknown:
+            is_unserved = error.code == NotHere.code or getattr(error, "unattested", False)
+            if not (is_unserved or isinstance(error, NeedsNode)):
                 raise
-            if not isinstance(error, NeedsNode):
+            if is_unserved:
                 self._client.notify(f"note: the task has no ID, so it cannot be answered with 'reply': {error}")
             outbox.send(self.handle, text)
 

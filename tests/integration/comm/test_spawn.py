@@ -125,6 +125,16 @@ def test_a_spawn_joins_under_the_handle_of_a_killed_agent(served_boss):
     assert "go on" in (boss.api / "polled").read_text()
 
 
+def test_a_task_that_the_node_refuses_is_not_filed_and_starts_nothing(nodes, request):
+    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
+    (nodes.config / "sotbus/vm.toml").write_text("[limits]\nsender_per_min = 1\n")
+    boss = request.getfixturevalue("served_boss")
+    assert boss("send", "human", "uses up the rate").returncode == 0
+    done = boss("spawn", str(boss.api), "--name", "helper", "--task", "go on", "--", *CHILD)
+    assert (done.returncode, list(entries(nodes))) == (75, ["boss"]), done.stderr
+    assert not any(b"go on" in inbox.read_bytes() for inbox in Path(nodes.folder.root).glob("inbox/*.jsonl"))
+
+
 def test_only_one_of_two_concurrent_spawns_gets_a_name(boss: Spawner) -> None:
     words = ("spawn", str(boss.api), "--name", "helper", "--", "sleep", "600")
     with ThreadPoolExecutor(2) as threads:

@@ -175,7 +175,7 @@ INVALID = {
         "send", "send @b", "send b --", "send --id", "send --id @b x", "send --id --json @b x", "send --urgent @b x",
         "send b --json x", "send --broadcast", "send --broadcast @b x", "send @b - --broadcast",
         "send --quiet --broadcast x", "ask b", "reply", "comm send x @b", "comm send @b ''", "comm send --json @b x",
-        "leave x", "send --expires=-- b x", "send b --json", "send b --help", "ask a b -- x", "human send a b -- x",
+        "leave x", "send --expires=-- b x", "send b --json", "send b --help", "ask a b -- x",
     ],
     2: [
         "sned", "--json list", "--config", "list --config=", "comm doctor", "keys", "config", "status busy x",
