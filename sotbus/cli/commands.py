@@ -14,7 +14,7 @@ from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespa
 
 from sotbus.cli import output
 from sotbus.cli.message_text import SELECTING, AmbiguousText, defer_name_check, looks_like_option, split_text
-from sotbus.cli.parser import LITERAL, InvalidArguments, Parser
+from sotbus.cli.parser import LITERAL, InvalidArguments, Parser, help_width
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
 from sotbus.machine.harnesses import BUNDLED
 from sotbus.package import __version__
@@ -57,12 +57,15 @@ class RootParser(Parser):
 
     def format_help(self) -> str:
         """Return what ``sotbus --help`` prints. It must fit on a screen of 80 by 24, with the next prompt."""
-        return (
+        from sotbus.display.layout import wrapped
+
+        text = (
             f"{self.format_usage()}{TAGLINE}\n\n"
             f"everyday commands:{_summaries(EVERYDAY)}\n\n"
             "example: sotbus ask api-vm 'which port?'\n"
             "'sotbus help --all' lists all commands; 'sotbus help COMMAND' describes one.\n"
         )
+        return wrapped(text, help_width())
 
     def format_whole_help(self) -> str:
         return super().format_help()

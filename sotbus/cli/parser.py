@@ -36,10 +36,14 @@ class InvalidArguments(UsageError):
 vars(argparse)["_"] = str
 
 
+def help_width() -> int:
+    columns = os.environ.get("COLUMNS", "")
+    return ((columns.isdecimal() and int(columns)) or output.terminal_width(1) or 120) - 2
+
+
 class Formatter(argparse.RawDescriptionHelpFormatter):
     def __init__(self, prog: str) -> None:
-        columns = os.environ.get("COLUMNS", "")
-        super().__init__(prog, width=((columns.isdecimal() and int(columns)) or output.terminal_width(1) or 120) - 2)
+        super().__init__(prog, width=help_width())
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
         from sotbus.display.layout import wrapped

@@ -30,7 +30,8 @@ class Agents:
         self.looks = []
         self.found = []
         instances = SimpleNamespace(with_id=lambda name: [RegisteredSession(Instance(name), "claude")])
-        router = SimpleNamespace(recipients=SimpleNamespace(instances=instances), snapshot=self.snapshot)
+        names = SimpleNamespace(of_session=lambda *_: "")
+        router = SimpleNamespace(recipients=SimpleNamespace(instances=instances, names=names), snapshot=self.snapshot)
         statuses = SimpleNamespace(ask_wakers=AsyncMock(), status=self.status)
         self.notes = RecipientNotes(router, None, statuses, SimpleNamespace(find_reader=AsyncMock(return_value=None)))
 
