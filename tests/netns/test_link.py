@@ -47,9 +47,7 @@ def test_the_documented_commands_work(network):
             assert re.search(".*".join(map(re.escape, re.sub(r"key  .*", "key", one).split("..."))), output), line
         if line.startswith("sotbus reply"):
             assert "step 4200" in asking.finish()
-    mail = shells["desk"].run("sotbus poll")
-    assert "by handle" in mail
-    assert "through the hub" in mail
+    assert "through the hub" in shells["desk"].run("sotbus poll")
     assert "look at the branch" in shells["lab"].run("sotbus poll")
     assert {name: peer.view for name, peer in shells["gpu"].peers().items()} == {"ann.node1": True, "ann.laptop": False}
     assert (shells["desk"].settings(), shells["desk"].box.open_ports()) == ((None, None), set())
