@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 
+from sotbus.comm.settings import GUEST, LINKED
 from sotbus.config import loader, peers
 from sotbus.errors import ConfigError
 from sotbus.link.local import LocalBox
@@ -31,15 +32,29 @@ def remove(plan: SetupPlan, node: NodeControl, say: Callable[[str], None]) -> No
     if not entries:
         return
     with closing(LocalBox(node.box)) as local:
+        entries = tuple(entry for entry in entries if not local.is_pooled(entry.name))
+        spokes = [entry for entry in entries if entry.same_user and entry.role in (LINKED, GUEST)]
         for entry in entries:
-            if local.is_pooled(entry.name):
-                continue
             where = "here, and there if ssh reaches it" if local.may_log_in(entry) else "here"
             details = []
             if held := local.held_for(entry.name):
                 details.append(f"{counted(held, 'message')} held for it will be returned undelivered")
+            if len(spokes) > 1 and entry is spokes[-1]:
+                details += _describe_split(spokes)
             apply = partial(_unlink, plan, node, entry.name, say)
             plan.add("link", f"unlink {entry.name}, {where}", apply, details, group=entry.name)
+
+
+def _describe_split(spokes: Sequence[peers.Peer]) -> list[str]:
+    """Say what the spokes of this hub lose, and how to link them again."""
+    *others, last = spokes
+    names = f"{', '.join(spoke.name for spoke in others)} and {last.name}"
+    where = last.host if len(others) == 1 else "each of the others"
+    return [
+        f"this box is the hub of {names}, which will lose each other, and any inbox that they share",
+        f"to link them again, run 'sotbus link {others[0].host}' on {where}",
+        "to share an inbox again, run 'sotbus link BOX --inbox' where you read it",
+    ]
 
 
 def _unlink(plan: SetupPlan, node: NodeControl, name: str, say: Callable[[str], None]) -> str:

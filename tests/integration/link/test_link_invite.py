@@ -81,6 +81,23 @@ def test_a_systemd_unit_gets_the_new_config_file_and_keeps_its_path(homes):
 
 
 @pytest.mark.slow
+def test_the_plan_to_remove_a_hub_says_that_its_spokes_lose_each_other(homes):
+    vm, _ = homes
+    vm.run("setup", "--yes")
+
+    def plan_with(user, host, **keys):
+        entry = peers.Peer(user, host, KeyPair.new().public, allow=("send",), **keys)
+        peers_edit.put(str(vm.config.with_suffix(".peers.toml")), entry)
+        return vm.run("setup", "--remove", status=2)
+
+    plan_with("bob", "lab")
+    assert "each other" not in plan_with("ann", "desk", role="linked", same_user=True)
+    plan = plan_with("ann", "laptop", role="linked", same_user=True)
+    assert "the hub of ann.desk and ann.laptop, which will lose each other, and any inbox" in plan
+    assert "run 'sotbus link desk' on laptop" in plan
+
+
+@pytest.mark.slow
 def test_removing_the_setup_unlinks_and_leaves_no_call_of_sotbus(homes):
     vm, lab = homes
     vm.run("setup", "--yes")
