@@ -62,7 +62,7 @@ class Report:
         if self._given.json:
             output.answer(json.dumps({name: value for name, value in copy.sent.items() if name != "recipient"}))
         else:
-            output.answer(format_result(copy.sent))
+            output.answer(format_result(self._client, copy.sent))
         self.add_notes(copy)
         if self._given.expect and copy.sent.no_reply:
             self.note(f"{copy.to}: {no_reply_note(copy.sent)}")

@@ -57,7 +57,7 @@ def _send(client: Client, inbox: InboxClient, given: Namespace) -> None:
     watchdog.stop()  # another node may take longer than a file system; the request has its own deadline
     to = _find_id(inbox, given.target) if isinstance(given.target, int) else given.target
     sent = send_request(client, given, to, text)
-    output.answer(json.dumps(sent) if given.json else format_result(sent))
+    output.answer(json.dumps(sent) if given.json else format_result(client, sent))
     if sent.recipient is not None and not given.json:
         output.err(output.shown(f"note: {sent.recipient.note}"))
 

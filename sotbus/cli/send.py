@@ -101,7 +101,7 @@ def _send_to_each(client: Client, mailer: Mailer, given: Namespace, results: Res
             return json.dumps(shown | {"id": sent.id or None})
         if _is_for_handle(given, to):
             return _format_filed(to, is_here=not sent.forwarded)
-        return format_result(sent)
+        return format_result(client, sent)
 
     results.attempt(given.targets, send)
     for sent in filed:
@@ -232,9 +232,13 @@ def _format_filed(to: str, *, is_here: bool) -> str:
     return f"  filed -> {to}" if is_here else f"filed -> {to}"
 
 
-def format_result(sent: SendResult) -> str:
-    """Return the result line of a message to an address."""
-    return output.shown(f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else ""))
+def format_result(client: Client, sent: SendResult) -> str:
+    """Return the result line of a message to an address. A person at a terminal sees a session's name for its ID."""
+    address = sent.to.address
+    name = sent.recipient.name if sent.recipient is not None and sent.to.kind == "instance" else ""
+    if name and os.isatty(1) and not client.session.harness:
+        address = f"{name}@{address.rpartition('@')[2]}"
+    return output.shown(f"{sent.outcome} -> {address}" + (f": {sent.waits}" if sent.waits else ""))
 
 
 def _send_as_script(client: Client, given: Namespace, to: str, text: str) -> SendResult:

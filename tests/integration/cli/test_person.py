@@ -68,8 +68,11 @@ def test_the_person_sends_and_reads_the_answer(terminal, agent):
     assert re.fullmatch(r"\[.*, id (\w+)\] \[api\] 8080\n", shown)
     assert "No new messages" in terminal.type("sotbus human")
     assert terminal.type(f"sotbus message {question['id']}").startswith("replied")
-    assert "delivered" in terminal.type(f"sotbus reply {re.search(r'id (.*?)]', shown)[1]} thanks")
+    reply = f"sotbus reply {re.search(r'id (.*?)]', shown)[1]} thanks"
+    assert terminal.type(reply).startswith(f"delivered -> api@{NODE}\n")
     assert is_from_person(next_mail(agent)["sotbus"])
+    for for_program in (f"{reply} | cat", f"{reply} --json"):
+        assert f"{U}@{NODE}" in terminal.type(for_program)
 
 
 def test_an_answer_that_ask_has_shown_is_read(terminal, agent):
