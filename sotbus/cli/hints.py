@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from fnmatch import fnmatchcase
 
+from sotbus.text import did_you_mean, similar_names
+
 MESSAGE = "send|ask|reply|human"
 
 NODE_LOG = "the node logs to 'journalctl --user -t sotbus', or to node.log in its state folder (~/.local/state/sotbus)"
@@ -152,6 +154,17 @@ def find(command: str, arguments: list[str], table: dict[str, str] = HINTS) -> s
 def for_option(command: str, option: str) -> str:
     """Return the hint for an option that a command lacks, or ``""``."""
     return find(command, [option], {guess: hint for guess, hint in HINTS.items() if "-" in guess})
+
+
+def for_unknown_option(command: str, option: str, known: list[str]) -> str:
+    """Do as :func:`for_option`, also for a misspelling of such an option or of one of the ``known`` ones."""
+    if hint := for_option(command, option):
+        return hint
+    guessed = [word for guess in HINTS for word in guess.partition(" ")[2].split("|") if for_option(command, word)]
+    close = similar_names(option, [*known, *guessed])
+    if close and close[0] not in known:
+        return for_option(command, close[0])
+    return did_you_mean(close[:1], "")
 
 
 def _matches(guessed: list[str], arguments: list[str]) -> bool:

@@ -120,7 +120,8 @@ def _check_misspelt(parser: Parser, command: str, text: str, word: str) -> None:
         from sotbus.cli import hints
 
         name = word.partition("=")[0]
-        hint = hints.for_option(command.split()[0], name) or f"'{parser.prog} --help' lists the options"
+        hint = hints.for_unknown_option(command.split()[0], name, parser.list_options())
+        hint = hint or f"'{parser.prog} --help' lists the options"
         raise AmbiguousText(f"{parser.prog}: unknown option {name}", parser.usage_status, hint)
 
 

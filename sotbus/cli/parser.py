@@ -102,6 +102,9 @@ class Parser(argparse.ArgumentParser):
         name = word.partition("=")[0]
         return name if name in self._option_string_actions else ""
 
+    def list_options(self) -> list[str]:
+        return list(self._option_string_actions)
+
     def split_options(self, words: list[str]) -> tuple[list[str], list[str]]:
         """Split command-line words into the leading options and the remaining words.
 

@@ -164,6 +164,20 @@ def test_a_misspelt_option_after_a_quoted_text_is_called_unknown():
         parsed("send bob 'hi there' --jsno")
 
 
+@pytest.mark.parametrize(
+    ("line", "hint"),
+    [
+        ("ask bob 'x y' --wiat 3", "did you mean --wait?"),
+        ("send bob 'x y' --wiat 3", "run 'sotbus ask --wait"),
+        ("send bob 'x y' --banana", "--help"),
+    ],
+)
+def test_a_misspelt_option_gets_the_hint_of_the_one_that_was_meant(line, hint):
+    with pytest.raises(UsageError) as refused:
+        parsed(line)
+    assert hint in refused.value.hint
+
+
 def test_an_option_is_not_taken_out_of_a_programs_arguments():
     with pytest.raises(UsageError):
         parsed("service run guard prog --token abc")
