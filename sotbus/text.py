@@ -15,6 +15,9 @@ MAX_QUOTED = 64
 MAX_TYPED = 256
 """Maximum length of the part of a mistyped name that is compared, which bounds the time."""
 
+MIN_MISTYPED = 3
+"""Minimum length of a name that is still recognised with one wrong letter."""
+
 SUGGESTED = 3
 
 SIMILARITY = 0.8
@@ -194,7 +197,10 @@ def similar_names(typed: str, known: Iterable[str], similarity: float = SIMILARI
     by_key = {name.lower(): name for name in sorted(known) if name != typed}
     key = typed[:MAX_TYPED].lower()
     swapped = [other for other in by_key if sorted(other) == sorted(key)]  # in a short name, that is no close match
-    return [by_key[other] for other in swapped[:SUGGESTED] or get_close_matches(key, by_key, SUGGESTED, similarity)]
+    close = swapped or get_close_matches(key, by_key, SUGGESTED, similarity)
+    if not close and len(key) >= MIN_MISTYPED:  # nor is one wrong letter
+        close = [other for other in by_key if len(other) == len(key) and sum(map(str.__ne__, other, key)) == 1]
+    return [by_key[other] for other in close[:SUGGESTED]]
 
 
 def did_you_mean(names: Sequence[str], otherwise: str) -> str:

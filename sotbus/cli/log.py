@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import json
 import os
+from contextlib import suppress
 
 from sotbus.cli import feed_hints, messages, output
 from sotbus.cli.context import open_caller
 from sotbus.cli.reading import MailView, choose_count
 from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mailboxes import INSTANCE
-from sotbus.errors import GateRefused, NotHere, NotJoined, Refused
+from sotbus.errors import GateRefused, NotHere, NotJoined, Refused, SotbusError
 from sotbus.feed.reader import SessionReader
-from sotbus.feed.scope import ask_for_bearers
+from sotbus.feed.scope import NODE_WAIT_S, ask_for_bearers
+from sotbus.wire.boxes import command_on
+from sotbus.wire.sending import NameRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,10 +53,20 @@ def _find_scope(view: MailView, given: Namespace) -> Scope:
         return view.find_scope(given.handle)
     except (NotJoined, NotHere) as error:
         is_inbox = (given.handle or "").startswith("@")
-        if not (is_inbox or isinstance(error, GateRefused)):
+        if isinstance(error, NotHere) and (box := _find_box(view.client, given.handle)):
+            error.hint = f"it is on {box}; run '{command_on(box, f'log {given.handle}')}'"
+        elif not (is_inbox or isinstance(error, GateRefused)):
             name = [given.handle] if given.handle else []
             feed_hints.add_feed_hint(view.client, error, *name, *feed_hints.list_log_options(given))
         raise
+
+
+def _find_box(client: Client, named: str) -> str:
+    """Return the other box that has a name, or ``""``. An agent is not told, since it reads only its own mail."""
+    if feed_hints.is_for_person(client):
+        with suppress(SotbusError):
+            return make_node_client(client, starts=False).call(NameRequest(named.removeprefix("@")), NODE_WAIT_S).box
+    return ""
 
 
 def _format(view: MailView, entry: FeedEntry, given: Namespace) -> str:

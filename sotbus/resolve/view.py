@@ -161,9 +161,11 @@ def _unavailable(wanted: Recipient, failed: Sequence[Answer], best: Sequence[Cla
     if known := [str(claim_address(claim, wanted)) for claim in best if claim.live or claim.parked]:
         hint = f"add the node: {' or '.join(dict.fromkeys([*known, *last_seen]))}"
     elif last_seen:
-        hint = f"it was last seen as {' or '.join(last_seen)}; mail for that address can wait for the box"
+        hint = f"send to {' or '.join(last_seen)} instead, where it was last seen; that mail waits for the box"
+    elif unknown := [answer.node for answer in failed if answer.had is None or not isinstance(wanted, Name)]:
+        hint = f"use {Address(wanted, unknown[0])} if it is there; no reachable node has it"
     else:
-        hint = f"use {Address(wanted, failed[0].node)} if it is there; no reachable node has it"
+        hint = ""  # the caller knows which other boxes there are
     error = Unavailable(f"{why}, so {bounded(str(wanted))} cannot be resolved; nothing was sent", hint=hint)
     error.nodes = tuple(answer.node for answer in failed)
     return error

@@ -1,6 +1,6 @@
 """The requests and results with which commands look up past mail and the names of sessions (docs/protocol.md).
 
-They are served only on ``agent.sock``, except for :class:`PeerNameHint`.
+They are served only on ``agent.sock``, except for :class:`PeerNameHint` and :class:`PeerSpokeHints`.
 """
 
 from sotbus.wire.fields import Request, Result
@@ -91,6 +91,12 @@ class NameHint(Result):
 
 class PeerNameHint(Request[NameHint], op="name_hint", for_agents=False):
     """A request for the advice of another node of the same user."""
+
+    name: str
+
+
+class PeerSpokeHints(Request[NameHint], op="spoke_hints", for_agents=False):
+    """A spoke's request that its hub collect the advice of the user's other spokes."""
 
     name: str
 

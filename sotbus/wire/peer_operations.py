@@ -166,9 +166,12 @@ class PeerSpokeMatches(Request[results.Recipients], op="spoke_matches", for_agen
 
     In the result, ``nodes`` has each spoke with a match, and each that cannot be asked but was last seen to have the
     name.
+
+    :param last_seen: ask no spoke. The result has only ``nodes``: those that were last seen to have the name.
     """
 
     to: str
+    last_seen: bool = False
 
 
 class PeerNamesChanged(Request[Result], op="names_changed", for_agents=False):

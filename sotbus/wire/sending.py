@@ -105,11 +105,14 @@ class SendRequest(Request[SendResult], op="send", is_mail=True):
 
 
 class NameCheck(Result):
+    """``box`` selects another of the user's boxes that was last seen to have the name, if this one lacks it."""
+
     is_name: bool
+    box: str = ""
 
 
 class NameRequest(Request[NameCheck], op="is_name"):
-    """A request to check whether a word names a recipient that this node knows. No other node is asked."""
+    """A request to check whether a word names a recipient that this node knows, or that its hub remembers."""
 
     word: str
 

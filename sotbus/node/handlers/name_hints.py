@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -13,19 +14,20 @@ from sotbus.comm.session.status import CLOSED
 from sotbus.config.peers import LIST
 from sotbus.errors import NotHere, Refused, SotbusError
 from sotbus.label import is_reserved
+from sotbus.node.peers.spoke_relay import other_spokes
 from sotbus.node.sessions.directory import own_entry, session_label, try_resolve
 from sotbus.node.sessions.names import is_among
 from sotbus.node.sessions.shortest import is_typable
 from sotbus.node.values import GRACE_S, in_thread
-from sotbus.resolve.errors import Gone, NotFound, UnknownNode
+from sotbus.resolve.errors import Gone, NotFound, Unavailable, UnknownNode
 from sotbus.resolve.local import LIST_HINT
-from sotbus.text import ago, did_you_mean, similar_names
+from sotbus.text import SUGGESTED, ago, did_you_mean, similar_names
 from sotbus.wire.boxes import command_on
-from sotbus.wire.history import NO_END, Bearer, Bearers, NameHint, PeerNameHint
+from sotbus.wire.history import NO_END, Bearer, Bearers, NameHint, PeerNameHint, PeerSpokeHints
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Container, Mapping
     from typing import Any
 
     from sotbus.node.send.routing import Router
@@ -33,12 +35,19 @@ if TYPE_CHECKING:
     from sotbus.node.store.store import Store
     from sotbus.node.values import Caller
     from sotbus.resolve.directory import RegisteredSession
+    from sotbus.wire.fields import Request
     from sotbus.wire.history import BearersRequest
 
 THREADS = 2
 
 LOOK_S = 1.0
 """Seconds that an error may wait for advice."""
+
+PEER_S = 0.5
+"""Seconds of that which a peer has for its advice."""
+
+THROUGH_HUB_S = 0.75
+"""The same for a hub, which first waits for its other spokes."""
 
 MAX_BEARERS = 5000
 """Maximum number of sessions in a response, which must fit into a frame."""
@@ -71,9 +80,19 @@ class NameHints:
 
     async def for_peer(self, request: PeerNameHint, caller: Caller, bound_s: float) -> NameHint:
         """Advise another node of this user."""
+        self._require_own(caller)
+        return await self._advise(request.name, trio.current_time() + bound_s, is_for_peer=True)
+
+    async def for_spoke(self, request: PeerSpokeHints, caller: Caller, _: float) -> NameHint:
+        """Give one of this user's spokes the advice of the others."""
+        self._require_own(caller)
+        links = self._router.links
+        spokes = other_spokes(links, links.peers[caller.name])
+        return _merge(request.name, await self._ask_peers(request.name, spokes))
+
+    def _require_own(self, caller: Caller) -> None:
         if not self.may_advise(caller.name):
             raise Refused("only this user's own nodes get advice on names", "op_denied")
-        return await self._advise(request.name, trio.current_time() + bound_s, is_for_peer=True)
 
     def may_advise(self, node: str) -> bool:
         """Check whether a peer is this user's, and may list every recipient."""
@@ -90,12 +109,13 @@ class NameHints:
         """Give the error for an unknown name or node a better hint, if there is one. This never raises."""
         if not is_for_peer:
             self._suggest_node(error, to)
-        if not isinstance(error, NotFound) and error.code != NotHere.code:
+        is_undecided = isinstance(error, Unavailable) and bool(error.nodes)
+        if not (isinstance(error, NotFound) or is_undecided or error.code == NotHere.code):
             return  # another node's refusal of an address has its own
         with suppress(SotbusError), trio.move_on_at(min(deadline - GRACE_S, trio.current_time() + LOOK_S)):
             target = parse_target(to)
             address = Address(Name(target.name)) if isinstance(target, AtHandle) else target
-            is_generic = error.hint in ("", LIST_HINT, self._router.nodes.not_found_hint(address.recipient))
+            is_generic = error.hint in ("", LIST_HINT, self._router.nodes.not_found_hint(address.recipient, error))
             if not (isinstance(address.recipient, Name) and is_generic):
                 return
             name, here = address.recipient.text, self._recipients.node
@@ -106,8 +126,13 @@ class NameHints:
             else:
                 nodes = [here, *self._router.links.federated]
             own = await self._advise(name, deadline, is_for_peer=is_for_peer) if here in nodes else NameHint()
-            others = [] if own.former else await self._ask_peers(name, nodes)
-            error.hint = _choose([own, *others]) or error.hint
+            is_anywhere = not (is_for_peer or address.node)
+            others = [] if own.former else await self._ask_peers(name, nodes, behind_hub=is_anywhere)
+            best = _merge(name, [own, *others])
+            if best.former:
+                error.hint = shown(best.former)
+            elif best.similar:
+                error.hint = did_you_mean(best.similar, error.hint if is_undecided else LIST_HINT)
 
     async def add_local(self, error: SotbusError, named: str, deadline: float) -> None:
         """Do as :meth:`add_to` for a request that looks for a name on this node, and keep the error's own hint."""
@@ -126,17 +151,21 @@ class NameHints:
             if isinstance(target, Address) and (nodes := self._router.nodes.similar(target.node)):
                 error.hint = did_you_mean([f"{target.recipient}@{node}" for node in nodes], LIST_HINT)
 
-    async def _ask_peers(self, name: str, nodes: list[str]) -> list[NameHint]:
-        links, hints = self._router.links, []
+    async def _ask_peers(self, name: str, nodes: Container[str], *, behind_hub: bool = False) -> list[NameHint]:
+        """Ask those of these nodes that are the user's and are connected, and with ``behind_hub`` the other spokes."""
+        links, spokes = self._router.links, self._router.nodes.spokes
+        hints = []
 
-        async def ask(node: str) -> None:
+        async def ask(node: str, request: Request[NameHint], bound_s: float) -> None:
             with suppress(SotbusError):
-                hints.append(await links.call(node, PeerNameHint(name), LOOK_S / 2))
+                hints.append(await links.call(node, request, bound_s))
 
         async with trio.open_nursery() as nursery:
             for node, peer in links.federated.items():
                 if node in nodes and peer.same_user and links.is_up(node):
-                    nursery.start_soon(ask, node)
+                    nursery.start_soon(ask, node, PeerNameHint(name), PEER_S)
+            if behind_hub and spokes.known_names() and links.is_up(spokes.hub):
+                nursery.start_soon(ask, spokes.hub, PeerSpokeHints(name), THROUGH_HUB_S)
         return hints
 
     async def _advise(self, name: str, deadline: float, *, is_for_peer: bool) -> NameHint:
@@ -202,23 +231,45 @@ class NameHints:
         return "; ".join(parts)
 
     def _find_similar(self, name: str, agents: Mapping[str, Any]) -> list[str]:
-        """Return the names of this node's recipients that are most like a name. This blocks."""
-        names = {handle for handle, entry in Entry.items(agents) if self._router.is_live(handle, entry)}
-        names |= {session.label for session in self._instances.running() if session.label}
-        names |= {service.name for service in self._recipients.list_services(agents)}
+        """Return the names of this node's recipients that a word may mean. This blocks."""
+        projects = {handle: entry.repo for handle, entry in Entry.items(agents) if self._router.is_live(handle, entry)}
+        for session in self._instances.running():
+            if session.label and session.handle not in projects:
+                projects[session.label] = os.path.basename(session.cwd)
+            elif session.label:
+                projects.setdefault(session.label, "")  # its project suggests its handle
+        for service in self._recipients.list_services(agents):
+            projects.setdefault(service.name, "")
         if self._recipients.person.name:
-            names.add(self._recipients.person.name)
-        return similar_names(name, filter(is_typable, names))
+            projects[self._recipients.person.name] = ""
+        return guess_names(name, {other: project for other, project in projects.items() if is_typable(other)})
 
 
 def _at(name: str, box: str) -> str:
     return f"{name}@{box}" if box else name
 
 
-def _choose(hints: list[NameHint]) -> str:
-    """Return the best of several nodes' advice, or ``""``."""
-    for hint in hints:
-        if hint.former:
-            return shown(hint.former[:MAX_HINT])
-    similar = [name for hint in hints for name in hint.similar]
-    return did_you_mean(similar, LIST_HINT) if similar else ""
+def guess_names(word: str, projects: Mapping[str, str]) -> list[str]:
+    """Return the few names that begin with a word, are like it, or have such a project.
+
+    :param projects: the project of each name, or ``""``.
+    """
+    names = sorted(projects.keys() - {word})
+    meant = [name for name in names if _begins(name, word) or projects[name].lower() == word.lower()]
+    meant += similar_names(word, names)
+    if not meant:
+        similar = similar_names(word, projects.values())
+        meant = [name for name in names if projects[name] in similar]
+    return list(dict.fromkeys(meant))[:SUGGESTED]
+
+
+def _begins(name: str, word: str) -> bool:
+    return name.lower().startswith(word.lower())
+
+
+def _merge(word: str, hints: list[NameHint]) -> NameHint:
+    """Return the best of several nodes' advice on a word."""
+    former = next((hint.former for hint in hints if hint.former), "")
+    names = dict.fromkeys(name for hint in hints for name in hint.similar)
+    likeliest = sorted(names, key=lambda name: not _begins(name, word))
+    return NameHint(former=former[:MAX_HINT], similar=likeliest[:SUGGESTED])

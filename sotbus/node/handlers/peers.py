@@ -144,7 +144,10 @@ class PeerService:
         wanted = parse(request.to).recipient
         if not isinstance(wanted, Name):
             raise BadRequest("spoke_matches: 'to' must be a name")
-        return await self._relay.matches(self._links.peers[caller.name], wanted.text, trio.current_time() + bound_s)
+        peer = self._links.peers[caller.name]
+        if request.last_seen:
+            return self._relay.last_seen(peer, wanted.text)
+        return await self._relay.matches(peer, wanted.text, trio.current_time() + bound_s)
 
     async def names_changed(self, _: PeerNamesChanged, caller: Caller, __: float) -> None:
         """List another node of this user again."""

@@ -134,14 +134,15 @@ class SessionService:
         now = trio.current_time()
         snapshot = await self._router.snapshot(now + bound_s, since=now)
         directory = self._recipients.directory(snapshot.agents, self._router.is_live)
-        links = self._router.links
-        is_name = (
+        is_here = (
             self._recipients.person.is_called(request.word)
             or request.word.lower() in directory.sessions
             or bool(claims_on(Name(request.word), directory))
-            or any(links.known_names.had(node, request.word) for node, peer in links.peers.items() if peer.same_user)
         )
-        return results.NameCheck(is_name=is_name)
+        view = self._router.nodes
+        if not is_here and (nodes := await view.find_last_seen(request.word)):
+            return results.NameCheck(is_name=True, box=view.selector(nodes[0]))
+        return results.NameCheck(is_name=is_here)
 
     async def pause(self, request: ops.PauseRequest, caller: Caller, bound_s: float) -> results.Paused:
         """Pause or resume sessions. Any process of this user may ask, since it could edit their records itself."""

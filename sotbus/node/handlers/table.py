@@ -466,6 +466,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_peers(peer_ops.PeerMessage, PeerService.message),
         _of_peers(peer_ops.PeerHolder, PeerService.holder),
         _own(history.PeerNameHint, NODES, lambda service, *arguments: service.handlers.hints.for_peer(*arguments)),
+        _own(history.PeerSpokeHints, NODES, lambda service, *arguments: service.handlers.hints.for_spoke(*arguments)),
     )
 }
 """The handlers for other nodes' requests, for operations that local agents call by the same name with other fields."""

@@ -23,7 +23,7 @@ from sotbus.node.values import FILE_S
 from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
 from sotbus.wire.boxes import PeerBox, PeerSpokeBoxes
-from sotbus.wire.history import PeerNameHint
+from sotbus.wire.history import PeerNameHint, PeerSpokeHints
 from sotbus.wire.message import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
 from sotbus.wire.peer_operations import (
@@ -69,6 +69,7 @@ DEADLINES_S = {
     PeerMessage.op: FOLLOW_UP_S,
     PeerHolder.op: FOLLOW_UP_S,
     PeerNameHint.op: FOLLOW_UP_S,
+    PeerSpokeHints.op: FOLLOW_UP_S,
     PeerNamesChanged.op: FOLLOW_UP_S,
 }
 """The timeout of each operation on a peer, in seconds."""

@@ -16,7 +16,7 @@ from sotbus.node.peers.lookup import ROAMING_S, ask_own_boxes
 from sotbus.resolve.errors import Unavailable, UnknownNode
 from sotbus.resolve.local import HANDLE
 from sotbus.text import bounded, seconds
-from sotbus.wire.results import Recipients, Spoke, Spokes
+from sotbus.wire.results import NodeAnswer, Recipients, Spoke, Spokes
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -79,6 +79,12 @@ class SpokeRelay:
                 found.recipients.extend(rows)
                 found.nodes.append(listing.answer)
         return found
+
+    def last_seen(self, caller: Peer, name: str) -> Recipients:
+        """Return the other spokes that were last seen to have a name that ``caller`` may send to."""
+        spokes = [node for node in other_spokes(self._links, caller) if self._links.known_names.had(node, name)]
+        shown = spokes if rights.may_reach(caller, HANDLE, name) else []
+        return Recipients(recipients=[], nodes=[NodeAnswer(node=node, status=OK) for node in shown])
 
 
 async def list_spoke(links: Links, spoke: Peer, deadline: float, wanted: Filter, *, states: bool) -> Listing:

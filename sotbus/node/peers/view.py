@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import trio
 
 from sotbus.address import Address, Instance, Name
+from sotbus.comm.registry.handles import is_handle
 from sotbus.config.all_boxes import is_named_for
 from sotbus.errors import SotbusError
 from sotbus.node.peers.colleagues import missing_grant
@@ -21,6 +23,7 @@ from sotbus.resolve.local import LIST_HINT, REMOTE, ResolvedTarget, ResolveResul
 from sotbus.resolve.nodes import KnownNode, select, similar_nodes
 from sotbus.resolve.view import choose, claim_address, looked_up
 from sotbus.text import bounded, did_you_mean
+from sotbus.wire.peer_operations import PeerSpokeMatches
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -40,6 +43,9 @@ MAX_CACHED = 10_000
 
 REFRESH_S = 1.0
 """Seconds that a send waits for the hub's list of spokes, before it relies on the stored one."""
+
+LAST_SEEN_S = 0.5
+"""Seconds that the hub has to say from memory which spoke has a name. A link that was just cut still looks up."""
 
 HANDLE_HINT = "'sotbus send @HANDLE TEXT' works across linked boxes"
 
@@ -247,14 +253,33 @@ class View:
         chosen = [decision.outcome] if isinstance(decision.outcome, Claim) else decision.best
         return found, bool(chosen) and all(one in heard[0].claims for one in chosen)
 
-    def not_found_hint(self, wanted: Recipient) -> str:
-        """Return the hint for a name or ID that none of the queried nodes has: other ways to address the recipient."""
-        links = self._links
+    def not_found_hint(self, wanted: Recipient, error: SotbusError) -> str:
+        """Return the hint for a name or ID that no node is known to have: other ways to address the recipient."""
+        links, hub = self._links, self.spokes.hub
+        failed = error.nodes if isinstance(error, Unavailable) else ()
+        behind = self.spokes.known_names() if hub in failed or not links.is_up(hub) else []
+        if behind:
+            box = self.selector(behind[0]) if len(behind) == 1 else "BOX"
+            where = box if len(behind) == 1 else "another of your boxes"
+            return f"send to {bounded(str(wanted))}@{box} if it is on {where}; that mail waits until {hub} is back"
+        if failed:
+            return f"no box was last seen to have such a handle or service; {LIST_HINT}"
         if links.default_route is None and len(links.in_view) == len(links.federated):
             return LIST_HINT
         if isinstance(wanted, Name):
             return f"if it is on a box that is off or is not yours, use {bounded(wanted.text)}@NODE; {LIST_HINT}"
         return f"if it is outside this node's view, use {bounded(str(wanted))}@NODE; {LIST_HINT}"
+
+    async def find_last_seen(self, name: str) -> list[str]:
+        """Return the user's other nodes that were last seen with a handle or service. Only a connected hub is asked."""
+        links, hub = self._links, self.spokes.hub
+        nodes = [node for node, peer in links.peers.items() if peer.same_user and links.known_names.had(node, name)]
+        behind = self.spokes.known_names()
+        if not nodes and behind and links.is_up(hub) and is_handle(name):
+            with suppress(SotbusError):
+                page = await links.call(hub, PeerSpokeMatches(name, last_seen=True), LAST_SEEN_S)
+                nodes = [answer.node for answer in page.nodes if answer.node in behind]
+        return nodes
 
     def cached(self, to: str) -> ResolvedTarget | None:
         """Return the cached destination of a session ID that was recently found running on a peer, or None."""

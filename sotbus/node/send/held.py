@@ -212,7 +212,9 @@ class HeldMail:
         elif is_relay_failure(failure, sent.node, node) and not failure.outcome_unknown:
             why = f"{failure.raised_by} cannot pass it on"
         elif node != sent.node and isinstance(failure, NotSentError):
-            why = f"{node} is not a peer of this node, and {sent.node}, which may know it, is unreachable"
+            why = f"{node} is not a known box, and {sent.node}, which may know it, is unreachable"
+            if self._router.nodes.spokes.on_host(node):
+                why = f"{node} is reached through {sent.node}, which is unreachable"
         try:
             return await self._hold(new, sent, attempt or (began if failure.outcome_unknown else None), why, began.at)
         except SotbusError as error:

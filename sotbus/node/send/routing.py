@@ -284,8 +284,8 @@ class Router:
                 return ResolveResult(fresh.outcome, found.steps + fresh.steps, unreachable=found.unreachable)
             if isinstance(found.outcome, NotFound) and isinstance(local, Gone):
                 found.outcome = local
-        if isinstance(found.outcome, NotFound) and found.outcome.hint in ("", LIST_HINT):
-            found.outcome.hint = self.nodes.not_found_hint(wanted)
+        if isinstance(found.outcome, NotFound | Unavailable) and found.outcome.hint in ("", LIST_HINT):
+            found.outcome.hint = self.nodes.not_found_hint(wanted, found.outcome)
         return found
 
     async def resolve_for_peer(self, to: str, deadline: float, hop: Hop) -> ResolveResult:

@@ -1,5 +1,6 @@
 """Bare names among one user's boxes: while one is off, behind the hub, and right after a name has moved."""
 
+import json
 import os
 import signal
 import subprocess
@@ -10,6 +11,7 @@ import pytest
 from support.agent_world import Claude, conversation
 from support.agents import Agent
 from support.federation import NFS4, TALK
+from support.held import behind_a_hub
 from support.world import until
 
 
@@ -251,3 +253,25 @@ def test_a_handle_that_has_just_moved_reaches_its_new_holder(lab):
             holder.ok("leave")
         holder = site.agent("api")
         assert_reaches(me, "api", holder)
+
+
+@pytest.mark.slow
+def test_a_spoke_is_told_where_a_name_is_and_how_to_write_while_its_hub_is_off(federation):
+    desk, hub, laptop = behind_a_hub(federation)
+    me, web, _ = laptop.agent("me"), desk.agent("web"), hub.agent("api")
+    laptop.agent("db-laptop")
+    until_known(hub, desk, "@web")
+    until_known(laptop, hub, "@api")
+    me.ok("recipients")  # the hub names its spokes
+    assert "web, names a recipient" in me.run("send", "db-laptop", "web", "stop")[2]
+    assert me.run("send", "db-laptop", "please", "stop")[0] == 0
+    for name, box in (("web", "desk"), ("api", "hub")):
+        assert f"run 'sotbus on {box} log {name}'" in laptop.command("log", name).stderr
+
+    switch_off(hub, laptop)
+    assert me.send("api")["hint"].startswith("send to api@ann.hub instead")
+    assert me.send("web")["hint"] == "send to web@desk if it is on desk; that mail waits until ann.hub is back"
+    assert me.send("db")["hint"].startswith("did you mean db-laptop?")
+    assert me.send("web@desk", "hello")["waits"].startswith("desk is reached through ann.hub, which is unreachable")
+    hub.start()
+    assert json.loads(web.ok("poll", "--json", "--wait", "30"))["msg"] == "hello"

@@ -46,6 +46,29 @@ def test_each_command_suggests_what_was_meant(federation):
     asker.ok("run", "--to", "web@desk", "--", "true")
 
 
+@pytest.mark.slow
+def test_the_start_of_a_name_or_its_project_suggests_it_on_every_own_box(federation):
+    desk, hub, laptop = behind_a_hub(federation)
+    bob = federation.site("bob.lab")
+    federation.link(bob, hub)
+    bob.start()
+    bob.until_linked()
+    hub.agent("api-hub"), laptop.agent("web-laptop"), desk.agent("db"), desk.agent("trainer")
+    asker, stranger = laptop.agent("asker"), bob.agent("stranger")
+    asker.ok("recipients")  # the hub names its spokes
+    for word, meant in {
+        "web": "web-laptop",
+        "api": "api-hub@hub",
+        "api@hub": "api-hub@hub",
+        "train": "trainer@desk",
+        "train@desk": "trainer@desk",
+        "project1@desk": "trainer@desk",
+    }.items():
+        assert f"did you mean {meant}" in asker.send(word)["hint"], word
+        assert "did you mean" not in str(stranger.send(word)), word
+    assert [text for site in federation.sites for text in site.texts()] == []
+
+
 def test_a_colleague_gets_no_suggestion_of_a_box(federation):
     hub, gpu, bob = map(federation.site, ("ann.hub", "ann.secret", "bob.lab"))
     federation.star(hub, gpu)

@@ -139,6 +139,8 @@ async def test_every_list_needs_the_right_to_list(night):
         (OWN_BOX, "holder", {"node": "ann.vm", "handle": "web", "id": "question"}),
         (OWN_BOX, "spokes", {}),
         (OWN_BOX, "spoke_matches", {"to": "web"}),
+        (OWN_BOX, "spoke_matches", {"to": "web", "last_seen": True}),
+        (OWN_BOX, "spoke_hints", {"name": "web"}),
         (OWN_BOX, "box", {}),
         (OWN_BOX, "spoke_boxes", {}),
         (OWN_BOX, "name_hint", {"name": "web"}),
@@ -159,6 +161,7 @@ async def test_only_an_own_box_without_targets_learns_what_is_private(night):
         ("box", {"work": NEEDS}),
         ("spoke_boxes", {"work": NEEDS}),
         ("name_hint", {"name": "web"}),
+        ("spoke_hints", {"name": "web"}),
     ]:
         assert not await is_refused(night, OWN_BOX, op, payload), op
         assert await is_refused(night, replace(OWN_BOX, same_user=False), op, payload), op

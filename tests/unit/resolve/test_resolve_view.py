@@ -110,6 +110,12 @@ def test_unavailable_offers_an_explicit_address():
     assert (known.hint, unknown.hint.split()[1]) == (f"add the node: {V}@bob.a", "guard@cy.a")
 
 
+def test_no_address_is_offered_on_a_node_that_was_last_seen_without_the_name():
+    without, never_listed = Answer("ann.a", OWN_USER, failure="down", had=False), Answer("ann.b", OWN_USER, (), "down")
+    assert decide(Name("guard"), HERE, [without]).outcome.hint == ""
+    assert decide(Name("guard"), HERE, [without, never_listed]).outcome.hint.startswith("use guard@ann.b ")
+
+
 targets = st.sampled_from([U, f"{U}~2", f"{U}/child", "guard"])
 listings = st.just("failed") | st.sets(st.sampled_from(sorted(LISTED)), max_size=2).map(
     lambda names: ", ".join(sorted(names))
