@@ -305,7 +305,7 @@ def moved(sender, recipient, _target, text):
 def person(sender, recipient, target, text):
     sender.agent.run("send", target, text, says="delivered")
     inbox = recipient.terminal.run("human")
-    numbers = re.findall(rf"#(\d+) from {sender.agent.handle} .*\n +{text}", inbox)
+    numbers = re.findall(rf"#(\d+) from {sender.agent.handle}[@ ].*\n +{text}", inbox)
     assert len(numbers) == 1, inbox
     recipient.terminal.run("human", "reply", numbers[0], f"re {text}")
     yield
