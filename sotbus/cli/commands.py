@@ -1604,7 +1604,7 @@ def _on(parser: Parser) -> None:
         "Run sotbus on one of your own boxes, over your ssh, with the destination and path that 'sotbus link' found. "
         "Everything after BOX is passed on unchanged, as are standard input and the terminal. It is for you, so setup "
         "gives agents no permission to run it.",
-        "  sotbus on login1 human                   read the inbox of that box\n"
+        "  sotbus on login1 poll                    read the inbox of that box\n"
         "  sotbus on login1 jobs cancel 7\n"
         "  sotbus on login1 spawn --resume train\n\n"
         "exit status: that of the command; 1 no ssh destination, 2 usage error, 127 no sotbus there, 255 ssh failed",
@@ -1702,7 +1702,7 @@ def _prune(parser: Parser) -> None:
         "report what would be removed. Unread messages, the last message read, messages without a valid timestamp "
         "and all cursors are kept. The comm folder must be on a local disk.\n\n"
         "--addresses prunes the mailboxes of all session IDs and services on this box, which --all leaves out. They "
-        "hold the replies that programs get. Your own inbox ('sotbus human') is kept.\n\n"
+        "hold the replies that programs get. Your own inbox is kept.\n\n"
         "--rows removes the registry entries of sessions, from any box, that have not been seen for a week. Their "
         "mailboxes and cursors are kept, and so are the entries of sessions that are still running on this box.\n\n"
         "--ended removes all of this box's data about sessions that ended over a week ago: mailboxes, addresses, "

@@ -23,8 +23,11 @@ is_script = False
 box: Box | None = None
 """The description of this machine that was passed to ``main``, as tests do. If None, it is detected."""
 
-sent_by_person: bool | None = None
-"""Whether the person typed the ``sotbus on`` that runs this command. None if no other box has sent it."""
+sent_by: str | None = None
+"""The address of the person who typed the ``sotbus on`` that runs this command.
+
+It is empty if the caller was not the person, and None if no other box has sent the command.
+"""
 
 umask = 0o077
 """The umask that the process had before the command set its own. A job inherits it."""
@@ -48,8 +51,8 @@ def is_person(client: Client) -> bool:
     """
     if is_script:
         return False
-    if sent_by_person is not None:
-        return sent_by_person
+    if sent_by is not None:
+        return bool(sent_by)
     session = client.session
     if session.harness or session.guarded or session.ancestry.job or not session.ancestry.terminal:
         return False
@@ -92,6 +95,7 @@ def open_client(*, new_config: bool = False, lenient: bool = False, environ: Map
     )
     if not is_script:
         client.not_joined = _not_joined
+    client.answers_to = sent_by or ""
     watchdog.bound(client.settings, client.folder.root)
     client.folder.check_owner()
     if os.path.lexists(client.folder.registry_lock):  # checked here, to save importing the registry

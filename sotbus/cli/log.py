@@ -21,6 +21,7 @@ from sotbus.wire.sending import NameRequest
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
+    from typing import Any
 
     from sotbus.comm.session.client import Client
     from sotbus.feed.entry import FeedEntry
@@ -41,8 +42,9 @@ def run_log(given: Namespace) -> int:
         output.out("No messages.")
     if view.client.as_person and given.handle is None and not given.json:
         from sotbus.cli.poll import note_inbox_elsewhere
+        from sotbus.comm.session.person_mail import find_inbox
 
-        note_inbox_elsewhere(view.client, "log")
+        note_inbox_elsewhere(find_inbox(view.client), "log")
     elif number != most:
         _note_other_sessions(view.client, given, scope)
     return 0
@@ -105,4 +107,17 @@ def run_thread(given: Namespace) -> int:
             output.out(view.format(entry.value, raw=given.raw, ages=ages, state=entry.state))
         elif not given.json:
             output.out(messages.PRUNED)
+    if thread and thread[0] is not None and not given.json:
+        _note_whole_thread(thread[0].value)
     return 0
+
+
+def _note_whole_thread(first: dict[str, Any]) -> None:
+    """Name the box that has the rest of a thread, if this one has only an answer that it has passed on."""
+    from sotbus.wire.boxes import command_on, is_plain_word
+    from sotbus.wire.quotations import find_notice
+
+    answer_id = str(find_notice(first).get("passed_on", ""))
+    if is_plain_word(answer_id):
+        command = command_on(str(first["sotbus"]["origin"].get("node")), f"thread {answer_id}")
+        output.err(f"note: this thread began on another box; for all of it, run '{command}'")

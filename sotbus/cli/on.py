@@ -11,12 +11,13 @@ from sotbus.cli import context
 from sotbus.cli.bridge import own_node
 from sotbus.cli.main import main
 from sotbus.cli.watchdog import watchdog
-from sotbus.config.loader import setup_record
+from sotbus.config.loader import load_own, setup_record
 from sotbus.display import caller
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.link.own_boxes import OwnBoxes
 from sotbus.link.remote_command import Call, Route, decode, ssh_line
 from sotbus.machine import harnesses
+from sotbus.plugin.own_node import own_node_name
 from sotbus.setup.record import SetupRecord
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ def run_on(given: Namespace) -> int:
 
 def _answer(box: Box, host: str, call: Call) -> int:
     """Run a call from another box. If a pool's name has led it to the wrong host, pass it on to ``host``."""
-    context.sent_by_person = call.by_person
+    context.sent_by = call.person
     if host.lower() != box.declared_host.lower() and not OwnBoxes(box, own_node(box)).is_this_box(host):
         if not call.may_hop:
             why = f"ssh led to {box.declared_host}, and not to {host}; nothing was run"
@@ -65,16 +66,21 @@ def _run_here(words: list[str]) -> int:
     return main(words, context.box)
 
 
-def _is_person() -> bool:
-    try:
-        return context.is_person(context.load_client(notify=lambda _: None))
-    except (SotbusError, OSError):  # a fault of this box must not stop a command for another
-        return False
+def _find_person() -> str:
+    """Return the address at which the caller reads answers if that is the person, and otherwise ``""``."""
+    if context.sent_by is not None:
+        return context.sent_by
+    with suppress(SotbusError, OSError):  # a fault of this box must not stop a command for another
+        client = context.load_client(notify=lambda _: None)
+        if context.is_person(client):
+            mailbox = load_own(os.environ, client.box.declared_host).human_inbox.partition("@")[0]
+            return f"{mailbox}@{own_node_name(client)}"
+    return ""
 
 
 def _become_ssh(route: Route, words: list[str], *, may_hop: bool = True) -> NoReturn:
     # A terminal would merge the two outputs, and change the bytes of a pipe.
-    line = ssh_line(route, words, terminal=all(map(os.isatty, (0, 1, 2))), may_hop=may_hop, by_person=_is_person())
+    line = ssh_line(route, words, terminal=all(map(os.isatty, (0, 1, 2))), may_hop=may_hop, person=_find_person())
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     try:
         os.execvp(line[0], line)

@@ -1,4 +1,4 @@
-"""The notes with which ``sotbus human`` and ``sotbus jobs`` tell the person what waits on their other boxes."""
+"""The notes with which ``sotbus poll``, ``human`` and ``jobs`` tell the person what waits on their other boxes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from sotbus.display import caller
 from sotbus.errors import SotbusError
 from sotbus.text import counted
 from sotbus.top.needs import listing
-from sotbus.wire.boxes import JOB, UNCHECKED, Needs, NeedsRequest, command_on
+from sotbus.wire.boxes import JOB, MAIL, UNCHECKED, Needs, NeedsRequest, command_on
 
 if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
@@ -31,6 +31,13 @@ def note_needs(client: Client) -> None:
         if rest := needs[LISTED:]:
             boxes = ", ".join(dict.fromkeys(need.box for need in rest))
             output.err(output.shown(f"and {len(rest)} more on {boxes}; 'sotbus top' shows all"))
+
+
+def note_mail(client: Client, inbox_node: str) -> None:
+    """Print which other boxes have unread mail in an inbox of their own. ``inbox_node`` has this box's inbox."""
+    for need in _ask(client).needs:
+        if need.kind == MAIL and need.node != inbox_node:
+            output.err(output.shown(f"note: {need.box} has {need.text}; run '{need.command}'"))
 
 
 def note_jobs(client: Client) -> None:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.mailbox.reader import Snapshot
     from sotbus.comm.session.client import Client
+    from sotbus.wire.results import InboxPage
 
 
 def run_poll(given: Namespace) -> int:
@@ -32,17 +33,26 @@ def run_poll(given: Namespace) -> int:
     boxes = own_mailboxes(client, adopt=True, waits=given.wait is not None)
     client.folder.ensure()
     status = show(client, boxes, given)
-    if client.as_person and not given.json:
-        note_inbox_elsewhere(client, "poll")
+    if client.as_person:
+        _finish_for_person(client, given)
     return status
 
 
-def note_inbox_elsewhere(client: Client, subcommand: str) -> None:
-    """Tell the person how to read the rest of their mail, if their inbox is on another box."""
+def _finish_for_person(client: Client, given: Namespace) -> None:
+    """Say where else the person has mail. The first request also has the node tell the inbox what was read here."""
+    from sotbus.cli import other_boxes
     from sotbus.comm.session.person_mail import find_inbox
-    from sotbus.wire.boxes import command_on
 
     inbox = find_inbox(client)
+    if not given.json:
+        note_inbox_elsewhere(inbox, "poll")
+        other_boxes.note_mail(client, inbox.address.partition("@")[2])
+
+
+def note_inbox_elsewhere(inbox: InboxPage, subcommand: str) -> None:
+    """Tell the person how to read the rest of their mail, if their inbox is on another box."""
+    from sotbus.wire.boxes import command_on
+
     if not inbox.is_here:
         command = command_on(inbox.address.partition("@")[2], subcommand)
         note = f"this box has only the answers to what you did here; for your whole inbox, run '{command}'"

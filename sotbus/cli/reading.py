@@ -18,7 +18,7 @@ from sotbus.feed import scope as scopes
 from sotbus.feed.entry import parse_stored
 from sotbus.feed.reader import BoxReader
 from sotbus.text import bounded
-from sotbus.wire import message
+from sotbus.wire import message, quotations
 from sotbus.wire.history import BearersRequest, SessionNameRequest, StoredLine
 
 if TYPE_CHECKING:
@@ -166,9 +166,9 @@ class MailView:
 
     def format(self, value: dict[str, Any], *, raw: bool, ages: messages.Ages | None = None, state: str = "") -> str:
         """Format a stored message as a line of ``poll``; see :func:`sotbus.cli.messages.as_text`."""
-        sender = "" if raw else self.format_sender(value)
         if self.client.as_person and not raw:
-            value = _with_pasteable_commands(value)
+            value = _with_pasteable_commands(quotations.unquote(value))
+        sender = "" if raw else self.format_sender(value)
         return messages.as_text(value, raw, ages, self._nicknames.of, sender=sender, state=state)
 
     def stop_starting(self) -> None:

@@ -248,6 +248,8 @@ def _send_as_script(client: Client, given: Namespace, to: str, text: str) -> Sen
     name = default_name(client)
     sent = send_request(client, given, to, text, name)
     output.err(f"note: this command is in no session, so it sent anonymously as '{name}'; --from NAME sets the name")
+    if os.isatty(2) and not client.session.harness:
+        output.err("note: an answer will not reach 'sotbus poll'; 'sotbus human send' sends as you")
     return sent
 
 

@@ -132,15 +132,17 @@ class NodeClient:
         endpoint = environ.get(RELAY_ENDPOINT)
         return cls({**environ, SOCKET: endpoint}, host, name=name) if endpoint else None
 
-    def as_person(self) -> NodeClient:
+    def as_person(self, answers_to: str = "") -> NodeClient:
         """Return a client of the same node whose requests are made as the person, and not as the caller's session.
 
         Only the person's own commands may use this: no MCP tool, and no command that an agent is allowed to run.
+
+        :param answers_to: the person's mailbox on another box, which gets the answers and the results of jobs.
         """
         from copy import copy
 
         person = copy(self)
-        person._session = {"as_person": True}
+        person._session = {"as_person": True, "answers_to": answers_to}
         return person
 
     @property

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from functools import lru_cache
@@ -14,7 +15,7 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.feed.entry import read_fields, read_origin, read_text
 from sotbus.label import ANONYMOUS, SHORT_ID, clean, is_reserved, qualify
 from sotbus.text import bounded
-from sotbus.wire import message
+from sotbus.wire import message, quotations
 from sotbus.wire.results import InboxMessage, PastMessage
 
 if TYPE_CHECKING:
@@ -128,6 +129,9 @@ class Naming:
 
     def describe_for_inbox(self, line: bytes, number: int, *, is_unread: bool) -> InboxMessage | None:
         """Convert a line of the person's inbox, or return None if it is no message."""
+        value = message.parse(line) or {}
+        if quotations.find_notice(value):
+            line = json.dumps(quotations.unquote(value)).encode()
         mail = parse_message(line, "")
         if mail is None:
             return None

@@ -38,6 +38,7 @@ from sotbus.link import (
 )
 from sotbus.link.facts import Facts, may_reach, read_peers
 from sotbus.link.memo import Memo, memo_path
+from sotbus.link.own_boxes import ASK_S
 from sotbus.machine import NO_NODE, installation, system, user_manager
 from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
@@ -48,6 +49,7 @@ from sotbus.plugin.protocols import THEN
 from sotbus.setup import libraries, node_steps, node_variables
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
+from sotbus.wire.boxes import NeedsRequest
 from sotbus.wire.operations import PeersRequest, StatusRequest
 from sotbus.wire.results import LinkStatus, PeerStatus
 
@@ -593,6 +595,13 @@ class LocalBox:
 
     def is_up(self, name: str) -> bool:
         return name in self._links_up()
+
+    def list_other_inboxes(self) -> list[str]:
+        """Return the names of the user's other boxes that answer, and have an inbox of their own."""
+        with suppress(SotbusError):
+            found = autostart.make_node_client(self.node.client).call(NeedsRequest(ASK_S), 2 * ASK_S)
+            return [box.box for box in found.boxes if box.has_inbox]
+        return []
 
     def _links_up(self) -> set[str]:
         return {link.node for link in self._links() if link.up}

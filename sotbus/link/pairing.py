@@ -21,6 +21,7 @@ from sotbus.link.single_inbox import SingleInbox
 from sotbus.link.transports import LinkTransport
 from sotbus.resolve.nodes import may_select
 from sotbus.text import counted
+from sotbus.wire.boxes import is_plain_word
 
 UP_S = 15.0
 """How long a new link may take to come up."""
@@ -281,7 +282,7 @@ class Pairing:
                 notes += _restart_warnings(halves, transport)
             if inbox:
                 inbox.verify()
-                notes.insert(0, f"Your inbox is {inbox.address}. Read it here with 'sotbus human'.")
+                notes.insert(0, f"Your inbox is {inbox.address}. Read it here with 'sotbus poll'.")
             for side in reversed(sides):
                 side.do("commit")
         except SotbusError:
@@ -289,6 +290,11 @@ class Pairing:
             raise
         for side in sides:
             side.do("await_others", OTHERS_S)
+        for box in self.local.list_other_inboxes() if inbox else ():
+            if is_plain_word(box):
+                notes.append(
+                    f"{box} still has an inbox of its own. To read its mail here, run 'sotbus link {box} --inbox'."
+                )
         return notes
 
     def _say_how_to_change_hubs(self, spoke: Facts, other: Facts) -> None:

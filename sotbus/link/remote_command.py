@@ -49,22 +49,23 @@ class Route(NamedTuple):
 class Call(Result):
     """A command for another box. ``name`` and ``program`` are its route's. It is passed on only if ``may_hop``.
 
-    ``by_person`` says that the person typed it. The other box cannot tell, since ssh hides the caller.
+    If the person typed it, ``person`` is the address of their mailbox on that box. The other box cannot tell, since ssh
+    hides the caller.
     """
 
     words: list[str]
     name: str
     program: str
     may_hop: bool
-    by_person: bool = False
+    person: str = ""
 
 
 def ssh_line(
-    route: Route, words: Sequence[str], *, terminal: bool = False, may_hop: bool = True, by_person: bool = False
+    route: Route, words: Sequence[str], *, terminal: bool = False, may_hop: bool = True, person: str = ""
 ) -> list[str]:
     """Return the local command that runs ``sotbus WORDS`` at the end of a route. *Errors*: ConfigError, UsageError."""
     words = ["on", route.onward, *words] if route.onward else list(words)
-    call = Call(words=words, name=route.name, program=route.program, may_hop=may_hop, by_person=by_person)
+    call = Call(words=words, name=route.name, program=route.program, may_hop=may_hop, person=person)
     encoded = base64.urlsafe_b64encode(os.fsencode(json.dumps(call, ensure_ascii=False))).decode()
     if len(encoded) > MAX_CALL_BYTES:
         raise UsageError("sotbus on: the arguments are too long", hint="pass a long text on standard input, with '-'")

@@ -119,7 +119,7 @@ class SingleInbox:
             raise SotbusError(
                 f"the inbox on {side.facts.host} has {counted(unread, 'unread message')}, which --inbox would hide; "
                 "nothing was changed",
-                hint=f"{first}read it with '{command_on(side.facts.host, 'human')}', then run this command again",
+                hint=f"{first}read it with '{command_on(side.facts.host, 'poll')}', then run this command again",
             )
 
 

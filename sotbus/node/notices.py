@@ -71,6 +71,12 @@ LATE_S = 5.0
 VISIBLE_S = 120.0
 """Seconds in which a line that the hub has appended to a handle's inbox gets past a guest's cache of that folder."""
 
+PASSED_ON, MOVES = "passed_on", "moves"
+"""The fields of a notice that takes a message of the person to another box: its ID, and whether it leaves this one."""
+
+PASS_ON_S = 2.0
+"""Seconds for which such a notice waits, so that a waiting ``ask`` or ``poll`` can show the message first."""
+
 THREADS = 4
 
 _COLUMNS = "id, recipient, target, message_id, text, fields, at, state, why, replaces"
@@ -165,11 +171,13 @@ class Notices:
         return row.lastrowid
 
     def pass_on(self, message_id: str, inbox: str, text: str, fields: Mapping[str, object]) -> None:
-        """Store a notice that takes a filed message to the person's inbox, once. Call :meth:`look_now` afterwards.
+        """Store a notice that takes a filed message to another box of the person, once, unless they read it first.
 
-        If the message is a notice too, it counts as sent from then on. *Durability*: synced when this returns.
+        If the message is a notice too, it counts as sent from then on. Call :meth:`look_now` afterwards.
+
+        *Durability*: synced when this returns.
         """
-        mark = {"passed_on": message_id}
+        mark = {PASSED_ON: message_id}
         mark_json = json.dumps(mark)[1:-1]
 
         def store(database: sqlite3.Connection) -> None:
@@ -179,6 +187,27 @@ class Notices:
             database.execute(_MARK_SENT, (SENT, message_id))
 
         self._store.change(store)
+
+    def find_passed_on(self, notice_id: str) -> str:
+        """Return the ID of the message that a notice has passed on, or ``""``."""
+        found = self._select("message_id = ?", notice_id)
+        return str(json.loads(found[0].fields).get(PASSED_ON, "")) if found else ""
+
+    def recall_read(self, text: str, fields: Mapping[str, object]) -> None:
+        """Follow each passed-on message that has since been read here with this notice, which names it as ``recalls``.
+
+        Call :meth:`look_now` afterwards.
+        """
+        sent = self._select("state = ? AND NOT copied AND instr(fields, ?)", SENT, json.dumps({MOVES: False})[1:-1])
+        read = [notice for notice in sent if self._receipts.is_shown(json.loads(notice.fields)[PASSED_ON])]
+
+        def store(database: sqlite3.Connection) -> None:
+            for notice in read:
+                number = self.add(database, notice.recipient, text, {**fields, "recalls": notice.message_id})
+                self.mark_copied(database, notice.id, number)
+
+        if read:
+            self._store.change(store)
 
     def discard(self, database: sqlite3.Connection, number: int) -> None:
         """Delete a notice as part of the caller's transaction. If it has not been filed yet, it never will be."""
@@ -326,16 +355,27 @@ class Notices:
         """Try once to send a notice. Return its new state, and the reason for that state."""
         if await pipeline.repeats.went_away_before(notice.message_id, time.time() - self._store.repeatable_s):
             return UNDELIVERED, "another node may have filed it, but never confirmed that"
+        fields = json.loads(notice.fields)
         try:
+            if PASSED_ON in fields and await self._is_read_in_time(notice, fields[PASSED_ON]):
+                return READ, ""
             if notice.replaces:
                 await run_in_thread(partial(self._withdraw, notice.replaces), self._threads)
             sent = await pipeline.send(self._outgoing(notice))
+            if fields.get(MOVES):
+                await run_in_thread(partial(self._receipts.mark_shown, fields[PASSED_ON]), self._threads)
         except SotbusError as error:
             if error.code == Gone.code or self._has_only_forks(notice.target, error):
                 return GONE, str(error)
             is_final = error.code in FINAL_CODES or time.time() - notice.at > GIVE_UP_S
             return UNDELIVERED if is_final else PENDING, str(error)
         return UNREAD if sent.is_local else SENT, sent.waits
+
+    async def _is_read_in_time(self, notice: Notice, original_id: str) -> bool:
+        """Check whether the person reads a message here before its notice is due."""
+        left_s = notice.at + PASS_ON_S - time.time()
+        await trio.sleep(max(0.0, min(left_s, PASS_ON_S)))
+        return await run_in_thread(partial(self._receipts.is_shown, original_id), self._threads)
 
     def _has_only_forks(self, target: str, error: SotbusError) -> bool:
         """Check whether a send failed because its target has ended since the notice was added, and a fork runs on."""

@@ -1,12 +1,16 @@
-"""The passing on of answers to the person's inbox, from a box that does not have it (docs/inbox.md).
+"""The passing on of answers from one of the person's boxes to another (docs/inbox.md).
 
-An answer to what the person did on this box is filed here, where ``ask`` and ``poll`` find it even while the inbox's
-box sleeps. So no node needs a right to read that inbox. The inbox gets a notice, because a node accepts a reply only
-to its own mail, and cannot always accept a third node's sender from this one.
+An answer to what the person did on this box is filed here, where ``ask`` and ``poll`` find it even while the other box
+sleeps. Unless it is read at once, it goes on to the box where they typed ``sotbus on``, or else to their inbox.
+
+That box gets a notice, because a node accepts a reply only to its own mail, and cannot always accept a third node's
+sender from this one. For the same reason, the person's reply to the notice comes back through this node.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -14,61 +18,139 @@ import trio
 
 from sotbus.address import Address
 from sotbus.errors import Refused, SotbusError
-from sotbus.label import shown
-from sotbus.node.values import ANONYMOUS
+from sotbus.feed.entry import read_origin, read_text
+from sotbus.node.notices import MOVES
+from sotbus.node.values import ANONYMOUS, Outgoing
 from sotbus.runtime.threads import run_in_thread
-from sotbus.wire import message
+from sotbus.wire import message, quotations
 
 if TYPE_CHECKING:
-    from sotbus.node.notices import Notices
-    from sotbus.node.sessions.person import PersonInbox
-    from sotbus.node.values import Dispatch, Outgoing
+    from collections.abc import Callable
 
-ANSWER = "answer"
-"""The kind of notice that quotes a message. Its ``author`` is the address that gets the person's reply."""
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.notices import Notices
+    from sotbus.node.send.pipeline import File
+    from sotbus.node.sessions.person import PersonInbox
+    from sotbus.node.values import Dispatch
+
+RECALL = "recall"
+"""The kind of notice which says that a passed-on message was read on its first box. It is not filed."""
+
+REPLY_OPTIONS = ("exp", "quiet", "error")
+"""The fields that the person's reply keeps on its way back through this node."""
 
 
 class PassingOn:
-    """The sender of notices for the mail in the person's mailbox on this box."""
+    """The keeper of the person's mailbox on this box. Trio thread only.
 
-    def __init__(self, person: PersonInbox, notices: Notices) -> None:
+    :param notifies: checks whether this node notifies the person of the mail in its inbox.
+    """
+
+    def __init__(self, person: PersonInbox, notices: Notices, receipts: Receipts, notifies: Callable[[], bool]) -> None:
         self._person = person
         self._notices = notices
+        self._receipts = receipts
+        self._notifies = notifies
         self._thread = trio.CapacityLimiter(1)
 
-    async def add(self, new: Outgoing, sent: Dispatch) -> None:
-        """Store the notice for a message that was just filed, unless an earlier attempt has stored it.
+    async def file(self, new: Outgoing, sent: Dispatch, file: File) -> Dispatch:
+        """File a message for the person. If it belongs on another box, store its notice, once.
 
-        *Durability*: synced when this returns. *Errors*: Refused, outcome unknown.
+        *Durability*: synced when this returns. *Errors*: those of ``file``; Refused, outcome unknown.
         """
-        notice: Any = new.fields.get("notice")
-        text, fields = (new.text, notice) if notice else _quote(new)
-        store = partial(self._notices.pass_on, sent.message_id, self._person.address, text, fields)
+        notice: Any = new.fields.get("notice", {})
+        if notice.get("kind") == RECALL and new.fields.get("same_user"):
+            await run_in_thread(partial(self._mark_read, str(notice.get("recalls")), new.sender.node), self._thread)
+            return sent
+        sent = await file(new, sent)
         try:
-            await run_in_thread(store, self._thread)
+            await run_in_thread(partial(self._pass_on, new, sent.message_id), self._thread)
         except SotbusError as error:
-            why = f"the message was filed, but not passed on to {self._person.address}: {error}"
+            why = f"the message was filed, but not passed on to the person's other box: {error}"
             raise Refused(why, error.code, hint=error.hint, outcome_unknown=True) from error
         self._notices.look_now()
+        return sent
+
+    def _pass_on(self, new: Outgoing, message_id: str) -> None:
+        typed_at = self._find_typed_at(new)
+        if self._person.name and not typed_at:
+            return
+        notice: Any = new.fields.get("notice")
+        text, fields = (new.text, dict(notice)) if notice else _quote(new)
+        fields[MOVES] = bool(typed_at)
+        if new.fields.get("quiet") or (self._person.name and self._notifies()):
+            fields[message.NOTIFIED] = True
+        self._notices.pass_on(message_id, typed_at or self._person.address, text, fields)
+
+    def _find_typed_at(self, new: Outgoing) -> str:
+        """Return the ``answers_to`` of the message that a reply or a notice of this node is about, or ``""``."""
+        notice: Any = {} if new.sender.is_remote else new.fields.get("notice", {})
+        asked_id = new.replied_to.message_id if new.replied_to else notice.get("message")
+        if not asked_id:
+            return ""
+        index, crossings, line = self._receipts.index, self._receipts.crossings, None
+        with suppress(SotbusError):  # the answer then stays here
+            if (crossing := crossings.own(asked_id)) is not None:
+                line = crossings.line_of(crossing)
+            elif (entry := index.find(asked_id)) is not None:
+                line = index.line_of(entry)
+        origin = read_origin(message.parse(line or b"") or {})
+        return read_text(origin, "answers_to") if origin.get("node") == self._receipts.node else ""
+
+    async def recall_read(self) -> None:
+        """Have the inbox mark as read what the person has read here. After a failure, the next call does so."""
+        text = f"You have read an answer on {self._receipts.node} that it had passed on."
+        recall = partial(self._notices.recall_read, text, {"kind": RECALL, message.NOTIFIED: True})
+        with suppress(SotbusError):
+            await run_in_thread(recall, self._thread)
+        self._notices.look_now()
+
+    def _mark_read(self, notice_id: str, node: str) -> None:
+        entry = self._receipts.index.find(notice_id)
+        if entry is not None and (entry.sender, entry.node) == (message.NOTICE_SENDER, node):
+            self._receipts.mark_shown(notice_id)
+
+    async def turn_back(self, reply: Outgoing) -> Outgoing | None:
+        """Convert the person's reply to one of this node's notices into their reply to the message that it quotes.
+
+        Return None for any other message. *Errors*: SotbusError.
+        """
+        notice = reply.replied_to
+        if notice is None or reply.sender.proof != message.PERSON:
+            return None
+        if (notice.sender, notice.node) != (message.NOTICE_SENDER, self._receipts.node):
+            return None
+        quoted_id = await run_in_thread(partial(self._notices.find_passed_on, notice.message_id), self._thread)
+        quoted = await run_in_thread(partial(self._receipts.index.find, quoted_id), self._thread)
+        if quoted is None:
+            return None
+        sender = self._person.make_sender(reply.sender.identity)
+        options = {key: reply.fields[key] for key in REPLY_OPTIONS if key in reply.fields}
+        fields = Outgoing.fields_of(sender, quoted) | options
+        new = Outgoing(sender, f"re:{quoted_id}", reply.text, fields, reply.deadline, replied_to=quoted, may_hold=True)
+        new.key = reply.id or reply.assigned_id
+        return await aim_at_author(new, self._receipts, self._thread)
+
+
+async def aim_at_author(reply: Outgoing, receipts: Receipts, threads: trio.CapacityLimiter) -> Outgoing:
+    """Address the person's reply to a quotation to the box that passed it on. Return any other message unchanged."""
+    got = reply.replied_to
+    if got is None or got.sender != message.NOTICE_SENDER:
+        return reply
+    line = await run_in_thread(partial(receipts.index.line_of, got), threads)
+    notice = quotations.find_notice(message.parse(line or b"") or {})
+    if not notice:
+        return reply
+    return replace(reply, replied_to=got._replace(sender=str(reply.sender.recipient)), author=str(notice["author"]))
 
 
 def _quote(new: Outgoing) -> tuple[str, dict[str, object]]:
-    """Build the notice for a message. Its lines are quoted, so that none can pose as the node's words."""
+    """Build the notice for a message."""
     sender = new.sender
-    address = str(Address(sender.recipient, sender.node))
-    name = sender.label or sender.handle or sender.remote_handle
-    fields: dict[str, object] = {"kind": ANSWER, "name": name or str(sender.recipient)}
+    name = sender.label or sender.handle or sender.remote_handle or str(sender.recipient)
+    fields: dict[str, object] = {"kind": quotations.ANSWER, "name": name}
     if sender.kind != ANONYMOUS:
-        fields["author"] = address
-    if new.fields.get("quiet"):
-        fields[message.NOTIFIED] = True
-    heading = f"{shown(name, address)} {'answered' if new.replied_to else 'wrote to'} you:"
-    return "\n".join([heading, *(f"> {line}" for line in new.text.splitlines())]), fields
-
-
-def find_author(line: bytes) -> str:
-    """Return the author of the message that a stored notice of this user's nodes quotes, or ``""``."""
-    fields = (message.parse(line) or {}).get("sotbus", {})
-    notice = fields.get("notice", {})
-    is_quotation = notice.get("kind") == ANSWER and message.is_from_own_user(fields)
-    return str(notice.get("author", "")) if is_quotation else ""
+        fields["author"] = str(Address(sender.recipient, sender.node))
+        fields["same_user"] = not sender.is_remote or new.fields.get("same_user") is True
+    who = sender.name if sender.kind == ANONYMOUS else f"{name}@{sender.node}"
+    return quotations.quote(f"{who} {'answered' if new.replied_to else 'wrote to'} you:", new.text), fields

@@ -138,6 +138,7 @@ class Sender(NamedTuple):
         which. These are the handles that it has lost, and the IDs of the conversations that it has replaced.
     :param remote_handle: the handle of a labelled session on another node. Unlike ``handle``, it means nothing here.
     :param is_service: whether it is a registered service of this node, or a program whose handle is marked as one.
+    :param answers_to: for the person, their mailbox on the box where they typed the command, if that is another.
     """
 
     kind: str
@@ -152,6 +153,7 @@ class Sender(NamedTuple):
     former: tuple[tuple[str, str, str], ...] = ()
     remote_handle: str = ""
     is_service: bool = False
+    answers_to: str = ""
 
     def origin(self) -> dict[str, Any]:
         """Build the ``origin`` field of a stored message, which mail readers use to display the sender."""
@@ -163,6 +165,8 @@ class Sender(NamedTuple):
             parts["handle"] = handle
         if self.proof:
             parts["proof"] = self.proof
+        if self.answers_to:
+            parts["answers_to"] = self.answers_to
         return {**parts, "attested": self.kind != ANONYMOUS}
 
     @property
@@ -375,6 +379,7 @@ class Outgoing:
     :param peer_charge: see :class:`Caller`.
     :param wait_s: how long the sender will wait for the first reply, in seconds.
     :param retry_to: the recipient to which ``key`` applies, if a retry may use another address than ``to``.
+    :param author: for the person's reply to an answer that another box has passed on, the address that gets it.
     """
 
     sender: Sender
@@ -396,6 +401,7 @@ class Outgoing:
     peer_charge: RateCharge | None = None
     wait_s: float = 0.0
     retry_to: str = ""
+    author: str = ""
 
     @property
     def is_repeatable(self) -> bool:
@@ -489,6 +495,7 @@ class Caller:
     :param pid: the pid of a client of either socket, or 0. ``host`` is the host name that it has given.
     :param peer_charge: what the request costs a node that has a rate limit.
     :param as_person: a client of ``agent.sock`` has asked, in its ``hello``, to act as the person.
+    :param answers_to: see :class:`Sender`.
     """
 
     kind: str
@@ -502,6 +509,7 @@ class Caller:
     host: str = ""
     peer_charge: RateCharge | None = None
     as_person: bool = False
+    answers_to: str = ""
 
 
 Handler = Callable[[S, R, Caller, float], Awaitable[dict[str, Any] | None]]

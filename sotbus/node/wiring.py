@@ -141,6 +141,7 @@ class Supervision:
     recipient_states: RecipientStates
     expectations: Expectations
     asks: OpenAsks
+    passing_on: PassingOn
 
     async def follow_notifiers(self) -> None:
         """Apply ``sotbus notify --add`` and ``--remove`` from other hosts, until cancelled."""
@@ -412,9 +413,8 @@ def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str]
     )
 
     bus.pipeline.subscribe(filed=state.open_work.filed, failed=disk.failed)
-    person = state.sessions.recipients.person
-    if not person.name:
-        bus.pipeline.pass_on = PassingOn(person, state.notices).add
+    passing_on = PassingOn(state.sessions.recipients.person, state.notices, state.receipts, lambda: notifications.is_on)
+    bus.pipeline.pass_on = passing_on.file
     bus.pipeline.announcer = MailAlerts(
         notifications=notifications,
         router=bus.router,
@@ -430,6 +430,7 @@ def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str]
         recipient_states=recipient_states,
         expectations=expectations,
         asks=asks,
+        passing_on=passing_on,
     )
 
 
@@ -623,7 +624,13 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
     )
     feed = FeedService(auth=auth, router=router, receipts=state.receipts)
     person = state.sessions.recipients.person
-    inbox = InboxService(auth=auth, person=person, client=clients[SERVICE], make_naming=feed.make_naming)
+    inbox = InboxService(
+        auth=auth,
+        person=person,
+        client=clients[SERVICE],
+        make_naming=feed.make_naming,
+        passing_on=supervision.passing_on,
+    )
     return Handlers(
         agents=agents,
         asked=asked,
@@ -636,6 +643,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
             notes=notes,
             states=supervision.recipient_states,
             hints=hints,
+            passing_on=supervision.passing_on,
         ),
         sessions=_build_session_service(state, bus, auth, notes),
         jobs=_build_job_service(state, bus, auth, supervision.stalls),

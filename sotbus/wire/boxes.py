@@ -37,6 +37,7 @@ class BoxWork(Result):
     needs: list[Need]
     jobs: int
     rows: list[Session] | None = None
+    has_inbox: bool = False
 
 
 class BoxReport(Result):
@@ -120,6 +121,7 @@ class BoxSummary(Result):
     node: str
     box: str
     jobs: int | None
+    has_inbox: bool = False
 
 
 class Needs(Result):

@@ -40,7 +40,7 @@ def test_the_inbox_is_on_this_box_until_the_link_is_removed(network):
     laptop, gpu = network.shell("laptop"), network.shell("gpu")
     gpu.run("sotbus setup --yes && sotbus send human early")
     before = gpu.files()
-    assert "sotbus on gpu human" in laptop.run("sotbus link gpu --inbox --yes", 1)
+    assert "sotbus on gpu poll" in laptop.run("sotbus link gpu --inbox --yes", 1)
     assert (gpu.files(), laptop.files()) == (before, {})
     expect_mail(gpu, "early")
 
@@ -68,7 +68,7 @@ def test_the_inbox_changes_sides_and_a_failure_is_undone(network):
     wait_until(lambda: screen.exists() and "[y/N]" in screen.read_text(), "the question", 60)
     gpu.run("sotbus send human 'during the question'")
     (laptop.home / "go").touch()
-    assert "sotbus on gpu human" in laptop.finish(1)
+    assert "sotbus on gpu poll" in laptop.finish(1)
     assert (laptop.files(), gpu.files()) == before
     expect_mail(gpu, "during the question")
 
@@ -101,6 +101,22 @@ def test_another_spoke_is_recorded_and_uses_the_inbox_until_the_hub_is_unlinked(
 
 
 @pytest.mark.slow
+def test_link_names_the_boxes_that_keep_an_inbox(network):
+    laptop, _, desk = (network.shell(name) for name in ("laptop", "gpu", "desk"))
+    desk.run("sotbus link gpu --yes")
+    assert "run 'sotbus link gpu --inbox'" in laptop.run("sotbus link desk --inbox --yes")
+    assert "run 'sotbus link desk --inbox'" not in laptop.run("sotbus link gpu --inbox --yes")
+
+
+@pytest.mark.slow
+def test_a_job_on_a_box_that_only_ssh_reaches_reports_where_it_was_typed(network):
+    laptop, _ = network.shell("laptop"), network.shell("gpu")
+    laptop.run("sotbus link gpu --via ssh --roaming --yes")
+    typed = "sotbus on gpu run -- expr 6000 + 543 >/dev/null; sotbus poll --wait 30; true"
+    assert "6543" in laptop.run(f"unset SOT_COMM_SELF_FILE; script -qc '{typed}' /dev/null </dev/null")
+
+
+@pytest.mark.slow
 def test_a_hub_passes_on_mail_for_its_former_inbox(network):
     laptop, gpu, desk = (network.shell(name) for name in ("laptop", "gpu", "desk"))
     desk.run("sotbus link gpu --yes && sotbus join --name asker")
@@ -115,7 +131,7 @@ def test_a_hub_passes_on_mail_for_its_former_inbox(network):
     gpu.run("sotbus human send asker@desk 'which port?'")
     question = json.loads(desk.run("sotbus poll --json").splitlines()[-1])
     desk.run(f"sotbus reply {question['sotbus']['id']} 8080")
-    expect_mail(laptop, "> 8080")
+    expect_mail(laptop, "  8080")
 
     laptop.run("sotbus node stop")
     assert desk.run("sotbus send human overnight").startswith("held")

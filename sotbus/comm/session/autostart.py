@@ -110,7 +110,7 @@ def make_node_client(
         elsewhere=lambda: [*settings.possible_sockets, *_sockets_of_login_session(client)],
         possible_agent_socket=settings.possible_agent_socket,
     )
-    return node.as_person() if client.as_person else node
+    return node.as_person(client.answers_to) if client.as_person else node
 
 
 def _start_for_request(client: Client, wait_s: float) -> bool:

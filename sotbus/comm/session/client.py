@@ -84,6 +84,8 @@ class Client(Context):
 
         Only the command line sets this; see :func:`sotbus.cli.context.is_person`.
         """
+        self.answers_to = ""
+        """The person's mailbox on the box where they typed the command, if that is another."""
         self.edited: Record | None = None
         """The session's stored state while it is being edited; otherwise None.
 

@@ -36,8 +36,8 @@ def _ask_node(place: Place, configured: str) -> Check:
     if inbox.is_here:
         count = counted(inbox.unread, "unread message")
         if inbox.unread >= place.config.max_unread:
-            return warning(shown(f"{inbox.address} has {count}, and refuses more"), "run 'sotbus human' to read them")
-        return ok(shown(f"{inbox.address}: {count}") + "; run 'sotbus human' to read" * bool(inbox.unread))
+            return warning(shown(f"{inbox.address} has {count}, and refuses more"), "run 'sotbus poll' to read them")
+        return ok(shown(f"{inbox.address}: {count}") + "; run 'sotbus poll' to read" * bool(inbox.unread))
     if (found := place.node_client.call(ResolveRequest(inbox.address)).resolution).error:
         remedy = "run 'sotbus peers' to check the link, or correct [human] inbox in the config"
         return warning(shown(f"{inbox.address} cannot be reached: {found.detail}"), remedy)

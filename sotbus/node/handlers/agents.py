@@ -16,7 +16,7 @@ from sotbus.node.handlers.moved import NOT_RECEIVED
 from sotbus.node.messages.lines import ULID
 from sotbus.node.messages.messages import MessageQueries, decode_line
 from sotbus.node.messages.service_mailbox import ServiceMailbox
-from sotbus.node.passing_on import find_author
+from sotbus.node.passing_on import aim_at_author
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import is_probe
 from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
@@ -27,7 +27,7 @@ from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTa
 from sotbus.wire import results
 from sotbus.wire.history import WholeId
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import ASK, NOTICE_SENDER
+from sotbus.wire.message import ASK
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -122,6 +122,9 @@ class AgentService:
             await self._advise(error, new)
             raise
         result = sent.result(sent.unreachable)
+        if new.author:
+            result.to["address"] = new.author
+            return result
         takes_reply = new.sender.kind != ANONYMOUS or new.wait_s > 0
         if takes_reply and (why := why_no_reply(self._router, new, sent)):
             result["no_reply"] = why
@@ -184,19 +187,15 @@ class AgentService:
 
             replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
             sender = _as_addressed(sender, replied_to)
-            if caller.as_person and (author := await self._find_quoted_author(replied_to, bound_s)):
-                return Outgoing.of_send(request.replace(to=author, re=""), sender, deadline)
         new = Outgoing.of_send(request, sender, deadline, replied_to)
         if caller.kind == HTTP and request.expires_s:  # HTTP has no other way to say that its client will wait
             new.fields = {**new.fields, ASK: True}
+        if caller.as_person:
+            new = await aim_at_author(new, self._receipts, self._searching)
+        if new.author and request.expect_s:  # this node would never see the reply
+            why = "--expect does not work for an answer that another box has passed on; nothing was sent"
+            raise BadRequest(why, hint=f"omit it, or run 'sotbus send --expect DURATION {new.author} TEXT'")
         return new
-
-    async def _find_quoted_author(self, got: Indexed, bound_s: float) -> str:
-        """Return the author of the answer that another box has passed on in this message, or ``""``."""
-        if got.sender != NOTICE_SENDER:
-            return ""
-        line = await in_thread(partial(self._receipts.index.line_of, got), bound_s, self._searching)
-        return find_author(line or b"")
 
     async def resolve(self, request: ops.ResolveRequest, caller: Caller, bound_s: float) -> results.Resolved:
         """Resolve an address and report each step, without sending anything."""

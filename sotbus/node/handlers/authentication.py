@@ -427,7 +427,7 @@ class Authenticator:
             await in_thread(partial(self.check_on_host, caller), bound_s, self._threads)
             if child:
                 raise Refused("the person has no subagents; nothing was sent", "op_denied", hint="omit --as")
-            return self._recipients.person.sender
+            return self._recipients.person.make_sender(caller.answers_to)
         if caller.process is not None and caller.process.family is not None:
             owner = self._owner(caller)
         else:  # reading a process's command line may block

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.feed.naming import Naming
     from sotbus.node.handlers.authentication import Authenticator
+    from sotbus.node.passing_on import PassingOn
     from sotbus.node.sessions.person import PersonInbox
     from sotbus.node.values import Caller
     from sotbus.wire import operations as ops
@@ -46,8 +47,14 @@ class InboxService:
     """
 
     def __init__(
-        self, auth: Authenticator, person: PersonInbox, client: Client, make_naming: Callable[[], Naming]
+        self,
+        auth: Authenticator,
+        person: PersonInbox,
+        client: Client,
+        make_naming: Callable[[], Naming],
+        passing_on: PassingOn,
     ) -> None:
+        self._passing_on = passing_on
         self._auth = auth
         self._person = person
         self._client = client
@@ -60,6 +67,7 @@ class InboxService:
         if min(request.count, request.read_to) < 0:
             raise BadRequest("inbox: 'count' and 'read_to' must not be negative")
         if not self._person.name and not (request.count or request.read_to or request.number):
+            await self._passing_on.recall_read()  # the person's poll asks this after it has shown their mail
             return self._status()
 
         def work() -> InboxPage:

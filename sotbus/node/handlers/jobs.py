@@ -149,7 +149,8 @@ class JobService:
     def _set_time(self, number: int, asked: TrackedJob) -> TrackedJob:
         """Give a tracked job the time of the job that the caller would have got. *Errors*: BadRequest, NotFound."""
         job, target_for = self._table.get(number), self._notices.target_for
-        if target_for(asked.owner) not in (target_for(job.owner), target_for(job.recipient)):
+        is_persons = all(map(self._router.recipients.person.is_own_address, (asked.owner, job.owner)))
+        if not is_persons and target_for(asked.owner) not in (target_for(job.owner), target_for(job.recipient)):
             hint = "to be told yourself, track its process or batch job"
             raise BadRequest(f"job {number} belongs to {job.owner_name or 'no session'}", hint=hint)
         return self._table.expect(number, asked.expect_s)
@@ -245,7 +246,7 @@ class JobService:
             sender = self._auth.script(caller, SCRIPT)
             owner, owner_name = f"{handles.check(handle)}@{sender.node}" if handle else "", handle
         else:
-            owner = self._owner(sender)
+            owner = sender.answers_to or self._owner(sender)
             owner_name = str(sender.recipient) if sender.proof == PERSON else sender.name
         recipient = await self._recipient(sender, to, deadline) if to else owner
         job = TrackedJob(0, kind, request.name, owner, owner_name, recipient, None, JobStatus(""), time.time())
@@ -256,7 +257,8 @@ class JobService:
     def _hears_more(self, job: TrackedJob) -> bool:
         """Check whether a job's recipient is an agent or the person. On another node, go by the job's owner."""
         person = self._router.recipients.person
-        if job.recipient and job.recipient in (person.address, person.own_address, self._router.full_inbox_address()):
+        is_inbox = job.recipient and job.recipient in (person.address, self._router.full_inbox_address())
+        if is_inbox or person.is_own_address(job.recipient):
             return True
         _, at, node = job.recipient.partition("@")
         return self._is_agent(job.owner if at and node != self._router.recipients.node else job.recipient)

@@ -88,6 +88,7 @@ class NeedsService:
             if work is None:
                 needs.append(self._unchecked(contact))
                 continue
+            boxes[-1]["has_inbox"] = work.has_inbox
             needs += (self._complete(need, node) for need in work.needs[:MAX_NEEDS])
             if work.rows is not None:
                 rows[node] = [row for each in work.rows if (row := self._checked_row(each, node))]

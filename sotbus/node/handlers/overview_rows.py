@@ -334,7 +334,7 @@ class LocalSessions:
         add_status(row, status, service.name)
         row.update(label=service.name, why=_why_request_waits(status))
         if self._recipients.services.is_inbox(service.name):
-            row.update(state=INBOX, why="this is your inbox; 'sotbus human' shows its mail")
+            row.update(state=INBOX, why="this is your inbox; 'sotbus poll' shows its mail")
         return self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())])
 
     def _handle_status(self, name: str, entry: Entry) -> Status:

@@ -73,6 +73,7 @@ class OwnWork:
     async def report(self, deadline: float, *, with_rows: bool) -> BoxWork:
         """Describe the work for another of the user's boxes, without any message's text or job's output."""
         work = BoxWork(needs=await self.needs(deadline, is_private=False), jobs=len(self._jobs.outstanding()))
+        work["has_inbox"] = self._inbox is not None
         if with_rows:
             rows = (local.row for local in await self._sessions.read(self._router, deadline))
             work["rows"] = [self._shared(row) for row in rows if row.unread or row.jobs or row.state == PARKED]

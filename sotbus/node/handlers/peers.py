@@ -27,7 +27,7 @@ from sotbus.node.send import folder_nodes
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread
 from sotbus.resolve.errors import Gone, NotFound
-from sotbus.resolve.local import HANDLE, REMOTE
+from sotbus.resolve.local import HANDLE, REMOTE, SERVICE
 from sotbus.text import bounded
 from sotbus.wire import results
 from sotbus.wire.deadline import UNTIL
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.messages.messages import MessageQueries
+    from sotbus.node.passing_on import PassingOn
     from sotbus.node.send.pipeline import Pipeline
     from sotbus.node.values import Caller
     from sotbus.wire.peer_operations import (
@@ -95,7 +96,9 @@ class PeerService:
         notes: RecipientNotes,
         states: RecipientStates,
         hints: NameHints,
+        passing_on: PassingOn,
     ) -> None:
+        self._passing_on = passing_on
         self._hints = hints
         self._states = states
         self._expectations = expectations
@@ -185,6 +188,8 @@ class PeerService:
             new.is_first = request.first and message_id not in self._receipts.recent
             new.describe = request.describe and peer.may(LIST)
             new.peer_charge = caller.peer_charge
+            if (onward := await self._passing_on.turn_back(new)) is not None:
+                return await self._reply_for_person(onward)
             new = self._expectations.unquiet_answer(new)
             try:
                 sent = await self._pipeline.send(new)
@@ -212,6 +217,13 @@ class PeerService:
                 await self._notes.add_to(result, new, sent, private=peer.same_user)
             return result
         raise hung(bound_s)
+
+    async def _reply_for_person(self, reply: Outgoing) -> results.SendResult:
+        """Send the person's reply to a passed-on answer. Their other node accepts a result only for this one."""
+        reply = self._expectations.unquiet_answer(reply)
+        sent = await self._pipeline.send(reply)
+        self._expectations.note_sent(reply)
+        return sent._replace(kind=SERVICE, address=self._router.recipients.person.own_address).result()
 
     async def file_for_guest(self, request: GuestFile, caller: Caller, bound_s: float) -> None:
         """Append a message that a guest has resolved and admitted; see :mod:`sotbus.node.send.hub_filing`."""

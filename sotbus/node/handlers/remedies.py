@@ -65,7 +65,7 @@ def remedy(need: Need, *, can_send: bool, is_local: bool) -> tuple[str, str]:
     """
     box, target = "" if is_local else need.box, need.target if is_plain_word(need.target) else ""
     if need.kind == MAIL:
-        return "", command_on(box, "human")
+        return "", command_on(box, "poll")
     if need.kind == JOB:
         cause = need.cause if re.fullmatch("[0-9]+", target) else ""
         forget = command_on(box, f"jobs forget {target}")

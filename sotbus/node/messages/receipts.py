@@ -119,8 +119,14 @@ class Receipts:
 
         self._store.change(work)
 
+    def is_shown(self, message_id: str) -> bool:
+        """Check whether a message is known to have been read in a mailbox of this node."""
+        entry = self.index.find(message_id)
+        seen = entry and self._seen(entry, [])
+        return seen is not None and seen.state == SHOWN
+
     def mark_shown(self, reply_id: str) -> None:
-        """Mark an indexed reply as shown, unless it has been. If the mark cannot be written, it stays unread."""
+        """Mark an indexed reply or notice as shown, unless it has been. If that fails, it stays unread."""
         entry = self.index.known(reply_id)
         if entry is not None and self._seen(entry, []) is None:
             with suppress(SotbusError):

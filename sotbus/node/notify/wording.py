@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 from sotbus.comm.session.budget import PAUSE_REASONS, SPENT
 from sotbus.node.notices import OVERDUE
 from sotbus.node.notify.digest import BLOCKED, MAIL, PAUSED, STALLED, Alert, make_alert
-from sotbus.node.passing_on import ANSWER
 from sotbus.node.values import ANONYMOUS
 from sotbus.resolve.directory import SUBAGENT
 from sotbus.text import bounded
 from sotbus.wire.message import shown
+from sotbus.wire.quotations import ANSWER
 from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
 
 if TYPE_CHECKING:

@@ -39,14 +39,12 @@ class ReplyWait:
     :param lapses_at: when the wait is over if there is none.
     :param ends_at: when the asker has said that it gives up.
     :param is_answered: whether a reply is filed, or being filed.
-    :param is_ask: whether the wait began with the send, so that the asker will show the reply.
     """
 
     requests: int = 0
     lapses_at: float = -math.inf
     ends_at: float = math.inf
     is_answered: bool = False
-    is_ask: bool = False
 
     @property
     def is_over(self) -> bool:
@@ -66,7 +64,6 @@ class AwaitedReplies:
     def asking(self, sender: Sender, message_id: str, wait_s: float) -> Iterator[None]:
         """Record that the block sends a question, after which its sender waits for ``wait_s`` seconds."""
         with self._request(sender, message_id) as wait:
-            wait.is_ask = True
             yield
             wait.ends_at = trio.current_time() + wait_s
             wait.lapses_at = trio.current_time() + min(wait_s, GAP_S)
@@ -97,11 +94,6 @@ class AwaitedReplies:
         except BaseException:
             wait.is_answered = False
             raise
-
-    def will_be_shown(self, question: Indexed) -> bool:
-        """Check whether an ``ask`` is waiting to show the next reply to a question."""
-        wait = self._find_unanswered(question)
-        return wait is not None and wait.is_ask
 
     async def wait_for_asker(self, question: Indexed, deadline: float) -> bool:
         """Give the asker of a question from before this node's start time to reconnect. Return whether it waits."""

@@ -48,7 +48,8 @@ if TYPE_CHECKING:
     from sotbus.node.values import Indexed, Outgoing
     from sotbus.resolve.local import ResolvedTarget, ResolveResult
 
-    PassOn = Callable[[Outgoing, Dispatch], Awaitable[None]]
+    File = Callable[[Outgoing, Dispatch], Awaitable[Dispatch]]
+    PassOn = Callable[[Outgoing, Dispatch, File], Awaitable[Dispatch]]
 
 
 T = TypeVar("T")
@@ -193,7 +194,7 @@ class Pipeline:
     :param find_heir: see :meth:`Successors.heir`. The heir gets a reply that cannot be queued for the asker.
     :param is_awaited: see :meth:`Waiters.is_awaited`.
     :param will_not_run: see :meth:`AskedQuestions.will_not_run`. The key of such a message is free again.
-    :param pass_on: see :meth:`PassingOn.add`. It is set if the person's inbox is on another node.
+    :param pass_on: see :meth:`PassingOn.file`.
     """
 
     repeats: Repeats
@@ -388,16 +389,8 @@ class Pipeline:
             for listener in self.on_late:
                 listener(sent)
         if self.pass_on is not None and self.router.recipients.person.has_received(sent):
-            return self._file_and_pass_on(new, sent, self.pass_on)
+            return self.pass_on(new, sent, self._file)
         return self._file(new, sent)
-
-    async def _file_and_pass_on(self, new: Outgoing, sent: Dispatch, pass_on: PassOn) -> Dispatch:
-        """File a message for the person, and pass it on to the inbox unless their ``ask`` is about to show it."""
-        will_be_shown = new.replied_to is not None and self.awaited.will_be_shown(new.replied_to)
-        sent = await self._file(new, sent)
-        if not will_be_shown:
-            await pass_on(new, sent)
-        return sent
 
     def _file(self, new: Outgoing, sent: Dispatch) -> Awaitable[Dispatch]:
         if new.replied_to is not None:

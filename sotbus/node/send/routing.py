@@ -34,6 +34,7 @@ from sotbus.resolve.local import (
     HERE,
     INSTANCE,
     LIST_HINT,
+    REMOTE,
     ResolvedTarget,
     ResolveResult,
     claims_on,
@@ -391,7 +392,8 @@ class Router:
 
     async def resolve_reply(self, replied_to: Indexed, deadline: float) -> ResolveResult:
         """Resolve a reply to exactly the original sender, with no fallback to another recipient."""
-        if replied_to.sender == NOTICE_SENDER:
+        is_in_transit = replied_to.kind == REMOTE and replied_to.node != self.recipients.node
+        if replied_to.sender == NOTICE_SENDER and not is_in_transit:  # its own node knows whether it quotes an answer
             return ResolveResult(BadRequest("this message is a notice from sotbus, which takes no reply"))
         if replied_to.node != self.recipients.node:
             if (peer := self.links.way_back(replied_to.via, replied_to.node)) is not None:

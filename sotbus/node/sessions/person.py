@@ -9,7 +9,7 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from sotbus.address import Address, Name, is_service
+from sotbus.address import Address, Name, is_service, parse
 from sotbus.comm.mailbox.state_folder import StateMail
 from sotbus.comm.session.mail import PERSON_CLAIM, read_claim
 from sotbus.errors import ConfigError, Conflict, SotbusError
@@ -70,6 +70,7 @@ class PersonInbox:
         self._node = own.name
         self._target = Address(Name(name), own.name if not node or select(node, [own]) else node)
         self._bare_names = {name.lower(), HUMAN} if self._target.node != own.name else {name.lower()}
+        self._own_prefixes = (f"{name}@{own.user}.", f"{HUMAN}@{own.user}.")
         self.trouble: SotbusError | None = None
         self._conflict: Conflict | None = None
         if not is_service(name):
@@ -95,12 +96,18 @@ class PersonInbox:
         """The address of ``mailbox``, under which the person sends from this node; empty if there is none."""
         return self.mailbox and f"{self.mailbox}@{self._node}"
 
-    @property
-    def sender(self) -> Sender:
-        """The sender of the person's mail. *Errors*: SotbusError if the person has no mailbox on this node."""
+    def make_sender(self, answers_to: str) -> Sender:
+        """Return the sender of the person's mail. *Errors*: SotbusError if the person has no mailbox on this node."""
         if error := self.trouble or self._conflict:
             raise error
-        return Sender(SERVICE, Name(self.mailbox), self._node, proof=PERSON)
+        is_elsewhere = answers_to and parse(answers_to).node not in ("", self._node)
+        return Sender(
+            SERVICE, Name(self.mailbox), self._node, proof=PERSON, answers_to=answers_to if is_elsewhere else ""
+        )
+
+    def is_own_address(self, address: str) -> bool:
+        """Check whether a full address is that of the person's mailbox on one of their boxes."""
+        return address.startswith(self._own_prefixes)
 
     def check_is_here(self) -> None:
         """Check that the inbox is on this node. *Errors*: SotbusError."""

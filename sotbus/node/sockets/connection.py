@@ -221,6 +221,8 @@ class Connection:
             caller = Caller(kind, self.name, bound_s, bound_s, self.process, disconnected=self.disconnected)
             caller.pid, caller.host = self._stream.peer.pid, str(self.hello.get("host", ""))
             caller.as_person = kind == AGENT and self.hello.get("as_person") is True
+            if caller.as_person:
+                caller.answers_to = str(self.hello.get("answers_to", ""))
             payload = await wire.service.respond(op, frame.payload, caller, elapsed_s() - since)
             try:
                 response = frame.response(payload)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.node.jobs.job import RUN
 from sotbus.node.jobs.wording import ENDED
-from sotbus.node.notices import GONE, PENDING, TURN_FAILED, UNDELIVERED, UNREAD
+from sotbus.node.notices import GONE, PASSED_ON, PENDING, TURN_FAILED, UNDELIVERED, UNREAD
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.stalls.links import link_subject, peer_for
 from sotbus.node.tasks import Step
@@ -111,9 +111,15 @@ class NoticeCopies:
             if waited_s < patience_s:
                 continue
             with Step(f"notice {notice.id}"):
-                if why_stuck(notice.state, notice.target) and _is_news(notice):
+                if why_stuck(notice.state, notice.target) and _is_news(notice) and not self._waits_for_person(notice):
                     due.append(notice.id)
         return due
+
+    def _waits_for_person(self, notice: UncopiedNotice) -> bool:
+        """Check whether a notice answers the person, and needs no copy because it is here or will reach their box."""
+        fields = json.loads(notice.fields)
+        is_own_job = self._person.is_own_address(notice.target) and fields.get("own") is True
+        return PASSED_ON in fields or (is_own_job and notice.state == PENDING)
 
     def _copy_batch(self, numbers: Collection[int], covered: Collection[str], stuck_ids: Collection[str]) -> int:
         """Copy those of these notices that are still stuck, in one transaction. Return how many those are."""

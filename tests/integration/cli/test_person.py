@@ -3,7 +3,9 @@
 import json
 import re
 import shlex
+import sqlite3
 import sys
+from contextlib import closing, contextmanager
 
 import pytest
 from support.agents import NODE, OWN, U
@@ -22,6 +24,8 @@ from sotbus.wire.message import is_from_person
 __all__ = ["federation"]
 
 WHOAMI = "sotbus whoami"
+
+WORKER = "sotbus join; sotbus poll --json >task; sotbus reply $(grep -o '[0-9A-Z]\\{26\\}' task) built; exec sleep 100"
 
 SHELLS = {"bash": BASH, "dash": ("dash",), "zsh": ("zsh", "-f"), "fish": ("fish", "-N"), "tcsh": ("tcsh", "-f")}
 
@@ -101,10 +105,7 @@ def test_the_inbox_gets_the_result_of_a_job(terminal):
 @pytest.mark.parametrize("is_typed", [True, False], ids=["typed", "script"])
 def test_the_inbox_gets_the_answer_to_a_spawned_task(nodes, terminal, is_typed):
     require_tool("tmux", "tmux")
-    worker = nodes.base / "worker.sh"
-    worker.write_text(
-        "sotbus join; sotbus poll --json >task; sotbus reply $(grep -o '[0-9A-Z]\\{26\\}' task) built; exec sleep 100"
-    )
+    (nodes.base / "worker.sh").write_text(WORKER)
     terminal.type(f"export TMUX_TMPDIR={nodes.runtime}")
     try:
         terminal.type(f"{'' if is_typed else 'timeout 60'} sotbus spawn --name worker --task build . -- sh worker.sh")
@@ -203,17 +204,105 @@ def test_each_tmux_window_is_the_person_until_it_joins(nodes, terminal):
         end_server(socket)
 
 
-@pytest.mark.slow
-def test_on_carries_whether_the_person_typed_it(federation, tmp_path):
+@contextmanager
+def terminal_with_ssh(here, gpu, tmp_path):
+    """Open a terminal on ``here``, from which ``sotbus on gpu`` works."""
     require_tool("sshd", "openssh-server")
-    desk, gpu = federation.site("ann.desk"), federation.site("ann.gpu")
-    federation.star(desk, gpu)
-    federation.start()
-    Memo(ssh={"ann.gpu": ["gpu", shlex.join(OWN)]}).save(str(desk.settings / "desk.links.json"))
+    Memo(ssh={"ann.gpu": ["gpu", shlex.join(OWN)]}).save(str(here.settings / f"{here.host}.links.json"))
     environ = {name: value for name, value in gpu.environ().items() if name.startswith(("HOME", "SOT", "XDG", "TEST"))}
-    (desk.base / "plain").write_text("sotbus on gpu whoami\ntrue\n")
-    with Sshd(tmp_path / "sshd", environ | {"PYTHONPATH": ":".join(sys.path)}) as sshd, Terminal(desk) as terminal:
+    environ |= {"PYTHONPATH": ":".join(sys.path), "TMUX_TMPDIR": str(gpu.runtime)}
+    with Sshd(tmp_path / "sshd", environ) as sshd, Terminal(here) as terminal:
         terminal.type(f"PATH={shlex.quote(str(sshd.bin))}:$PATH")
+        yield terminal
+
+
+@pytest.fixture
+def pair(federation):
+    """The hub gpu and its spoke desk, each with an inbox of its own."""
+    desk, gpu = federation.site("ann.desk"), federation.site("ann.gpu")
+    federation.star(gpu, desk)
+    federation.start()
+    return desk, gpu
+
+
+def shown_id(shown):
+    return re.search(r"id (\w+)]", shown)[1]
+
+
+@pytest.mark.slow
+def test_what_on_starts_answers_where_it_was_typed(pair, tmp_path):
+    desk, gpu = pair
+    agent = gpu.agent("api")
+    with terminal_with_ssh(desk, gpu, tmp_path) as terminal:
+        terminal.type("sotbus on gpu send api 'train it'")
+        answer(agent, "which branch?")
+        shown = terminal.type("sotbus poll --wait 30")
+        assert "] [api@gpu] which branch?\n" in shown
+        assert "delivered" in terminal.type(f"sotbus reply {shown_id(shown)} main")
+        assert "re" in answer(agent, "trained")
+        assert "] [api@gpu] trained\n" in terminal.type("sotbus poll --wait 30")
+        terminal.type("sotbus on gpu run -- true")
+        assert "succeeded" in terminal.type("sotbus poll --wait 30")
+        terminal.type("sotbus on gpu send --expect 1s api 'are you there?'")
+        assert "No reply" in terminal.type("sotbus poll --wait 30")
+        until(lambda: terminal.type("sotbus poll") == "No new messages.\n")
+        assert "No new messages." in terminal.type("sotbus on gpu poll")
+
+
+@pytest.mark.slow
+def test_an_agent_that_on_spawns_answers_where_it_was_typed(pair, tmp_path):
+    require_tool("tmux", "tmux")
+    desk, gpu = pair
+    (gpu.base / "worker.sh").write_text(f'sotbus() {{ {shlex.join(OWN)} "$@"; }}; {WORKER}')
+    with terminal_with_ssh(desk, gpu, tmp_path) as terminal:
+        try:
+            spawned = terminal.type(f"sotbus on gpu spawn --name worker --task build {gpu.base} -- sh worker.sh")
+            assert "] [worker@gpu] built" in terminal.type("sotbus poll --wait 30"), spawned
+        finally:
+            for socket in gpu.runtime.glob("tmux-*/*"):
+                end_server(socket)
+
+
+@pytest.mark.slow
+def test_an_answer_waits_for_the_box_where_on_was_typed(pair, tmp_path):
+    desk, gpu = pair
+    agent = gpu.agent("api")
+    with terminal_with_ssh(desk, gpu, tmp_path) as terminal:
+        terminal.type("sotbus on gpu send api 'train it'")
+    desk.process.end()
+    answer(agent, "trained")
+    until(lambda: list_failed_notices(gpu))
+    desk.start()
+    desk.until_linked()
+    with Terminal(desk) as terminal:
+        assert "] [api@gpu] trained\n" in terminal.type("sotbus poll --wait 50")
+
+
+def list_failed_notices(site):
+    """Return the reasons for which a node's notices wait."""
+    with closing(sqlite3.connect(next(site.base.rglob("node.db")))) as database:
+        return database.execute("SELECT why FROM notices WHERE state = 'pending' AND why <> ''").fetchall()
+
+
+@pytest.mark.slow
+def test_poll_names_another_inbox_with_unread_mail(pair):
+    desk, gpu = pair
+    assert gpu.agent("api").run("send", "human", "which branch?")[0] == 0
+    with Terminal(desk) as terminal:
+        assert "note: gpu has 1 unread message in your inbox; run 'sotbus on gpu poll'" in terminal.type("sotbus poll")
+        gpu.process.end()
+        assert terminal.type("sotbus poll") == "No messages.\n"
+
+
+def test_a_script_at_a_terminal_is_told_how_to_send_as_the_person(terminal, agent):
+    assert "'sotbus human send' sends as you" in terminal.type("timeout 60 sotbus send api done")
+
+
+@pytest.mark.slow
+def test_on_carries_whether_the_person_typed_it(pair, tmp_path):
+    desk, gpu = pair
+    (desk.base / "plain").write_text("sotbus on gpu whoami\ntrue\n")
+    with terminal_with_ssh(desk, gpu, tmp_path) as terminal:
         assert is_person(terminal.type("sotbus on gpu whoami | cat"))
         assert is_person(terminal.type("sotbus on gpu whoami"))
         assert is_person(terminal.type(f"ssh -t gpu {shlex.quote(shlex.join(OWN))} whoami"))
@@ -242,16 +331,45 @@ def test_an_answer_is_shown_on_the_asking_box_and_can_be_answered_in_the_inbox(l
     agent = lab[there].agent("api")
     with Terminal(lab[here]) as terminal, Terminal(lab["laptop"]) as laptop:
         assert "delivered" in terminal.type(f"sotbus send api@{lab[there].name} 'which port?'")
-        assert is_from_person(answer(agent, "8080")) == (there != "fs")
-        shown = terminal.type("sotbus poll --wait 30")
-        assert "] 8080" in shown
+        question = answer(agent, "which service?")
+        assert is_from_person(question) == (there != "fs")
+        passed_on = laptop.type("sotbus poll --wait 30")
+        assert re.search(rf"\] \[api(@(bob.)?{there})?\] which service\?\n", passed_on), passed_on
+        shown = terminal.type("sotbus poll")
+        assert "] which service?" in shown
         assert "sotbus on ann.laptop poll" in shown
-        passed_on = json.loads(laptop.type("sotbus poll --json --wait 30"))
-        assert passed_on["msg"].endswith("answered you:\n> 8080")
-        assert "sotbus on ann.laptop reply" in terminal.type(f"sotbus reply {passed_on['sotbus']['id']} thanks")
-        if there != "fs":  # the laptop has no link with the colleague
-            assert "delivered" in laptop.type("sotbus human reply 1 thanks")
-            assert next_mail(agent)["msg"] == "thanks"
+        assert "sotbus on ann.laptop reply" in terminal.type(f"sotbus reply {shown_id(passed_on)} web")
+        assert "--expect does not work" in laptop.type(f"sotbus reply --expect 9s {shown_id(passed_on)} web")
+        assert f"@{lab[there].name}" in laptop.type(f"sotbus reply {shown_id(passed_on)} web")
+        reply = answer(agent, "8080")
+        assert (reply["thread"], reply["re"].endswith(shown_id(shown))) == (question["id"], True)
+        assert "] 8080" in laptop.type("sotbus poll --wait 30")
+        thread = laptop.type(f"sotbus thread {shown_id(passed_on)}")
+        assert "] web" in thread
+        assert f"sotbus on ann.{here} thread {reply['re']}" in thread
+
+
+@pytest.mark.slow
+def test_the_reply_in_the_inbox_ends_an_agents_wait(lab):
+    agent = lab["gpu"].agent("api")
+    with Terminal(lab["desk"]) as terminal, Terminal(lab["laptop"]) as laptop:
+        terminal.type("sotbus send api@gpu 'train it'")
+        _, out, _ = agent.run("reply", "--json", "--expect", "60s", next_mail(agent)["sotbus"]["id"], "which branch?")
+        laptop.type("sotbus poll --wait 30; sotbus human reply 1 main")
+        assert agent.run("message", json.loads(out)["id"])[1].startswith("replied")
+
+
+@pytest.mark.slow
+def test_what_is_read_on_the_asking_box_is_not_new_in_the_inbox(lab):
+    with Terminal(lab["gpu"]) as terminal, Terminal(lab["laptop"]) as laptop:
+        assert "succeeded" in terminal.type("sotbus run -- sleep 3; sotbus poll --wait 30")
+        terminal.type("sotbus run -- false")
+        until(lab["laptop"].texts)
+        assert laptop.type("sotbus unread") == "1 1\n"
+        assert "failed" in terminal.type("sotbus poll")
+        until(lambda: laptop.type("sotbus unread") == "1 0\n")
+        assert "unread" not in terminal.type("sotbus top --once").partition("\n\n")[0]
+        assert laptop.type("sotbus poll") == "No new messages.\n"
 
 
 @pytest.mark.slow
@@ -266,12 +384,11 @@ def test_the_person_works_while_the_inbox_is_asleep(lab):
         terminal.type("sotbus run -- true")
         assert "succeeded" in terminal.type("sotbus poll --wait 30")
         terminal.type("sotbus send --expect 1s api@gpu 'are you there?'")
-        assert "No reply" in terminal.type("sotbus poll --wait 30")
         assert "notice" not in terminal.type("sotbus jobs")
     laptop.start()
-    until(lambda: len(laptop.texts()) == 2, 90)
-    result, silence = laptop.texts()
-    assert ("succeeded" in result, "No reply" in silence) == (True, True)
+    until(laptop.texts, 90)
+    (silence,) = laptop.texts()
+    assert "No reply" in silence
 
 
 @pytest.mark.slow

@@ -51,8 +51,8 @@ def send(node):
     node.run(work)
 
 
-def notify(node, recipient, text):
-    node.store.change(lambda database: node.notices.add(database, recipient, text, {"kind": "job", "own": True}))
+def notify(node, recipient, text, *, own=True):
+    node.store.change(lambda database: node.notices.add(database, recipient, text, {"kind": "job", "own": own}))
     send(node)
 
 
@@ -121,8 +121,13 @@ def test_a_notice_for_an_unreachable_inbox_is_not_copied_to_that_inbox(node):
         assert node.copies.copy_due(awake_for(OVERDUE_S), ()) == copies
 
 
-def test_the_copy_of_a_notice_that_had_its_notification_gives_no_second_one(node):
+def test_the_result_of_the_persons_job_waits_for_their_box_without_a_copy(node):
     notify(node, "human@u.laptop", "done")
+    assert node.copies.copy_due(awake_for(OVERDUE_S), ()) == 0
+
+
+def test_the_copy_of_a_notice_that_had_its_notification_gives_no_second_one(node):
+    notify(node, "human@u.laptop", "done", own=False)
     node.store.commit("INSERT INTO alerts SELECT message_id, 0, 'mail', '', '[]' FROM notices", ())
     copied(node, OVERDUE_S)
     assert node.mail("service", "human")[-1]["sotbus"]["notice"]["notified"]

@@ -60,7 +60,7 @@ def test_a_pool_is_changed_on_its_first_host():
 def test_unread_mail_is_refused_with_a_remedy_that_works(recorded):
     with pytest.raises(SotbusError, match="2 unread") as caught:
         SingleInbox(side(LAPTOP), side(GPU, unread=2), None, recorded)
-    assert "sotbus on gpu human" in caught.value.hint
+    assert "sotbus on gpu poll" in caught.value.hint
     assert ("without --inbox" in caught.value.hint) == (not recorded)
 
 
