@@ -91,6 +91,8 @@ def _send_to_each(client: Client, mailer: Mailer, given: Namespace, results: Res
     if len(given.targets) > 1:
         _check_recipients(client, given)
     text = read_text(client, given)
+    if any(to.startswith("@") for to in given.targets):
+        _wait_for_folder(client)
     filed: list[SendResult] = []
 
     def send(to: str) -> str:
@@ -111,6 +113,14 @@ def _send_to_each(client: Client, mailer: Mailer, given: Namespace, results: Res
         from sotbus.comm.session import advice
 
         output.err(f"note: {advice.for_answer(client, is_subagent=bool(given.child))}")
+
+
+def _wait_for_folder(client: Client) -> None:
+    """Open the registry, so that a mount that hangs does so while it is certain that nothing was sent."""
+    try:
+        os.close(os.open(client.folder.registry, os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        pass  # the send reports it, if it needs the registry
 
 
 def _send_as_sot_comm(client: Client, mailer: Mailer, given: Namespace, results: Results) -> None:

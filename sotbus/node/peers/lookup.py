@@ -136,7 +136,7 @@ class Lookup:
             if hub and (hub not in found or found[hub].answer.status == OK):
                 nursery.start_soon(ask_hub)
             listings.extend(await ask_own_boxes(links, outside, self._text, self._deadline))
-        listings = [listing for listing in listings if listing.rows or self._blocks(listing)]
+        listings = [listing for listing in _without_repeats(listings) if listing.rows or self._blocks(listing)]
         return sorted(listings, key=lambda listing: listing.answer.node)
 
     def _blocks(self, listing: Listing) -> bool:
@@ -220,6 +220,15 @@ async def _ask_guests(links: Links, found: dict[str, Listing], name: str, deadli
         return found
     others = {node: listing for node, listing in found.items() if node not in owners}
     return others | {homes[0]: named[homes[0]]}
+
+
+def _without_repeats(listings: list[Listing]) -> list[Listing]:
+    """Drop a guest's row for a handle that the owner of its comm folder has listed too."""
+    on_guests = {row.instance for listing in listings for row in listing.rows if row.host and row.instance}
+    return [
+        listing._replace(rows=[row for row in listing.rows if not (_is_at_home(row) and row.instance in on_guests)])
+        for listing in listings
+    ]
 
 
 def _is_at_home(row: Listed) -> bool:
