@@ -52,6 +52,7 @@ from sotbus.node.notify.notifications import Notifications
 from sotbus.node.notify.switch import NotifierSwitch
 from sotbus.node.passing_on import PassingOn
 from sotbus.node.pauses import Pauses
+from sotbus.node.pruning.probes import is_probe
 from sotbus.node.send.admission import Admission, Rates
 from sotbus.node.send.deadlines import Deadlines
 from sotbus.node.send.deliveries import Deliveries
@@ -79,7 +80,6 @@ from sotbus.node.wake.reach import WakerReach
 from sotbus.node.wake.status import MailFacts, SessionFacts, Statuses, TurnFacts
 from sotbus.node.wake.wakers import COMMAND, CommandWaker, Wakers
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
-from sotbus.wire.operations import PROBE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -701,7 +701,7 @@ def _build_overview(
     overview = OverviewService(router=router, sessions=listed, receipts=state.receipts, needs=needs)
 
     def show_failure(new: Outgoing, error: SotbusError) -> None:
-        if new.sender.label != PROBE:  # doctor reports it
+        if not is_probe(new.sender.label):  # doctor reports it
             overview.events.failed(new, error)
 
     bus.pipeline.subscribe(filed=overview.filed, failed=show_failure)

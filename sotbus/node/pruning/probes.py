@@ -30,7 +30,7 @@ The node's mailbox writer may still hold the lock shortly after it has answered 
 
 
 def is_probe(name: str) -> bool:
-    """Check whether a handle belongs to a test session of ``sotbus doctor --probe``.
+    """Check whether a handle or a label belongs to a test session of ``sotbus doctor --probe``.
 
     Test handles start with a prefix that contains a colon. A real handle cannot contain a colon.
     """

@@ -169,7 +169,7 @@ def test_with_a_recipe_an_agent_has_an_address_is_woken_and_replies(host, make):
 def test_two_containers_in_one_project_keep_their_own_handles(host):
     inside = host.inside(host.recipe())
     first, second, fork = (Session(host, "api", inside, conversation) for conversation in (U, V, U))
-    assert [re.search(r"@(\S+)", one.start())[1] for one in (first, second, fork)] == [
+    assert [re.search(r"You are (\S+)", one.start())[1] for one in (first, second, fork)] == [
         f"api-{HOST}{number}" for number in ("", "-2", "-3")
     ]
     assert [json.loads(one.sotbus("whoami", "--json"))["id"] for one in (first, second, fork)] == [U, V, f"{U}~2"]
