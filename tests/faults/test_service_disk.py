@@ -50,6 +50,7 @@ def test_a_reply_outlasts_a_full_disk(sites, serving, box_tmpfs, tmp_path, full,
         if is_held:
             until(lambda: why_held(rig))
             hub.start()
+        if is_held or full == "hub":
             until(lambda: "full" in why_held(rig))
         else:
             until(lambda: any("will be retried" in line for line in program.lines()))
