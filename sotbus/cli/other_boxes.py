@@ -37,7 +37,7 @@ def note_mail(client: Client, inbox_node: str) -> None:
     """Print which other boxes have unread mail in an inbox of their own. ``inbox_node`` has this box's inbox."""
     for need in _ask(client).needs:
         if need.kind == MAIL and need.node != inbox_node:
-            output.err(output.shown(f"note: {need.box} has {need.text}; run '{need.command}'"))
+            output.err(output.shown(f"note: {need.box} has {need.text}; run '{command_on(need.box, 'poll')}'"))
 
 
 def note_jobs(client: Client) -> None:

@@ -208,7 +208,7 @@ def test_the_command_lines_are_accepted(last, pages, tmp_path):
     """The release's own parser tells command lines from prose."""
     texts = [*pages.values(), *(path.read_text() for path in sorted(last.source.glob("conf/*")))]
     found = sorted({tuple(words) for text in texts for words in command_lines(text)})
-    without_synopses = [words for words in found if "[OPTION" not in words]
+    without_synopses = [words for words in found if not {"[OPTION", "[--name"} & set(words)]
     lines = run_in_release(last, tmp_path, ACCEPTED, without_synopses)
     assert len(lines) > 200
     assert [shlex.join(words) for words in lines if not is_accepted(words)] == CHANGED_LINES

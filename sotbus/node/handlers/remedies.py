@@ -65,7 +65,7 @@ def remedy(need: Need, *, can_send: bool, is_local: bool) -> tuple[str, str]:
     """
     box, target = "" if is_local else need.box, need.target if is_plain_word(need.target) else ""
     if need.kind == MAIL:
-        return "", command_on(box, "poll")
+        return "", command_on(box, "human")  # unlike poll, it works in a joined terminal too
     if need.kind == JOB:
         cause = need.cause if re.fullmatch("[0-9]+", target) else ""
         forget = command_on(box, f"jobs forget {target}")
@@ -74,7 +74,7 @@ def remedy(need: Need, *, can_send: bool, is_local: bool) -> tuple[str, str]:
     if need.kind == STALL and target and need.cause in BY_NAME:
         return "", command_on(box, f"{BY_NAME[need.cause]} {target}")
     if need.kind == STALL and target and need.cause in BY_MAIL and can_send and is_plain_word(need.node):
-        return BY_MAIL[need.cause], command_on("", f"send {target}@{need.node} 'go on'")
+        return BY_MAIL[need.cause], command_on("", f"human send {target}@{need.node} 'go on'")
     if need.cause == TASK_FAILS and target:
         return f"if it returns, see '{command_on(box, 'doctor')}'", command_on(box, "node restart")
     if is_local and need.advice and need.cause != TASK_FAILS:

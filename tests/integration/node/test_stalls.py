@@ -570,7 +570,7 @@ async def test_a_stall_needs_the_person_from_its_report_until_the_hook_that_ends
     assert await remedies(night) == []
     await night.wait(8 * MINUTE)
     node, resume = night.parts.state.sessions.recipients.node, f"sotbus spawn --resume {dead.id}"
-    expected = {resume, f"sotbus send {refused.id}@{node} 'go on'", "answer it in its own terminal"}
+    expected = {resume, f"sotbus human send {refused.id}@{node} 'go on'", "answer it in its own terminal"}
     assert set(await remedies(night)) == expected
     await night.start()
     assert set(await remedies(night)) == expected

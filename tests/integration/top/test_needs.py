@@ -42,13 +42,13 @@ def test_work_on_another_spoke_is_shown_without_its_text_until_it_is_read(lab, g
     found = overview(laptop)
     assert [(need["box"], need["text"], need["command"]) for need in found["needs"]] == [
         ("gpu", 'job 1 "fit" failed: exit status 3', "sotbus on gpu jobs"),
-        ("gpu", "1 unread message in your inbox", "sotbus on gpu poll"),
+        ("gpu", "1 unread message in your inbox", "sotbus on gpu human"),
     ]
     (row,) = (row for row in found["sessions"] if row.get("handle") == "train")
     assert (row["unread"], [job["name"] for job in row["jobs"]]) == (1, ["sweep"])
     assert "secret" not in json.dumps(found)
 
-    done = until_noted(laptop, "human", "\n    sotbus on gpu poll\n")
+    done = until_noted(laptop, "human", "\n    sotbus on gpu human\n")
     assert (done.returncode, done.stdout) == (0, "No new messages for human@ann.laptop.\n")
     done = until_noted(laptop, "jobs", "gpu has 1 unfinished job and 1 failed or stuck job; run 'sotbus on gpu jobs'")
     assert (done.returncode, done.stdout) == (0, "No jobs.\n")
