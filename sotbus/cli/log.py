@@ -75,8 +75,13 @@ def _format(view: MailView, entry: FeedEntry, given: Namespace) -> str:
     if given.json:
         flags = f'"unread": {json.dumps(entry.is_unread)}, "new": {json.dumps(entry.is_new)}'
         return f'{{{flags}, "message": {messages.as_json(entry.line)}}}'
-    mark = output.colour("*", output.YELLOW) if entry.is_unread else "+" if entry.is_new else " "
-    return f"{mark} {view.format(entry.value, raw=given.raw)}"
+    return f"{_format_mark(entry)} {view.format(entry.value, raw=given.raw)}"
+
+
+def _format_mark(entry: FeedEntry) -> str:
+    if entry.is_unread:
+        return output.colour("*", output.YELLOW)
+    return "+" if entry.is_new else " "
 
 
 def _note_other_sessions(client: Client, given: Namespace, scope: Scope) -> None:

@@ -76,7 +76,11 @@ class PassingOn:
         if self._person.name and not typed_at:
             return
         notice: Any = new.fields.get("notice")
-        text, fields = (new.text, dict(notice)) if notice else _quote(new)
+        if notice:
+            text = new.text
+            fields = dict(notice)
+        else:
+            text, fields = _quote(new)
         fields[MOVES] = bool(typed_at)
         if new.fields.get("quiet") or (self._person.name and self._notifies()):
             fields[message.NOTIFIED] = True

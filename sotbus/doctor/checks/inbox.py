@@ -37,7 +37,8 @@ def _ask_node(place: Place, configured: str) -> Check:
         count = counted(inbox.unread, "unread message")
         if inbox.unread >= place.config.max_unread:
             return warning(shown(f"{inbox.address} has {count}, and refuses more"), "run 'sotbus poll' to read them")
-        return ok(shown(f"{inbox.address}: {count}") + "; run 'sotbus poll' to read" * bool(inbox.unread))
+        advice = "; run 'sotbus poll' to read" if inbox.unread else ""
+        return ok(shown(f"{inbox.address}: {count}{advice}"))
     if (found := place.node_client.call(ResolveRequest(inbox.address)).resolution).error:
         remedy = "run 'sotbus peers' to check the link, or correct [human] inbox in the config"
         return warning(shown(f"{inbox.address} cannot be reached: {found.detail}"), remedy)
