@@ -10,6 +10,7 @@ from sotbus.cli import commands, context
 from sotbus.cli.message_text import check_first_word
 from sotbus.cli.watchdog import interrupts, watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
+from sotbus.machine import system
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,6 +31,9 @@ BRIEF = ("send", "poll", "hook")
 Such a command enables the collector before a long wait.
 """
 
+WITH_TEXT = ("send", "ask", "reply", "ack", "status", "human", "spawn", "on")
+"""Commands whose arguments may hold a private text. They erase them from ``ps``."""
+
 LOCK_WAITS = {"send": "inbox_lock_wait_s", **dict.fromkeys(("poll", "unread", "inbox"), "inbox_read_wait_s")}
 """The setting that limits each command's wait for a lock. Other commands use the registry's ``lock_wait_s``."""
 
@@ -48,6 +52,8 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
     try:
         given = commands.parse(words)
         name, as_json, is_script = given.subcommand, getattr(given, "json", False), given.script
+        if argv is None and name in WITH_TEXT:
+            system.hide_arguments(words[1:])
         return _run(given, box, as_json=as_json)
     except (SotbusError, OSError) as error:
         status = _failed(name, error, as_json=as_json, is_script=is_script)

@@ -21,11 +21,14 @@ GUESS_OPTIONS = ("-oConnectTimeout=15",)
 """The options for a guessed destination. A laptop's firewall would keep ssh waiting silently for minutes."""
 
 _RUN = (
-    'h=$1 c=$2; shift 2; trap : INT; "$@" on --encoded "$h" "$c"; s=$?; '
+    'h=$1 c=$SOTBUS_CALL; unset SOTBUS_CALL; shift; trap : INT; "$@" on --encoded "$h" "$c"; s=$?; '
     'case $s in 2|126|127) "$@" on --help </dev/null >/dev/null 2>&1 || '
     'echo "hint: sotbus on $h is missing or too old; install this version there, and link again" >&2;; esac; exit $s'
 )
 """A script that passes a call to sotbus. The standard streams are the user's, so only it can explain a failed start."""
+
+_HIDE_CALL = 'SOTBUS_CALL=$1; export SOTBUS_CALL; shift; exec "$@"'
+"""A script that moves the call to the environment, so that no shell on the other box keeps showing it in ``ps``."""
 
 
 class Route(NamedTuple):
@@ -71,7 +74,8 @@ def ssh_line(
         raise UsageError("sotbus on: the arguments are too long", hint="pass a long text on standard input, with '-'")
     try:
         program = ssh_command.sotbus_words([], shlex.split(route.program))
-        remote = ssh_command.with_login_environment(_RUN, [route.host, encoded, *program])
+        run = ssh_command.with_login_environment(_RUN, [route.host, *program])
+        remote = ["exec", "sh", "-c", _HIDE_CALL, "sh", encoded, *run]
         options = GUESS_OPTIONS if route.is_guess else ()
         return ssh_command.build(route.destination, remote, options, terminal=terminal)
     except ValueError as error:

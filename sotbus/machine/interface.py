@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import ctypes
 import socket
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from typing import Protocol
 
 
@@ -137,6 +137,9 @@ class System(Protocol):
 
     def arguments(self, pid: int, proc: str, max_bytes: int) -> list[str]:
         """Return a process's command line without empty arguments. It may be cut at ``max_bytes`` (-1: never)."""
+
+    def hide_arguments(self, words: Sequence[str]) -> None:
+        """Erase the last arguments of this process from ``ps``, if they are these words. Never raises."""
 
     def environ(self, pid: int, proc: str) -> dict[str, str]:
         """Return the environment that a process was started with. It is empty if the system withholds it."""

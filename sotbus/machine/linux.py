@@ -14,7 +14,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     import ctypes
     import socket
-    from collections.abc import Hashable
+    from collections.abc import Hashable, Sequence
 
     from sotbus.machine.interface import HasOptions
 
@@ -34,6 +34,9 @@ NEW_SESSION: tuple[str, ...] = ("setsid",)
 
 UNINITIALIZED = "uninitialized"
 """The content of /etc/machine-id before systemd assigns an ID (machine-id(5)). It identifies no machine."""
+
+ARGUMENTS_END_FIELD = 46
+"""The index of ``arg_end`` in the result of ``stat_fields`` (proc_pid_stat(5), field 49)."""
 
 STAT_BYTES = 4096
 """A read size that fits any stat line, which has 52 numbers and a name of up to 64 bytes (proc_pid_stat(5))."""
@@ -168,6 +171,19 @@ def _is_hidden(pid: int) -> bool:
 def arguments(pid: int, proc: str, max_bytes: int) -> list[str]:
     with open(f"{proc}/{pid}/cmdline", "rb") as file:
         return [os.fsdecode(word) for word in file.read(max_bytes).split(b"\0") if word]
+
+
+def hide_arguments(words: Sequence[str]) -> None:
+    """The package setproctitle would silently leave a long text in place, and its import is too slow for a send."""
+    expected = b"".join(os.fsencode(word) + b"\0" for word in words)
+    try:
+        fields = stat_fields(os.getpid(), PROC) or []
+        start = int(fields[ARGUMENTS_END_FIELD]) - len(expected)
+        with open(f"{PROC}/self/mem", "r+b", buffering=0) as memory:
+            if os.pread(memory.fileno(), len(expected), start) == expected:
+                os.pwrite(memory.fileno(), bytes(len(expected)), start)
+    except (OSError, IndexError):  # a sandbox may withhold either file
+        pass
 
 
 def environ(pid: int, proc: str) -> dict[str, str]:

@@ -15,7 +15,7 @@ import socket
 import sys
 import time
 import uuid
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
 from typing import TYPE_CHECKING
@@ -203,6 +203,10 @@ def arguments(pid: int, proc: str, max_bytes: int) -> list[str]:
             return [word for word in process.cmdline() if word]
     except PermissionError:
         return []
+
+
+def hide_arguments(words: Sequence[str]) -> None:
+    """The arguments stay visible: macOS has no file through which a process can safely change them."""
 
 
 def environ(pid: int, proc: str) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Ctrl-C before a command has begun and after it has ended, in a process of its own."""
+"""A command in a process of its own: Ctrl-C before it has begun and after it has ended, and its entry in ``ps``."""
 
 from __future__ import annotations
 
@@ -60,3 +60,21 @@ def test_an_interrupt_as_the_command_begins_ends_it_without_a_traceback(tmp_path
 @pytest.mark.parametrize("when", [AT_AN_IMPORT, f"atexit.register(lambda: {INTERRUPT})"], ids=["import", "end"])
 def test_an_ignored_interrupt_stays_ignored(when: str, tmp_path: Path) -> None:
     assert ran(when, signal.SIG_IGN, tmp_path) == (0, "sotbus", "")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize("size", [0, 100_000])
+@pytest.mark.parametrize(
+    "command", ["ask bob", "ask --all", "send bob", "reply 01J", "human send bob", "spawn . --task"]
+)
+def test_other_users_cannot_read_a_text_in_ps(command: str, size: int) -> None:
+    code = (
+        "import sys; from sotbus.cli import main\n"
+        "main._run = lambda *_, **__: print(open('/proc/self/cmdline').read(), open('/proc/self/environ').read())\n"
+        "main.main()"
+    )
+    words = [*command.split(), "the pässword" + "!" * size, *(["--", "claude"] if "spawn" in command else [])]
+    done = subprocess.run([sys.executable, "-c", code, *words], env={"KEPT": "1"}, capture_output=True, text=True)
+    arguments, _, environment = done.stdout.rpartition(" ")
+    assert arguments.rstrip("\0").endswith(f"main.main()\0{words[0]}"), done.stderr
+    assert environment == "KEPT=1\0\n"

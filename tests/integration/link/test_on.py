@@ -4,6 +4,7 @@ import grp
 import json
 import os
 import pty
+import re
 import shlex
 import shutil
 import subprocess
@@ -51,6 +52,14 @@ def test_arguments_input_and_exit_status_pass_every_login_shell(shell, tmp_path)
     done = through(shell, tmp_path, ["sh", "-c", 'echo "$4"; cat; exit 68', "sh"], words)
     call, rest = done.stdout.splitlines()
     assert (decode(call).words, rest, done.returncode, done.stderr) == (["send", *ODD], "input", 68, "")
+
+
+@pytest.mark.parametrize("shell", ["sh", "bash", "zsh", "fish", "tcsh"])
+def test_no_shell_on_the_other_box_keeps_showing_the_call(shell, tmp_path):
+    show = "import os, psutil; print([parent.cmdline() for parent in psutil.Process().parents()[:2]], os.environ)"
+    done = through(shell, tmp_path, [sys.executable, "-c", show], ["ask", "bob", "secret"])
+    assert "--encoded" in done.stdout
+    assert not re.search(r"eyJ[\w=-]{20}", done.stdout)
 
 
 @pytest.mark.parametrize(("program", "status"), [(["sh", "-c", "exit 2"], 2), (["/missing"], 127)])
