@@ -296,7 +296,7 @@ def _pattern(text: str) -> object:
 
     try:
         return re.compile(text)
-    except re.error as error:
+    except (re.error, OverflowError, RecursionError) as error:
         raise ValueError(f"{text!r} is not a valid regular expression: {error}") from None
 
 

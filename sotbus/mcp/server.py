@@ -22,7 +22,7 @@ from sotbus.client.waiting import Awaited, no_reply_note
 from sotbus.comm.session.foreground import Foreground
 from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.register import register_session, sync
-from sotbus.errors import BadRequest, NotJoined, SotbusError
+from sotbus.errors import FILE_HINT, BadRequest, NotJoined, SotbusError, TooLarge
 from sotbus.machine import harnesses
 from sotbus.machine.processes import ancestry, environ_at_start
 from sotbus.mcp.mail import escaped
@@ -56,6 +56,20 @@ THREADS = 8
 
 WRITTEN_S = 5.0
 """Maximum seconds that a tool call waits for an earlier call's messages to be written out and marked as read."""
+
+MAX_REQUEST_CHARS = 8 << 20
+"""Maximum length of a line of input, in characters. The longest message fits, even if JSON escapes all of it."""
+
+
+class RequestInput(TextIOWrapper):
+    """The server's input. It ends at a line that is too long, since such a line may never end."""
+
+    has_overflowed = False
+
+    def readline(self, size: int = MAX_REQUEST_CHARS, /) -> str:
+        line = super().readline(size)
+        self.has_overflowed = len(line) == size and not line.endswith("\n")
+        return "" if self.has_overflowed else line
 
 
 class ResponseOutput:
@@ -179,13 +193,16 @@ class McpServer:
 
 
 async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
-    """Serve until standard input ends. ``open_client`` creates the client for a call's environment."""
+    """Serve until standard input ends. ``open_client`` creates the client for a call's environment.
+
+    *Errors*: TooLarge for a request that is longer than ``MAX_REQUEST_CHARS``.
+    """
     _restore_environment()
     # Both stay open for as long as the process does.
     stdout = TextIOWrapper(open(1, "wb", closefd=False), encoding="utf-8", newline="\n")  # noqa: SIM115
     incoming = open(0, "rb", closefd=False)  # noqa: SIM115
     await trio.to_thread.run_sync(_skip_abandoned_probe, incoming)
-    stdin = TextIOWrapper(incoming, encoding="utf-8", errors="replace")
+    stdin = RequestInput(incoming, encoding="utf-8", errors="replace")
     out = ResponseOutput(anyio.wrap_file(stdout))
     async with trio.open_nursery() as nursery, trio.open_nursery() as watching:
         own = McpServer(open_client, out, nursery, reply_only=reply_only)
@@ -206,6 +223,8 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
         async with stdio_server(anyio.wrap_file(stdin), out) as (requests, responses):  # type: ignore[arg-type]  # it writes and flushes only
             await server.run(requests, responses, server.create_initialization_options())
         watching.cancel_scope.cancel()
+    if stdin.has_overflowed:
+        raise TooLarge(f"sotbus mcp: a request is longer than {MAX_REQUEST_CHARS} characters", hint=FILE_HINT)
 
 
 def _skip_abandoned_probe(stdin: BufferedReader) -> None:

@@ -8,7 +8,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from support.agents import NODE, Bench, U, V
+from support.agents import NODE, OWN, Bench, U, V
 from support.conversations import poll, send, states
 from support.mcp_client import CLIENT, use
 from support.notes import UNWAKEABLE
@@ -311,3 +311,9 @@ def test_a_subscribed_client_is_notified_of_new_mail(one: Parent, two: Parent, m
     done = two.command(sys.executable, "-c", LISTENER, str(ENTRY), mode, str(ready), CLAUDE_CODE_SESSION_ID=V)
     writer.join()
     assert done == (0, "['sotbus://inbox'] 0\n1\n", "")
+
+
+def test_an_endless_line_is_refused(one: Parent) -> None:
+    status, output, errors = one.command("sh", "-c", 'ulimit -v 4000000; exec "$@" </dev/zero', "sh", *OWN, "mcp")
+    assert (status, output) == (1, "")
+    assert "sotbus mcp: a request is longer than 8388608 characters" in errors

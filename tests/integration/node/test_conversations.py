@@ -331,6 +331,8 @@ def test_the_history_is_searched_and_written_to_a_file(one: Parent, two: Parent,
     assert two.run("log", "--from", "two") == (0, "No messages.\n", "")
     for words, why in (
         (("--grep", "("), "not a valid regular expression"),
+        (("--grep", "a{99999999999}"), "not a valid regular expression"),
+        (("--grep", "(" * 5000 + ")" * 5000), "not a valid regular expression"),
         (("--since", "teatime"), "is not a valid time"),
     ):
         status, _, errors = two.run("log", *words)
