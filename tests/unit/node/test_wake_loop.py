@@ -195,6 +195,30 @@ async def test_a_woken_session_is_not_looked_at_again_before_it_gets_more_mail(s
         assert len(session.charged) == 2
 
 
+@pytest.mark.parametrize(("read", "wakes"), [(2, 1), (1, 2)])
+async def test_mail_that_arrives_during_a_wake_waits_for_its_end(state, autojump_clock, read, wakes):
+    ended = trio.Event()
+
+    class SlowWaker(Waker):
+        async def wake(self, recipient, unread):
+            outcome = await super().wake(recipient, unread)
+            await ended.wait()
+            return outcome
+
+    waker = SlowWaker()
+    session = Session(state, {"only": waker})
+    async with session.watched() as loop:
+        for _ in range(2):
+            session.total += 1
+            loop.schedule.filed(None, filed_for("a"))
+            await trio.sleep(10)
+            assert len(waker.asked) == 1
+        session.read = read
+        ended.set()
+        await trio.sleep(10)
+        assert len(waker.asked) == wakes
+
+
 async def test_no_other_waker_is_tried_while_one_holds_the_wake(state, autojump_clock):
     first, second = Waker(WakeOutcome.HELD), Waker()
     session = Session(state, {"first": first, "second": second})
