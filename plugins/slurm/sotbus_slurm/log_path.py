@@ -16,6 +16,11 @@ MAX_PADDING = 10
 LAST_DIGIT_SINCE = (24, 11)
 """The first release that expands ``%b``."""
 
+DOUBLE_BACKSLASH = "\\\\"
+
+LAST_WITH_PLAIN_BACKSLASH = (24, 11)
+"""The last release that is known to write one backslash for two. 26.05 names such a file differently."""
+
 _SYMBOL = re.compile(r"%([0-9]*)(.)")
 _ESCAPE = re.compile(r"\\(\\?)")
 
@@ -51,8 +56,9 @@ def expand_log_files(record: SlurmRecord, task: int | None, release: tuple[int, 
 
 
 def depends_on_release(record: SlurmRecord) -> bool:
-    """Check whether a record's patterns have ``%b``, which only some releases expand."""
-    return any(symbol == "b" for _, symbol in _SYMBOL.findall(f"{record.output} {record.errors}"))
+    """Check whether a record's patterns have ``%b`` or a double backslash, which releases expand differently."""
+    patterns = f"{record.output} {record.errors}"
+    return DOUBLE_BACKSLASH in patterns or any(symbol == "b" for _, symbol in _SYMBOL.findall(patterns))
 
 
 def needs_task_record(patterns: LogFiles) -> bool:
@@ -64,6 +70,8 @@ def _expand(pattern: str, record: SlurmRecord, task: int | None, release: tuple[
     # For a job without --output, squeue prints nothing or this name, even if the job is an array.
     if pattern in ("", f"{record.folder}/slurm-{record.raw_id}.out"):
         pattern = "slurm-%A_%a.out" if record.tasks else "slurm-%j.out"
+    if DOUBLE_BACKSLASH in pattern and (release is None or release > LAST_WITH_PLAIN_BACKSLASH):
+        return ""
     if "\\" in pattern:
         return os.path.join(record.folder, _ESCAPE.sub(r"\1", pattern))
     values: dict[str, int | str] = {"%": "%", "x": record.name, "u": record.user, "n": 0, "t": 0, "s": "batch"}

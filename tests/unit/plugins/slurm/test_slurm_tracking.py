@@ -730,6 +730,12 @@ def test_only_a_newer_slurm_expands_the_last_digit_of_a_task(slurm, version, log
     assert slurm.update(JobStatus("7_13"), queued(tasks="13", STDOUT="/l/%b")).log == log
 
 
+@pytest.mark.parametrize(("version", "log"), [("slurm 24.11.0", r"/l/a\b"), ("slurm 26.05.0", ""), ("?", "")])
+def test_a_path_with_a_double_backslash_is_given_only_where_it_is_known(slurm, version, log):
+    slurm.version = version
+    assert slurm.update(JobStatus("7_13"), queued(tasks="13", STDOUT=r"/l/a\\b")).log == log
+
+
 def test_the_error_file_is_still_named_when_only_accounting_has_the_job(slurm):
     job = slurm.update(JobStatus("9"), queued_as(9, STDERR="/l/%j.err"))
     for slurm.sacct in (DOWN, accounted(9)):
