@@ -1649,8 +1649,8 @@ def _keys(parser: Parser) -> None:
         "  sotbus keys trust ann.gpu --via ssh --address ssh:gpu --role hub    no key is needed\n"
         "  sotbus keys trust a.b.box3 'KEY' --user a.b    specify the user part of an ambiguous name\n"
         "  sotbus keys trust bob.box2 --remove        stop trusting a node\n\n"
-        "A running node applies --replace at once, and other changes after SIGHUP or 'sotbus setup'.\n\n"
-        "exit status: 0 success, 1 refused, 2 usage error",
+        "A running node has applied each change when the command returns.\n\n"
+        "exit status: 0 success, 1 refused or not confirmed by the node, 2 usage error",
     )
     actions = parser.add_subparsers(dest="action", required=True, metavar="{new,show,trust}")
     new = actions.add_parser("new", help="generate the key pair and print the public key")

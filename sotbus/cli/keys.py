@@ -19,12 +19,14 @@ from sotbus.comm.settings import GUEST, HUB, LINKED, PEER, Topology
 from sotbus.config import all_boxes, documents, editing, key_file, peers, peers_edit, roaming
 from sotbus.config import loader as configuration
 from sotbus.config.peers import Peer
+from sotbus.config.pool_cards import require_removable
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.planning import GRANTS
 from sotbus.machine.mounts import find_mount
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
+from sotbus.setup.rights import apply_rights
 from sotbus.text import suggest
 
 TYPE_CHECKING = False
@@ -165,33 +167,23 @@ def _new(given: Namespace, here: NodeKeyContext) -> int:
     if aside is None:
         return _show(given, here)
     output.answer(f"old key     {output.shown(aside)} (kept; every peer must be given the new public key)")
-    if _reload_node(here):
-        output.answer("reloaded    this box's node no longer uses the old key")
-    elif pid := _node_pid(here):
-        output.err(
-            f"warning: the node (pid {pid}) did not confirm the new key, and may still use the old one; "
-            "run 'sotbus node restart', or 'sotbus node stop'"
-        )
-    pool, keyed = _publish_key(here), [peer for peer in trusted if peer.public_key]
-    if not keyed:
-        return _show(given, here)
-    public = key_file.load_key_pair(here.key_file).public
-    output.answer(f"public key  {public}")
-    output.answer(f"fingerprint {key_file.fingerprint(public)}")
-    for line in _revocation_steps(here, public, keyed, pool):
-        output.answer(output.shown(line))
+    pool = _publish_key(here)
+    if keyed := [peer for peer in trusted if peer.public_key]:
+        public = key_file.load_key_pair(here.key_file).public
+        output.answer(f"public key  {public}")
+        output.answer(f"fingerprint {key_file.fingerprint(public)}")
+        for line in _revocation_steps(here, public, keyed, pool):
+            output.answer(output.shown(line))
+    else:
+        _show(given, here)
+    _apply(here)
     return 0
 
 
-def _reload_node(here: NodeKeyContext) -> bool:
-    """Make a running node read its key and peers again, and return whether it has confirmed that."""
-    from sotbus.setup.control import NodeControl
-
-    try:
-        node = NodeControl(here.box)
-        return node.reload_peers(recorded=node.is_recorded)
-    except (SotbusError, OSError):  # the caller says how to do it by hand
-        return False
+def _apply(here: NodeKeyContext) -> None:
+    """Have a running node use the edited files. *Errors*: see :func:`apply_rights`."""
+    if apply_rights(here.config, here.host):
+        output.answer("applied     by the running node")
 
 
 def _publish_key(here: NodeKeyContext) -> list[str]:
@@ -225,7 +217,7 @@ def _revocation_steps(here: NodeKeyContext, public: str, keyed: list[Peer], pool
     yield f"  {', '.join(peer.name for peer in others)}"
     yield "On each of them, run this. It keeps the entry's rights, and cuts any connection with the old key:"
     yield f"  {shlex.join(['sotbus', 'keys', 'trust', here.name, public, '--replace'])}"
-    yield "If it prints a 'kill -HUP' command, run that too. Then check the links here with 'sotbus peers'."
+    yield "Then check the links here with 'sotbus peers'."
     if colleagues := [peer.name for peer in others if peer.name in (here.config.all_boxes or ())]:
         yield f"That ends a link for all boxes. Run 'sotbus link --invite', and have {', '.join(colleagues)} run:"
         yield "  sotbus link --accept INVITATION --replace --all-boxes"
@@ -327,6 +319,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
     if given.remove:
         if given.replace or given.roaming is not None or any(value != "" for value in values.values()):
             raise UsageError("sotbus keys trust: --remove accepts only a name")
+        require_removable(configuration.config_folder(os.environ), here.host, given.name)
         old = peers_edit.remove(here.peers_file, given.name)
         if old is None:
             hint = suggest(given.name, (peer.name for peer in peers.read(here.peers_file)))
@@ -366,7 +359,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
     if peer.role == LINKED and here.role() != HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
     is_new = old is None or old.address != peer.address
-    return _done(here, servers=is_new and not (peer.public_key or peer.via), revokes=given.replace)
+    return _done(here, servers=is_new and not (peer.public_key or peer.via))
 
 
 def _warn_of_targets(peer: Peer) -> None:
@@ -544,32 +537,13 @@ def _fingerprint(peer: Peer) -> str:
     return key_file.fingerprint(peer.public_key)
 
 
-def _done(here: NodeKeyContext, *, servers: bool, revokes: bool = False) -> int:
-    """Print the path of the changed peers file, and how to make a running node reload it. Return exit status 0.
+def _done(here: NodeKeyContext, *, servers: bool) -> int:
+    """Print the path of the changed peers file, and have a running node apply it. Return exit status 0.
 
     :param servers: also remind the user to update the access lists of the message servers, such as NATS.
-    :param revokes: reload the node now, so that it does not go on trusting a replaced key.
     """
     output.answer(f"peers file  {output.shown(here.peers_file)}")
     if servers:
         output.answer("servers     to update their access lists, reload them with the output of 'sotbus config server'")
-    if revokes and _reload_node(here):
-        output.answer("reloaded    this box's node no longer accepts the old key")
-    elif (pid := _node_pid(here)) is not None:
-        output.answer(f"next        kill -HUP {pid}    (reloads the peers file; check with 'sotbus node')")
+    _apply(here)
     return 0
-
-
-def _node_pid(here: NodeKeyContext) -> int | None:
-    """Return the process ID of this box's node, or None if it is not running."""
-    from sotbus.cli.bridge import own_node
-
-    try:
-        sockets = [path for path in own_node(here.box).candidates() if os.path.exists(path)]
-    except SotbusError:
-        return None
-    if not sockets:
-        return None  # the usual case without a node, which avoids the import below
-    from sotbus.node.preflight import running_node
-
-    return next((node.pid for path in sockets if (node := running_node(path)) is not None), None)

@@ -12,12 +12,30 @@ from sotbus.comm.session.pool import card_path, members
 from sotbus.comm.settings import HUB
 from sotbus.config import peers, peers_edit
 from sotbus.config.peers import Peer
-from sotbus.errors import ConfigError
+from sotbus.errors import ConfigError, SotbusError
 
 
 def read_card(config_folder: str, host: str) -> Peer | None:
     """Return the entry on a host's card, or None if the host is not enrolled. *Errors*: ConfigError."""
     return next(iter(peers.read(card_path(config_folder, host))), None)
+
+
+def is_pooled(config_folder: str, host: str, node: str) -> bool:
+    """Return whether the login pool would make the link of ``host`` with a node again. *Errors*: ConfigError."""
+    hosts = members(config_folder)
+    if host not in hosts:
+        return False
+    cards = (read_card(config_folder, member) for member in hosts)
+    return any(card and card.is_called(node) for card in cards)
+
+
+def require_removable(config_folder: str, host: str, node: str) -> None:
+    """Check that :func:`is_pooled` is false. *Errors*: SotbusError."""
+    if is_pooled(config_folder, host, node):
+        raise SotbusError(
+            f"{node} is linked through the login pool; nothing was changed",
+            hint="run 'sotbus setup --pool' with a pattern that leaves a host out, or 'sotbus setup --no-pool'",
+        )
 
 
 def trust_members(config_folder: str, host: str) -> None:

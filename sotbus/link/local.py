@@ -17,11 +17,10 @@ from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.managers import acquire
 from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.session import autostart
-from sotbus.comm.session.pool import card_path, members
+from sotbus.comm.session.pool import card_path
 from sotbus.comm.settings import HUB, PEER
 from sotbus.config import documents, editing, key_file, loader, peers, peers_edit, roaming
 from sotbus.config.all_boxes import apply_grants
-from sotbus.config.pool_cards import read_card
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
 from sotbus.link import (
@@ -395,23 +394,9 @@ class LocalBox:
         self._begin()
         self._remove(names)
 
-    def is_pooled(self, name: str) -> bool:
-        """Return whether the link with a node is one that the login pool would make again."""
-        folder = loader.config_folder(os.environ)
-        cards = (read_card(folder, host) for host in (members(folder) if self._in_pool else ()))
-        return any(card and card.is_called(name) for card in cards)
-
     def may_log_in(self, entry: peers.Peer) -> bool:
         """Return whether the user may have an ssh login on a peer's box. Only for local callers."""
         return entry.same_user or entry.name in self.memo.ssh
-
-    def require_unlinkable(self, name: str) -> None:
-        """Check that :meth:`is_pooled` is false."""
-        if self.is_pooled(name):
-            raise SotbusError(
-                f"{name} is linked through the login pool; nothing was changed",
-                hint="run 'sotbus setup --pool' with a pattern that leaves a host out, or 'sotbus setup --no-pool'",
-            )
 
     def remove(self, name: str) -> None:
         """Remove the node ``name`` from the peers file.
@@ -433,7 +418,7 @@ class LocalBox:
         self._remove_unused(memo, rest)
         for name in nodes:
             peers_edit.remove(self._peers, name)
-        if not (documents.read(self._peers).strip() or self._in_pool):  # a reload ignores a missing file
+        if not (documents.read(self._peers).strip() or self._in_pool):  # a pool's node reloads unasked, and needs it
             remove_quietly(self._peers)
         names = {peer.name for peer in rest}
         memo.callers = sorted(names.intersection(memo.callers))
@@ -530,20 +515,22 @@ class LocalBox:
 
         Return notes for the user.
         """
-        pid = self.node.pid(recorded=True)
-        if pid and not self._was_set_up:
-            self.node.reload_peers()
-        elif pid:
+        if not self._was_set_up:
+            self.node.apply_rights()
+        elif self.node.pid(recorded=True):
             self._apply()
-        elif self._was_set_up:
+        else:
             node_steps.record_config(self.node)
+            self.node.apply_rights()  # one may have been started by hand, on another socket
         return self._notes
 
     def _apply(self) -> None:
         """Reload the node if only its peers have changed, so that mail on its other links goes on; else restart it."""
-        can_reload = not self._needs_restart and os.path.lexists(self._peers) and node_steps.is_current(self.node)
-        if not (can_reload and self.node.reload_peers()):
-            node_steps.restart(self.node)
+        if not self._needs_restart and node_steps.is_current(self.node):
+            with suppress(SotbusError):
+                if self.node.apply_rights():
+                    return
+        node_steps.restart(self.node)
 
     def round_trip(self, name: str, wait_s: float) -> float:
         """Wait until this box's node is connected to the peer ``name``, and return the round-trip time in seconds.

@@ -9,7 +9,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 from sotbus.comm.settings import HUB
+from sotbus.config import loader
 from sotbus.config.peers import Peer
+from sotbus.config.pool_cards import require_removable
 from sotbus.errors import SotbusError
 from sotbus.link import endpoints, grants, inbox_rights, planning, probes, report, selection, ssh, survey
 from sotbus.link.config_edit import DEFAULT
@@ -330,7 +332,7 @@ class Pairing:
         """
         here, new_names = self.here, self.local.new_names()
         entry = selection.select(here.facts.peers, node, self.local.memo.ssh, new_names)
-        self.local.require_unlinkable(entry.name)
+        require_removable(loader.config_folder(os.environ), self.local.node.box.declared_host, entry.name)
         if destination is not None:
             ways = [[destination, command]] if destination else []
         elif self.local.may_log_in(entry):

@@ -9,6 +9,7 @@ from functools import partial
 
 from sotbus.comm.settings import GUEST, LINKED
 from sotbus.config import loader, peers
+from sotbus.config.pool_cards import is_pooled
 from sotbus.errors import ConfigError
 from sotbus.link.local import LocalBox
 from sotbus.link.pairing import Pairing
@@ -24,15 +25,17 @@ def remove(plan: SetupPlan, node: NodeControl, say: Callable[[str], None]) -> No
     """
     if not node.record.node:
         return
+    folder = loader.config_folder(os.environ)
+    host = node.box.declared_host
     try:
-        entries = peers.read(peers.peers_file(loader.config_folder(os.environ), node.box.declared_host))
+        entries = peers.read(peers.peers_file(folder, host))
     except ConfigError as error:
         plan.notes.append(f"The links were kept ({error}). Run 'sotbus unlink --local' on each linked box.")
         return
     if not entries:
         return
     with closing(LocalBox(node.box)) as local:
-        entries = tuple(entry for entry in entries if not local.is_pooled(entry.name))
+        entries = tuple(entry for entry in entries if not is_pooled(folder, host, entry.name))
         spokes = [entry for entry in entries if entry.same_user and entry.role in (LINKED, GUEST)]
         for entry in entries:
             where = "here, and there if ssh reaches it" if local.may_log_in(entry) else "here"

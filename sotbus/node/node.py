@@ -222,7 +222,13 @@ class Node:
                 await background.start(writer.run)
             standstill = Standstill(noticed=self._stood_still)
             self.service = NodeService(
-                self.parts.bus.pipeline, self.parts.handlers, self.rows, self.log, self.status, state.open_work.look_now
+                self.parts.bus.pipeline,
+                self.parts.handlers,
+                self.rows,
+                self.log,
+                self.status,
+                self.reloading.enforce,
+                state.open_work.look_now,
             )
             self.inbound = NodeInbound(
                 self.service,
@@ -254,7 +260,7 @@ class Node:
                     router.nodes.names.keep_listing,
                     router.nodes.names.keep_announcing,
                     self.links.known_names.keep_saved,
-                    PoolFollower(setup, self.log, self.reloading.request, self._retire).run,
+                    PoolFollower(setup, self.log, self.reloading, self._retire).run,
                     *self.parts.tasks(),
                     self._logins.run,
                     release_free_pages,
@@ -441,7 +447,7 @@ class Node:
         async for number in signals:
             self.log.info("signal", signal=signal.Signals(number).name)
             if number == signal.SIGHUP:
-                self.reloading.wanted.set()
+                self.reloading.request()
             elif self.started_at:
                 self._ending.set()
             else:

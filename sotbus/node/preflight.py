@@ -446,7 +446,7 @@ def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
         status = NodeClient({}, setup.box.declared_host, socket=socket_path).call(StatusRequest(), ASK_S).status
     except SotbusError:
         return
-    hint = "on one of the two boxes, run 'sotbus keys trust NAME --role ROLE' and reload the node (SIGHUP)"
+    hint = "on one of the two boxes, run 'sotbus keys trust NAME --role ROLE'"
     for link in status.links if status else ():
         if link.clash:
             yield Line("links", f"{link.node}: {link.clash}", WARNING, hint)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -24,7 +23,7 @@ from sotbus.machine.runtime_folder import is_locked, lock_path, peer_credentials
 from sotbus.machine.terminals import wait_until
 from sotbus.node.sockets.node_lock import read_running
 from sotbus.plugin.assembly import assemble
-from sotbus.setup import config_migrations, systemd
+from sotbus.setup import config_migrations, rights, systemd
 from sotbus.setup.record import SetupRecord
 from sotbus.wire.operations import StatusRequest
 
@@ -35,9 +34,6 @@ START_S = 60.0
 
 BIND_S = 10.0
 """How long a node that answers may take to try its listen address."""
-
-RELOAD_S = 12.0
-"""How long to wait for a reload, which the node itself abandons after ten seconds."""
 
 
 class NodeControl:
@@ -108,27 +104,9 @@ class NodeControl:
         home = environ.get("SOT_COMM_HOME") or self.client.folder.root
         return NodeClient(environ, self.box.declared_host, socket=self.config.node_socket, comm_home=home), home
 
-    def reload_peers(self, *, recorded: bool = True) -> bool:
-        """Make the running node read its peers file and its key again, which keeps its other links up.
-
-        Return whether it has applied them. It has not if no node runs, or if a file is invalid; a node of an older
-        release is signalled, but cannot tell.
-
-        :param recorded: see :meth:`pid`.
-        """
-
-        def reloaded_at() -> float | None:
-            with suppress(SotbusError):
-                status = daemon.call(StatusRequest()).status
-                return status.reloaded_at if status else None
-            return None
-
-        if not (pid := self.pid(recorded=recorded)):
-            return False
-        (daemon, _), asked_at = self._daemon(recorded), time.time()
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGHUP)
-        return reloaded_at() is not None and wait_until(lambda: (reloaded_at() or 0) >= asked_at, RELOAD_S)
+    def apply_rights(self) -> bool:
+        """Have a running node use the edited rights; see :func:`sotbus.setup.rights.apply_rights`."""
+        return rights.apply_rights(self.config, self.box.declared_host)
 
     def listen_failure(self) -> str:
         """Return why the running node cannot listen on a transport's address, or ``""``.

@@ -363,8 +363,8 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str, has_new_setti
     if unit:
         systemd.install(unit, wanted)
     node.start()
-    if is_same and not node.reload_peers():
-        return f"running (pid {node.pid()}), but it did not reload its peers; 'sotbus serve --check' says why"
+    if is_same:
+        node.apply_rights()
     return f"{'up to date' if is_same else 'restarted' if pid else 'started'} (pid {node.pid()})"
 
 

@@ -162,6 +162,10 @@ class StatusRequest(Request[results.Status], op="sotbus.status", for_agents=Fals
     """A request for the node's status, for ``sotbus node``."""
 
 
+class ReloadRequest(Request[Result], op="sotbus.reload", for_agents=False):
+    """A request to apply the peers file, the key and ``[link]``. The response says that no former right is in use."""
+
+
 class WakesRequest(Request[results.Wakes], op="sotbus.wakes", for_agents=False):
     """A request to check whether each live agent could be woken, for ``sotbus doctor``."""
 

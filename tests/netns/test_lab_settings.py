@@ -65,8 +65,8 @@ def test_the_roaming_mark_stays_with_its_link(network, colleague):
     ann.run('sotbus link --accept "$(cat ~/mail.txt)" --roaming --yes')
     assert list_roaming(ann) == {"bob.lab", "cy.laptop"}
 
-    ann.run(f"sotbus keys trust bob.lab --no-roaming && kill -HUP {pid}")
-    wait_until(lambda: list_roaming(ann) == {"cy.laptop"}, "the reload")
+    ann.run("sotbus keys trust bob.lab --no-roaming")
+    assert list_roaming(ann) == {"cy.laptop"}
     ann.run("sotbus unlink cy.laptop --yes")
     assert "roaming" not in link_settings(ann.folder / "desk.toml")
     ann.run(ACCEPT_LIST)

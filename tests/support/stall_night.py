@@ -103,7 +103,7 @@ class Night:
 
     async def respond(self, caller, op, **payload):
         """Return the node's response to a request."""
-        service = NodeService(self.parts.bus.pipeline, self.parts.handlers, rows=None, log=Mock(), status=None)
+        service = NodeService(self.parts.bus.pipeline, self.parts.handlers, None, Mock(), status=None, reload=None)
         return await service.respond(op, payload, caller)
 
     def reports(self):

@@ -94,7 +94,7 @@ def service_of(pipeline, rows=None, log=None):
     """A service without the operations of ``agent.sock``."""
     peers = PeerService(pipeline, SimpleNamespace(receipts=None), None, None, None, None, None, None, None)
     handlers = SimpleNamespace(peers=peers, overview=SimpleNamespace(events=Events()))
-    return NodeService(pipeline, handlers, rows, log, dict)
+    return NodeService(pipeline, handlers, rows, log, dict, trio.lowlevel.checkpoint)
 
 
 async def response_of(pipeline, request, *, origin=None, bound_s=5.0):

@@ -28,7 +28,7 @@ from sotbus.wire.results import LinkStatus
 
 NONE_NEEDED = "no node is running; none is needed"
 SERVE = "run 'sotbus serve'" if system.may_run_node() else NO_NODE
-ROLES = "run 'sotbus keys trust NAME --role ROLE' on one of the two boxes, then reload its node with kill -HUP"
+ROLES = "run 'sotbus keys trust NAME --role ROLE' on one of the two boxes"
 STUCK_UP_S = 3600.0
 """Seconds after which held mail counts as stuck if the link to its peer is up. If the link is down, it takes a day."""
 
@@ -247,7 +247,7 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
     if link is None:
         return "", fault(
             f"running (pid {view.pid}), but no peer has the role hub, so mail cannot reach {topology.hub_name}",
-            ("run: " if _has_peer(place, HUB) else _trust_first(topology.hub or "HOST")) + f"kill -HUP {view.pid}",
+            f"run: kill -HUP {view.pid}" if _has_peer(place, HUB) else _trust_hub(topology.hub or "HOST"),
         )
     if link.up:
         return f"through this box's node to {link.node}", ok(f"running, link to {link.node} up")
@@ -274,9 +274,9 @@ def _start_remedy(place: Place) -> str:
     return start_hint(record) if os.path.exists(record) else SERVE
 
 
-def _trust_first(host: str) -> str:
-    """Return advice to add the hub ``host`` to the peers file. It ends in "then: ", for the caller to continue."""
-    return f"run the 'sotbus keys trust' command that 'sotbus keys show' prints on {host}, then: "
+def _trust_hub(host: str) -> str:
+    """Return advice to add the hub ``host`` to the peers file."""
+    return f"run the 'sotbus keys trust' command that 'sotbus keys show' prints on {host}"
 
 
 def files_itself(place: Place) -> bool:

@@ -121,14 +121,21 @@ class NodeInbound:
             self.counts["refused"] += 1
             raise Refused(f"{peer} is not a peer of this node", "peer_rejected")
         self._links.taken[peer].note()
-        caller = self._caller(peer, role, decoded.left_s)
-        if role != PEER or self._rates is None:
-            return await self._perform(decoded, caller, age_s)
-        caller.peer_charge = charge = PeerCharge(self._rates, peer)
-        if not _is_reply(decoded.op, decoded.payload):  # the pipeline decides whether a reply is free
+        under_entry = self._links.in_progress.count_for(peer)
+        under_entry.value += 1
+        try:
+            return await self._charge_and_perform(decoded, self._caller(peer, role, decoded.left_s), age_s)
+        finally:
+            under_entry.value -= 1
+
+    async def _charge_and_perform(self, request: LinkRequest, caller: Caller, age_s: float) -> dict[str, Any]:
+        if caller.kind != PEER or self._rates is None:
+            return await self._perform(request, caller, age_s)
+        caller.peer_charge = charge = PeerCharge(self._rates, caller.name)
+        if not _is_reply(request.op, request.payload):  # the pipeline decides whether a reply is free
             charge.pay()
         try:
-            return await self._perform(decoded, caller, age_s)
+            return await self._perform(request, caller, age_s)
         finally:
             with suppress(RateLimited):  # still due for a repeat or a refused reply, which is no new mail
                 charge.pay()
@@ -138,6 +145,8 @@ class NodeInbound:
         await self._require_release(request, caller)
         age_s += trio.current_time() - began
         peer, op, payload = caller.name, request.op, request.payload
+        if self._links.role(peer) != caller.kind:  # a reload came during the greeting
+            raise Busy(f"the entry for {peer} has just changed; nothing was done")
         # Replies and lists have no "to". Those that wait for a silent node must leave room for the others.
         mailbox = (peer, str(payload.get("to") or payload.get("asker") or op))
         waiting = self._filing[mailbox]

@@ -122,6 +122,7 @@ class NodeService:
     ``outcomes`` counts requests by operation and by result: ``ok`` or the error code.
 
     :param status: returns the data for ``sotbus node``.
+    :param reload: see :meth:`Reloading.enforce`.
     :param on_done: called after each request that has succeeded.
     """
 
@@ -132,6 +133,7 @@ class NodeService:
         rows: Rows,
         log: EventLog,
         status: Callable[[], results.NodeStatus],
+        reload: Callable[[], Awaitable[None]],
         on_done: Callable[[], object] = lambda: None,
     ) -> None:
         self.pipeline = pipeline
@@ -144,6 +146,7 @@ class NodeService:
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self._rows = rows
         self._log = log
+        self._reload = reload
         self._on_done = on_done
         self.status_now = status
         self._saving = trio.CapacityLimiter(1)
@@ -291,6 +294,10 @@ class NodeService:
         await trio.lowlevel.checkpoint()
         return results.Status(version=__version__, status=self.status_now())
 
+    async def reload(self, _: ops.ReloadRequest, __: Caller, ___: float) -> None:
+        """Apply the rights that a command has edited."""
+        await self._reload()
+
     async def needs(self, request: NeedsRequest, _: Caller, __: float) -> Needs:
         """Return what needs the person on their other boxes."""
         return (await self.handlers.overview.needs.elsewhere(request.wait_s)).summary
@@ -396,6 +403,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.JoinRequest, CLIENTS, NodeService.join),
         _own(ops.RowRequest, CLIENTS, NodeService.row),
         _own(ops.StatusRequest, CLIENTS, NodeService.status),
+        _own(ops.ReloadRequest, CLIENTS, NodeService.reload, math.inf),
         _own(ops.PeersRequest, CLIENTS, NodeService.peers),
         _of_boxes(BoxesRequest, CLIENTS, BoxService.boxes),
         _own(NeedsRequest, CLIENTS, NodeService.needs, math.inf),

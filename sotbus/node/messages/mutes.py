@@ -23,7 +23,7 @@ WILDCARDS = frozenset("*?[")
 
 ONE_SENDER_HINT = (
     "mute one sender at a time, as ID@NODE or NAME@NODE from its mail; to refuse all new mail of a colleague, "
-    "run 'sotbus keys trust USER.HUB --allow reply,list' and 'sotbus setup' on your hub"
+    "run 'sotbus keys trust USER.HUB --allow reply,list' on your hub"
 )
 
 

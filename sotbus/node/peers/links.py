@@ -15,6 +15,7 @@ from sotbus.node.log.log import Rate
 from sotbus.node.peers.clocks import PeerClocks
 from sotbus.node.peers.daemons import Daemons, LinkedDaemon
 from sotbus.node.peers.greetings import Greetings
+from sotbus.node.peers.in_progress import RequestsInProgress
 from sotbus.node.peers.known_names import KnownNames
 from sotbus.node.peers.known_spokes import KnownSpokes
 from sotbus.node.process import drop_tracebacks
@@ -96,6 +97,7 @@ class Links:
     - ``up``: for each connected peer, the time at which each plugin's link came up.
     - ``asked``: the rate of requests sent to each peer.
     - ``taken``: the rate of requests received from each peer.
+    - ``in_progress``: the requests of peers that have not ended.
     - ``called``: the role that each peer has configured for this node.
     - ``greetings``: whether each peer and this node, named ``here``, can link: their releases and names must fit.
     - ``offer_s``: the seconds that a linked box has to answer when it is asked to file mail for a handle.
@@ -133,6 +135,7 @@ class Links:
         self.called: dict[str, str] = {}
         self.asked: dict[str, Rate] = {}
         self.taken: dict[str, Rate] = {}
+        self.in_progress = RequestsInProgress()
         self.replace(peers)
 
     def replace(self, peers: Iterable[Peer]) -> None:
@@ -141,6 +144,7 @@ class Links:
         for name in before:
             if before[name] != self.peers.get(name):
                 self.greetings.forget(name)
+                self.in_progress.outdate(name)
         self.hub = next((name for name, peer in self.peers.items() if peer.role == HUB), None)
         self.federated = {name: peer for name, peer in self.peers.items() if peer.is_federated}
         self.in_view = {name: peer for name, peer in self.peers.items() if peer.in_view}

@@ -6,6 +6,7 @@ It polls, because a network file system does not report another host's changes.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
     from sotbus.node.config import Setup
     from sotbus.node.log.log import EventLog
+    from sotbus.node.peers.reloading import Reloading
 
 POLL_S = 1.0
 """Seconds between looks at the pool's folder: about the time that a new host's node takes to start."""
@@ -35,14 +37,13 @@ MISSES = 3
 class PoolFollower:
     """The task that keeps the peers file in step with the pool's cards.
 
-    :param reload: applies the peers file.
     :param stop: stops the node. It is called if another host has removed this host's setup.
     """
 
-    def __init__(self, setup: Setup, log: EventLog, reload: Callable[[], None], stop: Callable[[], None]) -> None:
+    def __init__(self, setup: Setup, log: EventLog, reloading: Reloading, stop: Callable[[], None]) -> None:
         self._setup = setup
         self._log = log
-        self._reload = reload
+        self._reloading = reloading
         self._stop = stop
         self._folder = loader.config_folder(setup.environ)
         self._host = setup.box.declared_host
@@ -68,7 +69,11 @@ class PoolFollower:
             record = loader.setup_record(self._setup.environ, self._host)
             is_set_up = await run_in_thread(lambda: os.path.lexists(record), self._thread)
             self._log.info("left the pool", node=self._setup.name)
-            (self._reload if is_set_up else self._stop)()
+            if is_set_up:
+                with suppress(SotbusError):  # it is logged
+                    await self._reloading.enforce()
+            else:
+                self._stop()
         await trio.sleep_forever()
 
     def _look(self) -> tuple[int, list[str]] | None:
@@ -87,4 +92,4 @@ class PoolFollower:
         try:
             await run_in_thread(copy, self._thread)
         finally:
-            self._reload()
+            self._reloading.request()

@@ -1,9 +1,11 @@
-"""The reloading of a running node's peers file, in the background."""
+"""The reloading of a running node's peers file, after SIGHUP or for a command that has edited it."""
 
 from __future__ import annotations
 
 import math
 import time
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -28,9 +30,9 @@ RELOAD_S = 10.0
 
 
 class Reloading:
-    """The task that reloads the peers file whenever the ``wanted`` event is set.
+    """The part that applies the peers file, the key file and ``[link]`` to the running node, whole or not at all.
 
-    :param log: its file is reopened at each reload, for log rotation.
+    :param log: its file is reopened at each request, for log rotation.
     :param done: called after each reload.
 
     ``applied_at`` is the Unix time at which the last successful reload began, or 0.
@@ -39,55 +41,76 @@ class Reloading:
     def __init__(
         self, setup: Setup, links: Links, log: EventLog, notifier: Notifier, done: Callable[[], object]
     ) -> None:
-        self.wanted = trio.Event()
         self.applied_at = 0.0
+        self._wanted = trio.Event()
         self._setup = setup
         self._links = links
         self._log = log
         self._notifier = notifier
         self._done = done
         self._thread = trio.CapacityLimiter(1)
+        self._turn = trio.Lock()
 
     def request(self) -> None:
-        self.wanted.set()
+        """Have :meth:`run` reload. A missing peers file then changes nothing, since its mount may be away."""
+        self._wanted.set()
 
     async def run(self) -> None:
         """Reload until cancelled; a request that comes during a reload causes one more after it."""
+        await self._catch_up()
         while True:
-            await self.wanted.wait()
-            self.wanted = trio.Event()
+            await self._wanted.wait()
+            self._wanted = trio.Event()
             self._log.reopen()
             await self._notifier.tell(self._notifier.reloading)
-            with Step("peers file", every_s=math.inf):
-                await self.reload()
-            self._done()
+            with Step("peers file", every_s=math.inf), suppress(SotbusError):  # it is logged
+                await self._reload(needs_file=True)
             await self._notifier.tell(self._notifier.ready)
 
-    async def reload(self) -> None:
-        """Read and apply the peers file. If it is unusable, log the error.
+    async def enforce(self) -> None:
+        """Reload, and wait for the requests that began under former rights. A missing peers file has no peers.
 
-        *Cancellation*: nothing has changed.
+        *Errors*: SotbusError: nothing has changed.
         """
-        path, begun = self._setup.peers_path, time.time()
+        await self._reload(needs_file=False)
+        await self._links.in_progress.wait_for_outdated()
+
+    async def _catch_up(self) -> None:
+        """Apply an edit that was made while the node started, when its command found no node to tell."""
+        with trio.move_on_after(RELOAD_S), suppress(SotbusError, OSError):
+            if await run_in_thread(self._read_peers, self._thread) != tuple(self._links.peers.values()):
+                await self._reload(needs_file=False)
+
+    async def _reload(self, *, needs_file: bool) -> None:
+        """Apply the files, and log the result. *Errors*: SotbusError. *Cancellation*: nothing has changed."""
+        path = self._setup.peers_path
+        async with self._turn:
+            begun = time.time()
+            had = len(self._links.peers)
+            try:
+                await self._apply(needs_file)
+            except SotbusError as error:
+                self._log.error("not reloaded", error=str(error), config=path)
+                raise
+            self.applied_at = begun
+            if had and not self._links.peers:
+                self._log.warning("every link was cut", reason="the peers file has no entries", count=had, config=path)
+            self._log.info("reloaded", peers=len(self._links.peers), config=path)
+            self._done()
+
+    async def _apply(self, needs_file: bool) -> None:
         try:
             with trio.fail_after(RELOAD_S):
-                peers, updates = await run_in_thread(self._read, self._thread)
-            had = len(self._links.peers)
-            for update in updates:
-                update()
-            self._links.replace(peers)
+                peers, updates = await run_in_thread(partial(self._read, needs_file), self._thread)
         except trio.TooSlowError:
-            text = f"timed out after {RELOAD_S:g}s reading the peers file or a key file"
-            self._log.error("not reloaded", error=text, config=path)
-        except (SotbusError, OSError) as error:
-            self._log.error("not reloaded", error=str(error), config=path)
-        else:
-            self.applied_at = begun
-            if had and not peers:
-                self._log.warning("every link was cut", reason="the peers file has no entries", count=had, config=path)
-            self._log.info("reloaded", peers=len(peers), config=path)
+            raise ConfigError(f"timed out after {RELOAD_S:g}s reading the peers file or a key file") from None
+        except OSError as error:
+            raise ConfigError(str(error)) from error
+        for update in updates:
+            update()
+        self._links.replace(peers)
 
-    def _read(self) -> tuple[tuple[Peer, ...], list[Callable[[], None]]]:
+    def _read(self, needs_file: bool) -> tuple[tuple[Peer, ...], list[Callable[[], None]]]:
         """Read the peers file. Return the peers, and for each link plugin a function that applies the new settings.
 
         This runs in a worker thread.
@@ -95,19 +118,22 @@ class Reloading:
         *Errors*: SotbusError, OSError.
         """
         setup = self._setup
-        if self._links.peers and not is_there(setup.peers_path):
+        if needs_file and self._links.peers and not is_there(setup.peers_path):
             raise ConfigError(
                 f"{setup.peers_path} is missing; keeping the current peers",
                 hint="to remove all peers, create an empty file at that path",
             )
-        grants, roaming = self._read_link_table()
-        peers = setup.read_peers(grants, roaming)
+        peers = self._read_peers()
         facts = setup.facts(peers)
         setup.plugins.check_carriers(facts, self._links.deliveries)
         over_links = [
             (name, delivery) for name, delivery in self._links.deliveries.items() if hasattr(delivery, "prepare")
         ]
         return peers, [delivery.prepare(setup.plugins.facts_for(facts, name)) for name, delivery in over_links]
+
+    def _read_peers(self) -> tuple[Peer, ...]:
+        grants, roaming = self._read_link_table()
+        return self._setup.read_peers(grants, roaming)
 
     def _read_link_table(self) -> tuple[dict[str, str], Collection[str]]:
         """Read ``[link] all_boxes`` and ``roaming`` again. An invalid config keeps both, and delays no removal."""

@@ -33,12 +33,11 @@ def column(found, key):
 
 
 def follow(remedy, sites):
-    """Run the command of a remedy on the node that it names, and then the step that this command prints."""
+    """Run the command of a remedy on the node that it names."""
     node, command = search(r"on (\S+), run 'sotbus (.*)'", remedy).groups()
     site = next(site for site in sites if site.name == node)
     done = site.command(*shlex.split(command))
-    assert f"kill -HUP {site.process.pid} " in done.stdout, done
-    site.process.reload()
+    assert done.returncode == 0, done
 
 
 def test_every_box_shows_the_same_lab_and_names_one_that_is_down(federation, lab):

@@ -23,7 +23,7 @@ def replace_key(site, *others):
 def apply(command, site):
     """Run the command, and check that it changes nothing but one key."""
     before = peers.read(site.peers_file)
-    assert "kill -HUP" not in site.command(*command).stdout
+    assert site.command(*command).returncode == 0
     expected = {replace(peer, public_key=command[3]) if peer.name == command[2] else peer for peer in before}
     assert set(peers.read(site.peers_file)) == expected
 

@@ -472,10 +472,7 @@ def test_serve_check_reports_an_unavailable_address_with_the_plugins_hint(nodes:
     until(lambda: nodes.state()["deliveries"]["zmq"]["transport"]["listening"])
     assert f"delivery  zmq: listening on {where}\n" in nodes.command("node").stdout
     assert "listen " not in nodes.command("serve", "--check").stdout  # it is this node that has it
-    trusted = nodes.command("keys", "trust", "bob.box2", OTHER_KEY)
-    assert f"next        kill -HUP {node.pid} " in trusted.stdout
     assert node.end() == 0
-    assert "next" not in nodes.command("keys", "trust", "bob.box2", "--remove").stdout
 
 
 def test_a_config_fault_is_not_reported_as_a_plugin_exception(nodes: NodeWorld) -> None:

@@ -364,3 +364,25 @@ async def test_a_link_answers_before_its_sender_gives_up(world: World, mock_cloc
     for wrong in (b"true", b'"3"', b"[]"):
         data = encode_request("comm.file", MESSAGE, 3).replace(b'"left_s":3', b'"left_s":' + wrong)
         assert (await near.ask("u.box", data))["code"] == "bad_request"
+
+
+@pytest.mark.parametrize("reloads", [1, 2])
+async def test_a_removal_is_complete_when_the_requests_that_it_overtook_have_ended(world: World, reloads: int) -> None:
+    client = client_of(world)
+    config.claim_record(client)
+    near = Near(client, {"u.far": "linked"})
+    near.gate = trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(near.ask, "u.far", MESSAGE)
+        while not near.links.in_progress.count_for("u.far").value:
+            await trio.lowlevel.checkpoint()
+        for _ in range(reloads - 1):
+            near.links.replace([*near.links.peers.values()])
+            await near.links.in_progress.wait_for_outdated()  # an entry that stays as it is delays nobody
+        near.links.replace([])
+        with trio.move_on_after(0.1) as waiting:
+            await near.links.in_progress.wait_for_outdated()
+        assert waiting.cancelled_caught
+        near.gate.set()
+        await near.links.in_progress.wait_for_outdated()
+        assert near.service.under_way == 0
