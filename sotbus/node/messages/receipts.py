@@ -92,11 +92,16 @@ class Receipts:
             self.recent.popitem(last=False)
 
     def is_taken(self, message_id: str) -> bool:
-        """Check whether a message already has this ID."""
+        """Check whether a message or a thread already has this ID.
+
+        A thread keeps the ID of its first message when that is pruned. Whoever took the ID could read the thread.
+        """
         if message_id in self.recent or self.crossings.own(message_id) is not None:
             return True
         self.index.update(*FOLDERS)
-        return self.index.known(message_id) is not None
+        if self.index.known(message_id) is not None:
+            return True
+        return any(find(message_id) for find in (self.index.thread, self.crossings.thread, self.kept))
 
     def ack(self, message_ids: Iterable[str], note: str) -> None:
         """Record that these messages were acknowledged.
