@@ -63,18 +63,6 @@ def is_person(client: Client) -> bool:
     return is_plain_terminal(client)
 
 
-def sending_child(client: Client, named: str | None) -> str | None:
-    """Return the subagent to name as a message's sender, or None to name no subagent.
-
-    The first rule that applies decides:
-
-    1. If ``named``, the value of ``--as``, is given, return it.
-    2. If the agent runs several conversations in one process, return None: the node detects the subagent itself.
-    3. Return the subagent that runs this command, or None if the command is not run by a subagent.
-    """
-    return named or (None if client.session.conversation else client.session.subagent or None)
-
-
 def open_client(*, new_config: bool = False, lenient: bool = False, environ: Mapping[str, str] = os.environ) -> Client:
     """Build a command's client from the config and the environment.
 

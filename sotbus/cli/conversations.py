@@ -6,7 +6,7 @@ import json
 import os
 
 from sotbus.cli import messages, output, poll_page
-from sotbus.cli.context import open_caller, sending_child
+from sotbus.cli.context import open_caller
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
@@ -30,9 +30,7 @@ if TYPE_CHECKING:
 
 def run_ack(given: Namespace) -> int:
     client = open_caller()
-    make_node_client(client).call(
-        AckRequest([whole_id(client, given.id)], " ".join(given.note), sending_child(client, given.child) or "")
-    )
+    make_node_client(client).call(AckRequest([whole_id(client, given.id)], " ".join(given.note), given.child or ""))
     return 0
 
 

@@ -28,8 +28,6 @@ def run_poll(given: Namespace) -> int:
     client = open_caller()
     if given.rest is not None:
         return _show_rest(client, given)
-    if client.session.subagent:
-        return _show_subagent(client, client.session.subagent, given)
     boxes = own_mailboxes(client, adopt=True, waits=given.wait is not None)
     client.folder.ensure()
     status = show(client, boxes, given)
@@ -75,13 +73,10 @@ def _show_rest(client: Client, given: Namespace) -> int:
 
 
 def run_inbox(given: Namespace) -> int:
-    return _show_subagent(open_client(), given.child, given)
-
-
-def _show_subagent(client: Client, child: str, given: Namespace) -> int:
     from sotbus.comm.session.subagent_mail import child_mailboxes
 
-    return show(client, child_mailboxes(client, child), given)
+    client = open_client()
+    return show(client, child_mailboxes(client, given.child), given)
 
 
 def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:

@@ -12,7 +12,7 @@ import time
 
 from sotbus.bus.mailer import Mailer, may_be_plain
 from sotbus.cli import context, output
-from sotbus.cli.context import open_client, sending_child
+from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.comm.registry.handles import is_handle
 from sotbus.errors import (
@@ -156,14 +156,12 @@ def _send_as_sot_comm(client: Client, mailer: Mailer, given: Namespace, results:
 
 
 def choose_sender(client: Client, given: Namespace) -> None:
-    """Check the name from ``--from``, or else find out whether the person or a subagent sends. *Errors*: SotbusError.
+    """Check the name from ``--from``, or else find out whether the person sends. *Errors*: SotbusError.
 
-    The result is in ``client.as_person`` and ``given.child``.
+    The result is in ``client.as_person``.
     """
     if given.sender is None:
         client.as_person = given.subcommand == "human" or context.is_person(client)
-        if not client.as_person:
-            given.child = sending_child(client, given.child)
         return
     from sotbus.label import clean_script_name
 

@@ -7,7 +7,7 @@ import shutil
 from argparse import Namespace
 
 from sotbus.cli import output
-from sotbus.cli.context import open_caller, open_client, sending_child
+from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.session import register
 from sotbus.comm.session.autostart import make_node_client
@@ -95,7 +95,7 @@ def _spawn(
     try:
         spawn.announce(name, resumed, is_exact=is_exact)
         if task is not None:
-            spawn.give_task(task, sending_child(client, None) or "")
+            spawn.give_task(task)
         _start(client, spawn, program, command, folder, has_task=task is not None or bool(resumed))
     except BaseException:
         spawn.undo()

@@ -69,7 +69,10 @@ def check_readable(client: Client, scope: Scope, named: str) -> None:
 
 def find_own_scope(client: Client, *, waits: bool = False) -> Scope:
     """Return the caller's scope. See :func:`own_mailboxes` for ``waits`` and the errors."""
-    return Scope(own_mailboxes(client, waits=waits), _list_related(client, records.load_own_record(client)))
+    polled = own_mailboxes(client, waits=waits)
+    if client.session.subagent:
+        return Scope(polled)
+    return Scope(polled, _list_related(client, records.load_own_record(client)))
 
 
 def find_named_scope(client: Client, named: str) -> Scope:

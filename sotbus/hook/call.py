@@ -108,7 +108,7 @@ class HookCall:
 
     ``fields`` is ``given`` translated to sotbus's field names. ``is_ignored`` is true if the plugin says to ignore the
     call. ``environ`` is the hook's environment, with the conversation ID variable set from the input, because an agent
-    program may omit that variable or leave an outdated value in it.
+    program may omit that variable or leave an outdated value in it. The subagent's variable is dropped for that reason.
     """
 
     __slots__ = ("_conversation", "_data", "_given", "environ", "fields", "harness", "is_ignored")
@@ -125,7 +125,10 @@ class HookCall:
 
             self.fields = {**self.fields, "by_person": not self.text("prompt").startswith(RESUMED)}
         named, kind = harness.conversation(environ, given), harnesses.named(harness.name)
-        self.environ = {**environ, kind.variable: named} if named and kind is not None else environ
+        self.environ = environ
+        if named and kind is not None:
+            own = {name: value for name, value in environ.items() if name != kind.subagent_variable}
+            self.environ = own | {kind.variable: named}
         self._conversation = named or (kind.conversation(environ) if kind is not None else "")
 
     def restart(self) -> None:

@@ -17,7 +17,9 @@ from sotbus.errors import NotJoined, SotbusError
 from sotbus.files import has_no_reader
 from sotbus.hook import session
 from sotbus.hook.presence import Presence, note_event
+from sotbus.machine.processes import SUBAGENT_COMMENT
 from sotbus.plugin.assembly import assemble
+from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,11 +59,13 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
     try:
         session.report(event, call, client)
     except (SotbusError, OSError) as error:
-        if event not in ("start", "turn-end"):  # these two events can do their job without the report
+        if event not in ("start", "turn-end", "subagent-tool"):  # these events can do their job without the report
             raise
         log(str(error))
     if event in ("turn-end", "turn-abort"):  # the session can be woken from now on
         ensure_node(client, 0)
+    if event == "subagent-tool" and (agent_id := call.text("agent_id")):
+        return call.harness.prefix_command(call.fields, f"{SUBAGENT_COMMENT}{shown(agent_id)}\n")
     return _respond(event, call, client, log)
 
 
@@ -106,7 +110,8 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
         presence.stamp(client)
     if event == "prompt" and call.fields.get("by_person") is not True and load_own_record(client).failure:
         presence.make_due()  # the first tool call then shows that the model is back
-    if call.text("agent_id") or not (event == "tool" or (event == "prompt" and call.is_wake)):
+    is_subagent = call.text("agent_id") or client.session.subagent
+    if is_subagent or not (event == "tool" or (event == "prompt" and call.is_wake)):
         return ""
     if event == "tool" and is_in_doubt:  # an announcement would repeat the offered mail
         presence.make_due()

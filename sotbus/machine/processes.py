@@ -5,7 +5,11 @@ from __future__ import annotations
 import os
 
 from sotbus.machine import system
-from sotbus.machine.harnesses import is_interpreter, is_launcher, is_server, recognise_harness
+from sotbus.machine.harnesses import is_interpreter, is_launcher, is_server, named, recognise_harness
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 DEAD_STATES = ("Z", "X")
 """The states of a process that has exited: zombie and dead (proc_pid_stat(5), field 3)."""
@@ -15,6 +19,13 @@ MAX_ANCESTORS = 64
 
 JOB_VARIABLE = "SOTBUS_JOB"
 """The environment variable that marks the processes of a job. Its value is different for each job."""
+
+SUBAGENT_COMMENT = "# sotbus subagent "
+"""The start of the line that a hook puts before a subagent's shell command. The subagent's ID follows.
+
+Claude Code gives a subagent's shell the same ancestors and variables as its parent's. Unlike an assignment, a comment
+does not change which permission rules match the command.
+"""
 
 SUPERVISOR_SCRIPT = "/sotbus/jobs/supervisor.py"
 """The end of the path of the script that is the parent of a local job."""
@@ -139,6 +150,22 @@ def environ_at_start(pid: int, proc: str = "/proc") -> dict[str, str]:
         return system.environ(pid, proc)
     except OSError:
         return {}
+
+
+def find_subagent(harness: str, environ: Mapping[str, str], shell_pid: int, proc: str = "/proc") -> str:
+    """Return the ID of the subagent that runs a command, from its variables or its shell's comment, or ``""``.
+
+    :param shell_pid: the process that the agent program started for the command.
+    """
+    kind = named(harness)
+    if kind is not None and kind.subagent_variable:
+        return kind.subagent(environ)
+    try:
+        command_line = " ".join(arguments_of(shell_pid, proc))
+    except OSError:
+        return ""
+    agent_id, newline, _ = command_line.partition(SUBAGENT_COMMENT)[2].partition("\n")
+    return agent_id if newline else ""
 
 
 def executable_of(pid: int, proc: str = "/proc") -> tuple[str, str]:

@@ -64,7 +64,7 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
         found.append(data)
         last[box.path] = partial(reader.advance, box.client, box.key, part.seen)
     more, after = len(several) > len(found), list(last.values())
-    if more and not child:
+    if more and not (child or client.session.subagent):
         after.append(partial(note_unfinished_read, client))
     return {"messages": found, "more": more}, after
 

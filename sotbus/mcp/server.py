@@ -273,8 +273,9 @@ def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[st
     if kind is not None and not kind.one_process_each and caller.get("session_id"):
         inherited = dict.fromkeys(harnesses.shared_variables(), "")
         client = open_client(os.environ | inherited | {kind.variable: caller["session_id"]})
-    child = client.session.subagent or caller.get("agent_id", "")
-    return Call(client, dict(given), caller.get("tool_use_id", ""), child)
+    tool, session = caller.get("tool_use_id", ""), client.session
+    session.subagent = session.subagent or caller.get("agent_id") or load_own_record(client).tools.get(tool, "")
+    return Call(client, dict(given), tool)
 
 
 def _caller(

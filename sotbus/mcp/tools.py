@@ -12,6 +12,7 @@ from sotbus.client.fan_out import no_recipient, send_copies_blocking
 from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.record import load_own_record
+from sotbus.comm.session.subagent_mail import child_mailboxes
 from sotbus.comm.session.topics import set_topics
 from sotbus.errors import BadRequest
 from sotbus.mcp import mail
@@ -37,7 +38,6 @@ class Call:
 
     :param given: the tool's arguments, under the names that they have in the request to the node.
     :param tool: the agent program's ID for this tool call, from which the node may identify the calling subagent.
-    :param thread: the calling subagent's ID, if the agent program supplies it. Codex calls a subagent a thread.
     :param on_written: callbacks that mark messages as read once the result has been written to the agent.
     :param later: requests to the node that are made after those callbacks.
     :param wait_s: the seconds to wait for a reply to the message that the tool sent.
@@ -46,7 +46,6 @@ class Call:
     client: Client
     given: dict[str, Any]
     tool: str = ""
-    thread: str = ""
     on_written: list[Callable[[], None]] = field(default_factory=list)
     later: list[Callable[[], object]] = field(default_factory=list)
     wait_s: float = 0
@@ -59,11 +58,15 @@ class Call:
     def child(self) -> str:
         """The subagent that this call acts for, or ``""`` if it acts for the session itself.
 
-        A subagent named by the ``child`` argument takes precedence over the subagent that made the call.
+        That is the one in the ``child`` argument, or else the caller. *Errors*: Refused if a subagent names another.
         """
-        record = load_own_record(self.client)
-        thread = self.thread if record.activity else ""  # without hooks, subagents have no mailboxes
-        return str(self.given.get("child") or record.tools.get(self.tool) or thread)
+        named: str = self.given.get("child", "")
+        caller = self.client.session.subagent
+        if named and caller:
+            child_mailboxes(self.client, named)
+        if named or not load_own_record(self.client).activity:  # without hooks, the node knows no subagents
+            return named
+        return caller
 
     def send(self) -> SendResult:
         """Send the message in the call's arguments. *Errors*: SotbusError."""
@@ -83,7 +86,7 @@ class Call:
         return {"results": copies}
 
     def _request(self) -> SendRequest:
-        if self.thread and not self.tool:  # with a tool use's ID, the node finds the subagent itself
+        if self.client.session.subagent and not self.tool:  # with a tool use's ID, the node finds the subagent itself
             self.given["child"] = self.child
         return SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, wait_s=self.wait_s, **self.given)
 
@@ -165,8 +168,10 @@ def answered(call: Call, sent: dict[str, Any], line: str, foreground: Foreground
 
 
 def _inbox(call: Call) -> dict[str, Any]:
-    child, rest = call.child, call.given.get("rest")
-    found, advance = (mail.read_rest(call.client, rest), []) if rest else mail.read(call.client, child)
+    child = call.child
+    rest = call.given.get("rest")
+    named = call.given.get("child", "")
+    found, advance = (mail.read_rest(call.client, rest), []) if rest else mail.read(call.client, named)
     call.on_written += advance
     ids = [message["id"] for message in found["messages"] if "id" in message]
     if call.given.get("ack") and ids:

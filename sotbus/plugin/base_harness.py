@@ -66,10 +66,7 @@ class BaseHarness:
     """The environment variables that hold the conversation's ID in a tool call, in order of preference."""
 
     subagent_variable = ""
-    """The environment variable that holds the calling subagent's ID, where that differs from the conversation's ID.
-
-    It requires ``one_process_each``: each conversation must have its own process.
-    """
+    """The environment variable that holds the calling subagent's ID, where that differs from the conversation's ID."""
 
     parkable = False
     one_process_each = True
@@ -199,6 +196,15 @@ class BaseHarness:
         if not text or event not in ("start", "tool", "turn-end"):
             return ""
         return json.dumps({"text": text})
+
+    def prefix_command(self, fields: Mapping[str, object], comment: str) -> str:
+        """Return the output of ``subagent-tool`` that puts a comment before a subagent's shell command, or ``""``.
+
+        The comment identifies the subagent to sotbus's commands. An agent that has a variable for that needs none.
+
+        :param fields: the result of :meth:`read_input`.
+        """
+        return ""
 
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         """Return a hook's output about mail. It replaces :meth:`answer` for a call whose input has ``shows_text``.

@@ -680,6 +680,9 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     def answer(self, event: str, text: str) -> str:
         return str(self._call("answer", str, "", event, text))
 
+    def prefix_command(self, fields: Mapping[str, object], comment: str) -> str:
+        return str(self._call("prefix_command", str, "", fields, comment))
+
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         return str(self._call("present", str, "", event, text, summary, token))
 

@@ -9,10 +9,7 @@ TOOL_COLUMN = re.compile(r"[^|\n]*\|$", re.MULTILINE)
 """The last cell of each row of the skill's table."""
 
 WITHOUT_TOOLS = {
-    "In a sandbox or without a shell, use the tools. As a subagent, prefer them: ": (
-        "As a subagent, use `sotbus inbox --for YOU` and `sotbus send --as YOU NAME 'TEXT'`, where YOU is your name "
-        "after the `/` in `sotbus recipients`: "
-    ),
+    "In a sandbox or without a shell, use the tools.\n\n": "",
     " (`idempotency_key`)": "",
 }
 """The other passages about the tools, and their replacements."""

@@ -10,6 +10,7 @@ from glob import glob
 from typing import Any
 
 from sotbus.api import Installer, MarketplaceInstaller, Rules, SotbusError, system
+from sotbus_claude.harness import OWN_COMMANDS, SHELL_TOOLS
 
 NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
 
@@ -21,6 +22,14 @@ WATCHED = ("start", "prompt", "turn-end", "turn-abort")
 
 WAITS = {"asyncRewake": True, "timeout": 24 * 86_400, "rewakeSummary": "sotbus mail", "rewakeMessage": "sotbus:"}
 """Claude Code goes on meanwhile, and a status of 2 begins a turn. A JavaScript timer overflows after 24.8 days."""
+
+SUBAGENT_GATE = (
+    "input=$(cat); "
+    """case $input in *'"agent_id"'*) ;; *) exit 0 ;; esac; """
+    f"case $input in *{'*|*'.join(OWN_COMMANDS)}*) ;; *) exit 0 ;; esac; "
+    'printf %s "$input" | '
+)
+"""A shell test that starts the hook only if a subagent may be running one of sotbus's commands."""
 
 PLUGINS_VARIABLE = "CLAUDE_CODE_PLUGIN_CACHE_DIR"
 """Moves the profile's whole ``plugins`` folder, not only the cache."""
@@ -69,6 +78,9 @@ class ClaudeInstaller(MarketplaceInstaller):
         return hook | ({"async": True} if event in IN_BACKGROUND else {})
 
     def hook_groups(self, event: str) -> list[dict[str, Any]]:
+        if event == "subagent-tool":
+            hook = {**self.hook(event), "command": SUBAGENT_GATE + self.hook_command(event)}
+            return [*super().hook_groups(event), {"matcher": "|".join(SHELL_TOOLS), "hooks": [hook]}]
         watcher = {"hooks": [{**self.hook(event), **WAITS, "command": self.hook_command("wait")}]}
         return [*super().hook_groups(event), *([watcher] if event in WATCHED else [])]
 

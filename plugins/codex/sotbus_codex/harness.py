@@ -34,6 +34,7 @@ class Codex(BaseHarness):
     one_process_each = False
     programs = packages = ("codex",)
     variables = VARIABLES
+    subagent_variable = "CODEX_THREAD_ID"
     daemon_argument = "app-server"
     ends_every_turn = True
     needs_waker = True

@@ -16,7 +16,7 @@ from sotbus.comm.session.session import Project, Session, project_here, session_
 from sotbus.comm.settings import NO_TOPOLOGY
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there
-from sotbus.machine import harnesses
+from sotbus.machine.processes import find_subagent
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -122,8 +122,8 @@ class Client(Context):
         if session.conversation and session.shared.pid and (parent := self._parent_of(session)):
             subagent, session = session.conversation, session_here(self.folder, self.box, self.environ, root, parent)
             session.subagent = subagent
-        elif kind := harnesses.named(session.harness):
-            session.subagent = kind.subagent(self.environ)
+        elif session.harness:
+            session.subagent = find_subagent(session.harness, self.environ, session.shell_pid, self.box.proc)
         session.find_elsewhere = self._find_elsewhere
         if session.conversation and session.shared.pid and not session.guarded and self._is_fork(session):
             session.become_fork()
@@ -213,6 +213,7 @@ class Client(Context):
             there = self._session_in(root)
             own = self_file.read(there.own_path)
             if own is not None and own.root == root:
+                there.subagent = session.subagent  # an MCP call may have named it
                 self._project, self._session = Project(root, own.repo), there
                 return True
         return False

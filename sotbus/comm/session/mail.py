@@ -211,6 +211,8 @@ class Mailboxes(list[Mailbox]):
 def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -> Mailboxes:
     """Return the calling session's mailboxes. A session without a handle can still have some, for its ID or services.
 
+    A subagent gets only its own mailbox, and that of a service which it runs with ``sotbus service run``.
+
     :param adopt: allow taking over a dead session's handle; see :meth:`Client.identity`.
     :param waits: True if the caller will wait for mail. The mailboxes that the node keeps are then included even if no
         node has run yet, since one may start during the wait.
@@ -219,6 +221,31 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
     """
     if client.as_person:
         return _person_mailboxes(client)
+    found = _session_mailboxes(client, adopt=adopt, waits=waits)
+    if not client.session.subagent:
+        return found
+    running = client.environ.get(SERVICE_VARIABLE, "").lower()
+    services = (box for box in found if box.is_service and box.key == running)
+    return Mailboxes([subagent_mailbox(client, client.session.subagent), *services])
+
+
+def subagent_mailbox(client: Client, agent_id: str) -> Mailbox:
+    """Return the mailbox of one of this session's subagents. *Errors*: NotJoined."""
+    folder = StateMail(find_state_folder(client)[0], "subagent")
+    return Mailbox(client.with_folder(folder), f"{find_parent_id(client)}/{agent_id}")
+
+
+def find_parent_id(client: Client) -> str:
+    """Return the session's ID, with which its subagents' addresses begin. *Errors*: NotJoined."""
+    instance = load_own_record(client).instance
+    if not instance:
+        raise NotJoined(
+            "this session has no address, so it has no subagents", hint="run 'sotbus join' while the node is running"
+        )
+    return instance
+
+
+def _session_mailboxes(client: Client, *, adopt: bool, waits: bool) -> Mailboxes:
     try:
         handle = client.identity(adopt=adopt, reads=True).handle
     except GateRefused:

@@ -221,7 +221,7 @@ class Session:
         self.shared = self.identify(*shared)
         """The process that this session shares with other conversations; the PID is 0 if there is none."""
         self.subagent = ""
-        """The ID of the calling subagent, if the agent program provides it; else ``""``."""
+        """The ID of the calling subagent, or ``""``. A subagent reads only its own mailbox."""
         self.program_id = ""
         """The ID that a named program has in all its runs; ``""`` for any other session."""
         self.find_elsewhere: Callable[[Session, ProcessId], bool | None] = lambda *_: None
@@ -269,16 +269,22 @@ class Session:
         """
         return f"{self.own_path[:-ROOT_SUFFIX]}-{self.shared.pid}-{self.shared.start}{self.own_path[-ROOT_SUFFIX:]}"
 
+    @property
+    def shell_pid(self) -> int:
+        """The process that the agent program has started for this tool call. Only for an agent's session."""
+        chain = self.ancestry.chain
+        below = chain[: chain.index(self.ancestry.layers()[0])]
+        return below[-1].pid if below else os.getpid()
+
     def become_script(self) -> None:
         """Treat this session as a script that an agent runs, instead of as the agent itself.
 
         The session then lasts only as long as the process of the agent's tool call.
         """
-        chain = self.ancestry.chain
-        below = chain[: chain.index(self.ancestry.layers()[0])]
-        pid = below[-1].pid if below else os.getpid()
+        pid = self.shell_pid
         self.process = self.identify(pid, start_ticks(pid, self.box.proc) or "")
         self.harness, self.conversation, self.shared = "", "", self.identify(0, "")
+        self.subagent = ""
 
     def become_fork(self) -> None:
         """Store this session's handle in a separate file, because another process runs the same conversation.

@@ -126,13 +126,11 @@ class Spawn:
             return taken
         return default_handles.derive(root, raw_host, agents)
 
-    def give_task(self, text: str, child: str = "") -> None:
+    def give_task(self, text: str) -> None:
         """Send the spawned session its first message.
 
         The message goes through the node, which gives it an ID. It is sent as plain mail only if no node serves this
         comm folder and its caller.
-
-        :param child: the calling subagent, if a subagent is the sender.
 
         *Errors*: the node's refusal; those of :meth:`Outbox.send`; GateRefused, OSError.
         """
@@ -141,7 +139,7 @@ class Spawn:
         self._task = digest(outbox.sender.handle, text)
         self.record(0, "")  # first, so that the task can be withdrawn even if this process is killed
         try:
-            self._send_through_node(text, child, has_handle=outbox.sender.handle != SPAWN)
+            self._send_through_node(text, has_handle=outbox.sender.handle != SPAWN)
         except SotbusError as error:
             is_unserved = error.code == NotHere.code or getattr(error, "unattested", False)
             if not (is_unserved or isinstance(error, NeedsNode)):
@@ -150,13 +148,13 @@ class Spawn:
                 self._client.notify(f"note: the task has no ID, so it cannot be answered with 'reply': {error}")
             outbox.send(self.handle, text)
 
-    def _send_through_node(self, text: str, child: str, *, has_handle: bool) -> None:
+    def _send_through_node(self, text: str, *, has_handle: bool) -> None:
         """Send the spawned session its first message through the node.
 
         If the node does not know the calling session, register it and send again. That gives it an address for replies.
         A script that has not joined sends anonymously instead, and the person gets the replies.
         """
-        node, request = make_node_client(self._client), SendRequest(f"@{self.handle}", text, child=child)
+        node, request = make_node_client(self._client), SendRequest(f"@{self.handle}", text)
         try:
             sent = node.call(request)
         except SotbusError as error:

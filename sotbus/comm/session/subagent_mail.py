@@ -1,4 +1,4 @@
-"""The mailboxes of subagents. A subagent has no identity of its own, so only its parent session reads them."""
+"""The mailboxes of subagents. The parent session may read each of them, and a subagent only its own."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 from sotbus.address import Subagent, parse
 from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
 from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
+from sotbus.comm.session.mail import Mailbox, Mailboxes, find_parent_id, own_mailboxes, subagent_mailbox
 from sotbus.comm.session.record import load_own_record
-from sotbus.errors import FolderError, NeedsNode, NotJoined, Refused
+from sotbus.errors import FolderError, NeedsNode, Refused
 from sotbus.files import error_reason, is_there, open_regular
 from sotbus.text import quoted
 from sotbus.wire import message
@@ -26,26 +26,24 @@ def child_mailboxes(client: Client, named: str) -> Mailboxes:
     :param named: the subagent's ID or name, optionally prefixed with the session's own ID and ``/``. A name can be
         looked up only while the node is running. So can an ID, if the subagent is not running and has never had mail.
 
-    *Errors*: NotJoined; BadRequest; NeedsNode; Refused (``not_recipient``) if the prefix names another session.
+    *Errors*: NotJoined; BadRequest; NeedsNode; Refused (``not_recipient``) if the prefix names another session, or if
+    the caller is another subagent.
     """
     boxes = own_mailboxes(client, adopt=True)
-    record = load_own_record(client)
-    own = record.instance
-    if not own:
-        raise NotJoined(
-            "this session has no address, so it has no subagents", hint="run 'sotbus join' while the node is running"
-        )
+    own = find_parent_id(client)
     wanted = parse(named if "/" in named else f"{own}/{named}").recipient
     if not isinstance(wanted, Subagent) or str(wanted.parent) != own:
         raise Refused(f"{quoted(named)} is not a subagent of this session ({own})", "not_recipient")
-    box = Mailbox(client.with_folder(StateMail(find_state_folder(client)[0], "subagent")), str(wanted))
-    if wanted.child not in record.running and not is_there(box.path):
+    box = subagent_mailbox(client, wanted.child)
+    if wanted.child not in load_own_record(client).running and not is_there(box.path):
         try:
             found = make_node_client(client).resolve(str(wanted))
         except NeedsNode as missing:
             why = f"no mailbox has the ID {quoted(wanted.child)}, and looking up a subagent by name needs the node"
             raise NeedsNode(why, hint=missing.hint) from missing
         box.key = f"{own}/{found.agent_id}"
+    if client.session.subagent and box.key != boxes[0].key:
+        raise Refused(f"a subagent reads only its own mail, and {quoted(named)} is another", "not_recipient")
     boxes[:] = [box]
     return boxes
 

@@ -30,7 +30,15 @@ from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import USER, clean_script_name
 from sotbus.machine.harnesses import is_shared
 from sotbus.machine.namespaces import has_folder, inner_pid
-from sotbus.machine.processes import Ancestry, Process, ancestry, environ_at_start, pid_namespace, read_process
+from sotbus.machine.processes import (
+    Ancestry,
+    Process,
+    ancestry,
+    environ_at_start,
+    find_subagent,
+    pid_namespace,
+    read_process,
+)
 from sotbus.node.sessions.directory import own_entry
 from sotbus.node.values import SAID, TOOL, Sender, anonymous, in_thread
 from sotbus.resolve.errors import NotFound
@@ -278,12 +286,22 @@ class Callers:
     def subagent(self, family: ProcessChain, owner: RegisteredSession) -> Child | None:
         """Return the subagent that is making the call, or None if no subagent of the session ``owner`` is recognised.
 
-        Some agent programs pass the conversation's ID to each command in an environment variable, and put the
-        subagent's ID there when a subagent runs the command. Only such subagents are recognised.
+        Some agent programs put its ID in place of the conversation's. For the others, see :func:`find_subagent`.
+
+        *Errors*: Refused for a subagent that no hook has reported. In a process that runs several conversations, the
+        ID may be left over from another, so it is ignored.
         """
-        if not (owner.shared and owner.harness and owner.process and owner.instance in self._children):
+        if not (owner.harness and owner.process) or (owner.shared and owner.instance not in self._children):
             return None
-        return self._children.find(owner.instance, self._named(family, owner.process, owner.harness))
+        proc = self.processes.proc
+        shell_pid = family.below(owner.process)[0]
+        agent_id = find_subagent(owner.harness, environ_at_start(family.pid, proc), shell_pid, proc)
+        if owner.shared:
+            return self._children.find(owner.instance, agent_id or self._named(family, owner.process, owner.harness))
+        child = self._children.find(owner.instance, agent_id)
+        if agent_id and child is None:
+            raise Refused(f"this session has no subagent {quoted(agent_id)}; nothing was sent", "op_denied")
+        return child
 
     def _named(self, family: ProcessChain, process: ProcessId, harness: str) -> str:
         """Return the ID of the conversation that a call comes from, or ``""`` if it is unknown.
@@ -419,7 +437,8 @@ class Authenticator:
             subagent that began this tool call, if there is one.
 
         *Errors*: :class:`NoSession` if the caller is in no session, and may act anonymously; Unattested if its session
-        cannot be determined; Refused unless ``child`` is empty or matches exactly one subagent of the session.
+        cannot be determined; Refused unless ``child`` is empty or matches exactly one subagent of the session, or
+        if the caller is another subagent.
         """
         if caller.sender is not None:
             return caller.sender
@@ -435,16 +454,18 @@ class Authenticator:
         snapshot = await self._router.snapshot(trio.current_time() + bound_s)
         sender = _make_sender(owner, self._recipients, snapshot.agents, caller.name)
         parent = None if isinstance(owner, str) else owner.instance
+        user = self._children.user_of(parent, tool) if parent is not None and tool else None
+        if user is None and not isinstance(owner, str):
+            user = self.callers.subagent(self.family(caller), owner)
         if child:
             named = self._children.named(parent, child) if parent is not None else []
             if len(named) != 1:
                 several = f"has {len(named)} subagents named" if named else "has no subagent"
                 hint = f"use one of their IDs: {', '.join(match.agent_id for match in named)}" if named else ""
                 raise Refused(f"this session {several} {quoted(child)}; nothing was sent", "op_denied", hint=hint)
+            if user is not None and user.agent_id != named[0].agent_id:
+                raise Refused(f"a subagent cannot act as another, {quoted(child)}; nothing was sent", "op_denied")
             return sender.child(named[0], SAID)
-        user = self._children.user_of(parent, tool) if parent is not None and tool else None
-        if user is None and not isinstance(owner, str) and owner.shared:
-            user = self.callers.subagent(self.family(caller), owner)
         return sender.child(user, TOOL) if user is not None else sender
 
     def script(self, caller: Caller, name: str) -> Sender:

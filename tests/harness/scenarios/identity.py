@@ -2,7 +2,7 @@
 
 import re
 
-from harness.agents import Claude, Codex
+from harness.agents import MESSAGE_ID, SHELL_TEXT, Claude, Codex
 from harness.sandbox import SCRATCH
 from harness.scenario import scenario
 from harness.terminal import wait_until
@@ -123,6 +123,41 @@ def subagent_inbox(box, kind):
     assert for_child not in mail
     parent.finish_subagent(child)
     wait_until(lambda: "not in a turn" in box.sotbus("resolve", address), "the subagent's turn ends")
+
+
+@scenario(Claude, Codex)
+def subagent_shell(box, kind):
+    """Claude Code must run the marked commands without a dialog. Codex needs its sandbox turned off."""
+    options = ("--permission-mode", "manual") if kind is Claude else ("--sandbox", "danger-full-access")
+    parent = box.start(kind, *options)
+    parent.begin_turn()
+    child, sibling = parent.subagent(), parent.subagent()
+    address = f"{parent.id}/{child.id}"
+    for_parent = [box.send(parent.address), box.send(parent.id)]
+    for_child, for_sibling = box.send(address, "queued"), box.send(f"{parent.id}/{sibling.id}", "queued")
+    commands = ("log", f"log {parent.handle}", f"inbox --for {sibling.id}", "whoami && sotbus poll")
+    seen = [child.run(f"sotbus {command}") for command in commands]
+    assert for_child in seen[0]
+    assert for_child in seen[-1]
+    assert not any(text in child.request.everything for text in (*for_parent, for_sibling))
+    child.run(f"sotbus reply {MESSAGE_ID.search(seen[-1])[0]} - <<'EOF'\n{SHELL_TEXT}\nEOF")
+    assert f"{address}@{box.node_name}] {SHELL_TEXT}" in box.sotbus("poll")
+    assert for_sibling in sibling.run("comm-poll.sh" if kind is Claude else "sotbus poll")
+    mail = parent.run("sotbus poll") + parent.given_mail()
+    assert all(text in mail for text in for_parent)
+
+
+@scenario()
+def subagent_keeps_its_permissions(box):
+    """The comment before a subagent's command does not change what the user's rules allow, deny or ask about."""
+    rules = ("--disallowedTools", "Bash(sotbus log:*)", "--allowedTools", "Bash(sotbus run -- true)")
+    parent = box.start(Claude, "--permission-mode", "manual", *rules)
+    parent.begin_turn()
+    child = parent.subagent()
+    assert "denied" in child.run("sotbus log")
+    assert "started job" in child.run("sotbus run -- true")
+    child.respond({"run": "sotbus human feed"})
+    parent.terminal.expect("❯ 1. Yes")
 
 
 @scenario(Claude, Codex)

@@ -55,9 +55,9 @@ def subagent_without_mcp(box):
     child = agent.subagent()
     assert "general-purpose" in child.run("sotbus recipients")
     text = box.send(f"{agent.id}/general-purpose", "queued")
-    assert text in child.run("sotbus inbox --for general-purpose")
-    child.run("sotbus send --as general-purpose person 'from the subagent'")
-    assert "from the subagent" in box.sotbus("poll")
+    assert text in child.run("sotbus poll")
+    child.run("sotbus send person 'from the subagent'")
+    assert f"/{child.id}@{box.node_name}] from the subagent" in box.sotbus("poll")
     agent.finish_subagent(child)
 
 

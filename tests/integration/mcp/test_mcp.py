@@ -171,11 +171,12 @@ def test_a_subagent_is_known_by_its_tool_use(one: Parent, two: Parent) -> None:
 def test_one_server_of_codex_acts_for_the_conversation_that_a_call_names(bench: Bench) -> None:
     """Codex runs all conversations in one process, and starts the server from that."""
     agent = bench.agent("codex")
-    first, second = {"threadId": U}, {"threadId": "its-subagent", "sessionId": V}
+    first, second = {"threadId": U}, {"threadId": V, "sessionId": V}
     calls = [
         ("inbox", {}, first),
         ("inbox", {}, second),
         ("send", {"to": V, "text": "for the second"}, first),
+        ("inbox", {}, {"threadId": "its-subagent", "sessionId": V}),
         ("inbox", {}, first),
         ("inbox", {}, second),
         ("send", {"to": V, "text": "whose?"}, None),
@@ -184,8 +185,8 @@ def test_one_server_of_codex_acts_for_the_conversation_that_a_call_names(bench: 
     codex = (str(bench.nodes.runtime / "codex"), "-c", CLIENT, str(ENTRY))
     status, out, errors = agent.command(*codex, stdin=json.dumps(calls), SERVERS_PYTHON=sys.executable)
     assert status == 0, errors
-    *_, sent, none, mail, nobodys, unread = json.loads(out)
-    assert (sent["outcome"], none["messages"]) == ("delivered", [])
+    *_, sent, subagents, none, mail, nobodys, unread = json.loads(out)
+    assert (sent["outcome"], subagents["messages"], none["messages"]) == ("delivered", [], [])
     assert [(one["from"], one["text"]) for one in mail["messages"]] == [(f"{U}@{NODE}", "for the second")]
     assert nobodys.startswith("op_denied: ")
     assert (unread["messages"], "does not identify its conversation" in unread["note"]) == ([], True)
