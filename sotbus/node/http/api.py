@@ -113,7 +113,9 @@ class Api:
             return route.of_query(dict(request.query_params))
         if names:
             raise BadRequest("POST arguments belong in the body, not in the query")
-        return await read_body(request)
+        body = await read_body(request)
+        self._guard.authorize(request)
+        return body
 
     async def _ask(self, sender: Sender, operation: str, payload: Mapping[str, Any]) -> dict[str, Any]:
         """Run an operation on the node's service and return its result. *Errors*: SotbusError."""
@@ -193,9 +195,13 @@ class Api:
             while (await request.receive())["type"] != "http.disconnect":
                 pass
 
+        async def look_if_authorized() -> dict[str, Any]:
+            self._guard.authorize(request)
+            return await look()
+
         shared.waiting += 1
         try:
-            return await shared.waiters.long_poll(where, look, itemgetter(name), wait_s, disconnected)
+            return await shared.waiters.long_poll(where, look_if_authorized, itemgetter(name), wait_s, disconnected)
         finally:
             shared.waiting -= 1
 
@@ -230,7 +236,7 @@ class Api:
                         break
                 arrival = self._shared.waiters.next(*where)
                 try:
-                    self._guard.check(request)  # the token may have been replaced
+                    self._guard.authorize(request)
                     page = await self._ask(sender, MailRequest.op, {**following, "after": after})
                 except SotbusError:
                     return  # the client reconnects, and gets the error then

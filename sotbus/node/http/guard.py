@@ -74,7 +74,7 @@ class Guard:
             raise TooLarge(
                 f"the body is too large: {length[:20]} bytes (limit: {MAX_BODY}); it was not read", hint=FILE_HINT
             )
-        return self._authorized(request)
+        return self.authorize(request)
 
     def _is_own(self, host: str) -> bool:
         """Return whether a ``Host`` header is one of this listener's names, or an IP address.
@@ -85,7 +85,8 @@ class Guard:
         name = re.sub(r":[0-9]*$", "", host)
         return name.removesuffix(".") in self._names or _is_ip_address(name)
 
-    def _authorized(self, request: Request) -> str | None:
+    def authorize(self, request: Request) -> str | None:
+        """Check only the token, as :meth:`check` does. Repeat this after any wait: the token may have been replaced."""
         given = request.headers.getlist("authorization")
         scheme, _, shown = (given[0] if given else "").partition(" ")
         needed = self._token()

@@ -149,6 +149,31 @@ def test_a_stream_with_a_replaced_token_takes_no_more_mail(place):
     assert texts(new.get("/v1/inbox")) == ["for the new holder"]
 
 
+def test_a_waiting_request_with_a_replaced_token_takes_no_mail(place):
+    name, old = place.service()
+    with closing(http.client.HTTPConnection("localhost")) as connection:
+        connection.sock = old.connect()
+        connection.request("GET", "/v1/inbox?wait=60s", headers={"Authorization": f"Bearer {old.token}"})
+        assert old.get("/v1/inbox").status == 200  # so the node has read the earlier request too
+        _, new = place.service(name)
+        place.send(name, "for the new holder")
+        assert connection.getresponse().status == 401
+    assert texts(new.get("/v1/inbox")) == ["for the new holder"]
+
+
+def test_a_body_that_arrives_after_its_token_was_replaced_is_refused(place):
+    name, old = place.service()
+    body = json.dumps({"to": name, "text": "late"}).encode()
+    headers = {"Authorization": f"Bearer {old.token}", "Content-Type": JSON, "Content-Length": str(len(body))}
+    with closing(http.client.HTTPConnection("localhost")) as connection:
+        connection.sock = old.connect()
+        connection.request("POST", "/v1/messages", headers=headers)
+        place.service(name)
+        connection.send(body)
+        assert connection.getresponse().status == 401
+    assert place.lines(name) == []
+
+
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST.:9000", "127.0.0.1", "127.0.0.1:1", "[::1]", "[::1]:80"])
 def test_the_port_in_host_is_ignored(place, host):
     assert [HttpClient(at).get("/v1/node", host=host).status for at in (place.port, place.path)] == [200, 200]
