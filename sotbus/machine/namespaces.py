@@ -14,8 +14,28 @@ from sotbus.machine.processes import INITIAL_PID_NAMESPACE, ProcessId, is_alive,
 
 def inner_pid(pid: int, proc: str = PROC) -> int:
     """Return the pid that a process has in its own PID namespace. *Errors*: OSError."""
+    pids = _list_pids(pid, proc)
+    return pids[-1] if pids else pid
+
+
+def is_in_container(pid: int, proc: str = PROC) -> bool:
+    """Check whether a process is in a PID namespace below this one. One that has exited counts as such.
+
+    The pid 0 stands for a process that is not visible from here, and so not below.
+    """
+    if not pid or pid_namespace(pid, proc) == pid_namespace("self", proc):
+        return False
+    try:  # a process can keep others from reading its namespace, but not its status
+        return len(_list_pids(pid, proc)) > len(_list_pids("self", proc))
+    except OSError:
+        return True
+
+
+def _list_pids(pid: int | str, proc: str) -> list[int]:
+    """Return a process's pid in each namespace, outermost first; ``[]`` before Linux 4.1. *Errors*: OSError."""
     with open(f"{proc}/{pid}/status", "rb") as file:
-        return next((int(line.split()[-1]) for line in file if line.startswith(b"NSpid:")), pid)
+        line = next((line for line in file if line.startswith(b"NSpid:")), b"")
+    return [int(word) for word in line.split()[1:]]
 
 
 def outer_pid(process: ProcessId, proc: str = PROC) -> int:

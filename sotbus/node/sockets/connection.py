@@ -14,6 +14,7 @@ import trio
 
 from sotbus.client.kept import enter
 from sotbus.comm.settings import LINK
+from sotbus.machine.namespaces import is_in_container
 from sotbus.node.handlers.table import OPERATIONS
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.standstill import Standstill, elapsed_s
@@ -181,6 +182,8 @@ class Connection:
         elif (protocol := frame.payload.get("protocol")) not in PROTOCOLS:
             known = " and ".join(map(str, PROTOCOLS))
             refusal = (f"unsupported protocol version; this node accepts {known}", "protocol_mismatch")
+        elif plugin is not None and is_in_container(self._stream.peer.pid):  # it could name any peer of the plugin
+            refusal = ("a process in a container or sandbox cannot carry a link; run sotbus on the host", "op_denied")
         elif plugin is not None:
             self.carrier = getattr(self._wire.service.links.deliveries.get(str(plugin)), "accept", None)
             if self.carrier is not None:

@@ -334,3 +334,13 @@ def test_the_watcher_reports_a_rename_since_the_node_opens_no_file_of_a_containe
     worker.command("/bin/sh", "-c", f"/bin/mkdir -p ~/.claude/sessions; echo '{state}' > {path}")
 
     until(lambda: "reviewer" in host.sotbus("recipients"))
+
+
+def test_a_container_cannot_pose_as_the_box_that_dials_over_ssh(bare):
+    config = bare.base / f".config/sotbus/{HOST}.toml"
+    config.parent.mkdir(parents=True)
+    config.write_text('extra_plugins = ["ssh"]\n')
+    bare.set_up()
+    bridge = ("bridge", "--transport", "ssh")
+    assert "cannot carry a link" in bare.sotbus(*bridge, inside=bare.inside(bare.recipe()), status=1)
+    assert subprocess.run([*SOTBUS, *bridge], env=bare.environ(), input=b"", capture_output=True, check=True).stdout
