@@ -13,6 +13,7 @@ import trio
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.plugin.error_text import error_hint
+from sotbus.plugin.link_delivery import is_same_way
 from sotbus.plugin.protocols import THEN, BoxFacts, DialError, Inbound, NotSentError
 from sotbus.plugin.stream_connection import STREAM_ERRORS, Greeting, StreamConnection
 from sotbus.plugin.stream_settings import StreamSettings
@@ -43,7 +44,8 @@ class StreamTransport:
     A subclass implements :meth:`connect`. The other end of that stream must reach :meth:`accept` in the peer's node,
     through ``sotbus bridge --transport PLUGIN`` or through the subclass's own :meth:`listen`.
 
-    This class neither encrypts nor authenticates: whoever can open a stream to it may claim to be any of ``box.peers``.
+    This class neither encrypts nor authenticates. A subclass that has proved who opened a stream passes that name to
+    :meth:`accept`. Otherwise whoever can open a stream may claim to be any of ``box.peers``.
 
     :param box: as passed to ``sotbus_delivery``. If its ``settings`` are :class:`StreamSettings`, they set the timing.
     """
@@ -58,6 +60,8 @@ class StreamTransport:
     async def connect(self, peer: Peer) -> trio.abc.Stream:
         """Open a stream to ``peer.address``. It is called again whenever the stream fails or ends.
 
+        The other end gets the rights of ``peer``, so raise if it proves to be another node.
+
         *Errors*: OSError or SotbusError, also from the stream's methods; ``sotbus peers`` shows their text.
         :class:`DialError` also sets the delay before the next call.
         """
@@ -70,14 +74,20 @@ class StreamTransport:
         """Wait before the next call of :meth:`connect`. A subclass may return early if the cause has gone."""
         await trio.sleep(delay_s)
 
-    async def accept(self, stream: trio.abc.Stream) -> None:
-        """Serve a stream that a peer has opened, and close it when the connection ends."""
+    async def accept(self, stream: trio.abc.Stream, peer: str | None = None) -> None:
+        """Serve a stream that a peer has opened, and close it when the connection ends.
+
+        :param peer: the name ``USER.HOST`` of the node that has authenticated. It is refused if it calls itself
+            anything else. With None, the name in its greeting is believed.
+        """
         async with StreamConnection(stream) as connection:
             try:
                 with trio.fail_after(self._timing.connect_s) as timeout:
                     greeting = await connection.read_greeting()
                     link = next((link for link in self._links.values() if link.peer.is_called(greeting.node)), None)
-                    if greeting.to.lower() != self.box.name.lower():
+                    if peer is not None and peer.lower() != greeting.node.lower():  # first: a stranger learns no name
+                        connection.why = f"the login is that of {bounded(peer)}, not of {bounded(greeting.node)}"
+                    elif greeting.to.lower() != self.box.name.lower():
                         connection.why = f"it is {self.box.name}, not {bounded(greeting.to)}; run 'sotbus link' again"
                     elif link is None:
                         connection.why = f"it has no such link with {bounded(greeting.node)}; run 'sotbus link' again"
@@ -121,7 +131,7 @@ class StreamTransport:
         def commit() -> None:
             self.box, before, self._links = box, self._links, {}
             for peer in box.peers:
-                if peer.name in before and before[peer.name].peer.address == peer.address:
+                if peer.name in before and is_same_way(before[peer.name].peer, peer):
                     self._links[peer.name] = before.pop(peer.name)
                     self._links[peer.name].peer = peer
                 else:
@@ -180,6 +190,9 @@ class StreamTransport:
                     with suppress(trio.BrokenResourceError):  # reading reports the cause
                         await connection.greet(self._greeting(link.peer.name))
                     greeting = await connection.read_greeting()
+                if not link.peer.is_called(greeting.node):
+                    connection.why = f"{link.peer.address} answers as {bounded(greeting.node)}, not {link.peer.name}"
+                    return SotbusError(connection.why)
                 await self._carry(link, DIALLED, connection, greeting)
         except trio.TooSlowError:
             return SotbusError(f"no greeting from {link.peer.address} within {seconds(self._timing.connect_s)}")

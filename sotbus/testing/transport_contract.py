@@ -41,6 +41,10 @@ RECONNECT = "serve must connect again, and renew its subscriptions"
 NOT_UP = "call inbound.up with the peer's node name once requests can reach it"
 NOT_RECEIVED = "a request did not reach inbound.answer at the other end"
 WRONG_ANSWER = "request returned something other than its answer; raise OutcomeUnknownError if that did not come"
+FALSE_NAME = (
+    "a node with another's key or login was taken for the peer that it claimed to be; use the name that "
+    "authentication has proved, as in StreamTransport.accept(stream, peer), and check whom a dial has reached"
+)
 OWN_ANSWER = "a request got another's answer; match answers to requests by an ID, and drop late ones"
 
 REQUESTS = {
@@ -68,6 +72,9 @@ class Ends:
     ``outage`` returns an async context manager inside which nothing passes between the ends, because the connection
     between them, or that of ``near`` to its broker, is cut. It must not stop ``serve``, and may be called
     repeatedly. One test restarts ``near`` inside it. Without it, the tests of outages are skipped.
+
+    ``impostor`` is a third end, configured like ``near`` and calling itself ``near_name``, but with the valid key or
+    login of another node. It never serves while ``near`` does. Without it, the test of a false name is skipped.
     """
 
     near: Transport
@@ -76,6 +83,7 @@ class Ends:
     far_name: str
     box: BoxFacts = NO_PEERS
     outage: Callable[[], AbstractAsyncContextManager[object]] | None = None
+    impostor: Transport | None = None
 
 
 class TransportContract:
@@ -95,6 +103,9 @@ class TransportContract:
 
     A request that an outage interrupts has a deadline of up to twice this, and a test waits for its outcome.
     """
+
+    impostor_s = 3.0
+    """How long ``Ends.impostor`` tries to be taken for a peer, in seconds. It must be enough to connect."""
 
     @pytest.fixture
     def ends(self) -> Ends:
@@ -162,6 +173,24 @@ class TransportContract:
         async with _served(ends, self.link_s):
             outcome = await _outcome(self._ask(ends.near, "no-such-node.contract", b"hello", self.quick_s))
             assert isinstance(outcome, NotSentError), "raise NotSentError for a node that is not a peer"
+
+    @trio_test
+    async def test_a_false_name_is_refused(self, ends: Ends) -> None:
+        if ends.impostor is None:
+            pytest.skip("needs Ends.impostor, an end that has another node's key or login and calls itself near_name")
+        far, impostor = FakeInbound(), FakeInbound()
+        async with _serving(ends.far, far):
+            async with _serving(ends.impostor, impostor):
+                deadline = trio.current_time() + self.impostor_s
+                while trio.current_time() < deadline:
+                    await _outcome(self._ask(ends.impostor, ends.far_name, b"from the impostor", self.quick_s))
+                    await _outcome(self._ask(ends.far, ends.near_name, b"for near", self.quick_s))
+                    await trio.sleep(RETRY_S)
+                    assert (ends.near_name, b"from the impostor") not in far.requests, FALSE_NAME
+                    assert (ends.far_name, b"for near") not in impostor.requests, FALSE_NAME
+                    assert ("up", ends.near_name) not in far.changes, FALSE_NAME
+            async with _serving(ends.near, FakeInbound()):
+                await _within(self.link_s, far, lambda: ends.near_name in far.peers, "the true peer must still connect")
 
     @trio_test
     async def test_a_request_that_gets_no_answer_has_an_unknown_outcome_at_the_deadline(self, ends: Ends) -> None:

@@ -93,7 +93,7 @@ def test_the_transport_keeps_its_contract(network):
     laptop.write("test_contract.py", CONTRACT)
     laptop.run("mkdir -m 700 ~/run")
     pytest_there = f"PYTHONPATH={ROOT}/tests {sys.executable} -m pytest -q -p no:cacheprovider ~/test_contract.py"
-    assert "28 passed in" in laptop.run(pytest_there)
+    assert "29 passed in" in laptop.run(pytest_there)
 
 
 def test_link_offers_ssh_and_the_link_survives_a_cut_and_a_reboot(site):

@@ -1,6 +1,7 @@
 """Two ends of the ssh transport in one process, joined by a real ssh login and ``sotbus bridge``."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -40,4 +41,5 @@ def make_ends(address, host, folder, outage):
     """:param folder: where ``sotbus bridge`` on ``host`` looks for the node's sockets."""
     near = BoxFacts("near", "ann", None, "", QUICK, (Peer("ann", host, address=address),))
     far = BoxFacts(host, "ann", None, str(folder), peers=(Peer("ann", "near", via="ssh"),))
-    return Ends(SshTransport(near), BehindASocket(far), near.name, far.name, near, outage)
+    stranger = replace(near, peers=(Peer("ann", host, address=address.replace("ssh:", "ssh:bob@")),))
+    return Ends(SshTransport(near), BehindASocket(far), near.name, far.name, near, outage, SshTransport(stranger))

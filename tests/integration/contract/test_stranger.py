@@ -138,7 +138,7 @@ def test_the_third_party_plugin_is_not_imported_unless_configured(target: Path, 
 def test_the_third_party_plugin_passes_its_tests_and_the_contracts(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-q", cwd=source)
     assert done.returncode == 0, done.stdout
-    assert "skipped" not in done.stdout
+    assert " 1 skipped in" in done.stdout, "only the false name: a shared spool tells no node from another"
 
 
 def test_the_third_party_plugin_is_not_on_the_test_path() -> None:

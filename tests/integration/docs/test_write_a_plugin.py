@@ -90,7 +90,7 @@ def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, t
 def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error", cwd=source)
     assert done.returncode == 0, done.stdout
-    assert re.search(r"\b65 passed in", done.stdout), done.stdout
+    assert re.search(r"\b65 passed, 1 skipped in", done.stdout), done.stdout
 
 
 @pytest.mark.slow

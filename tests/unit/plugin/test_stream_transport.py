@@ -9,6 +9,7 @@ import trio.testing
 from support.mock_time import InMockTime
 
 from sotbus.api import BoxFacts, DialError, NotSentError, OutcomeUnknownError, Peer, StreamSettings, StreamTransport
+from sotbus.plugin.stream_connection import Greeting, StreamConnection
 from sotbus.testing import Ends, FakeInbound, TransportContract
 from sotbus.wire import stream_frames
 from sotbus.wire.stream_frames import PREAMBLE, FrameKind, StreamDecoder
@@ -18,10 +19,14 @@ FAR = BoxFacts("far", "ann", None, "", peers=(Peer("ann", "near", via="memory"),
 
 
 class Memory(StreamTransport):
-    """``failures`` are raised by the next dials. ``streams`` has the (dialling, accepting) ends of each connection."""
+    """``failures`` are raised by the next dials. ``streams`` has the (dialling, accepting) ends of each connection.
 
-    def __init__(self, box, other=None):
+    ``login`` is the name that this end proves when it dials.
+    """
+
+    def __init__(self, box, other=None, login=None):
         super().__init__(box)
+        self.login = login
         self.other, self.nursery, self.noise = other, None, b""
         self.dials, self.failures, self.streams = [], [], []
 
@@ -33,7 +38,7 @@ class Memory(StreamTransport):
             raise ConnectionRefusedError("nobody listens")
         self.streams.append(pair := trio.testing.memory_stream_pair())
         await pair[1].send_all(self.noise)
-        self.other.nursery.start_soon(self.other.accept, pair[1])
+        self.other.nursery.start_soon(self.other.accept, pair[1], self.login)
         return pair[0]
 
     async def listen(self):
@@ -66,8 +71,15 @@ class TestContract(InMockTime, TransportContract):
             near.failures = []
 
         timing = StreamSettings(heartbeat_s=1, dead_after_s=5, reconnect_min_s=0.01, reconnect_max_s=2)
-        near = Memory(replace(NEAR, settings=timing), far := Memory(FAR))
-        return Ends(near, far, NEAR.name, FAR.name, near.box, outage)
+        near = Memory(replace(NEAR, settings=timing), far := Memory(FAR), login=NEAR.name)
+        return Ends(near, far, NEAR.name, FAR.name, near.box, outage, impostor=Memory(near.box, far, login="bob.three"))
+
+
+async def test_the_contract_fails_a_transport_that_believes_the_greeting(autojump_clock):
+    far = Memory(FAR)
+    near, impostor = (Memory(replace(NEAR, settings=StreamSettings(reconnect_min_s=0.01)), far) for _ in range(2))
+    with pytest.RaisesGroup(pytest.RaisesExc(AssertionError, match="was taken for the peer"), flatten_subgroups=True):
+        await TestContract().test_a_false_name_is_refused(Ends(near, far, NEAR.name, FAR.name, impostor=impostor))
 
 
 @asynccontextmanager
@@ -206,9 +218,39 @@ async def test_the_wrong_node_or_an_unknown_one_is_refused(autojump_clock, far, 
         assert near.inbound.changes == far.inbound.changes == []
 
 
+@pytest.mark.parametrize("login", ["bob.three", "ann.unlisted", ""])
+async def test_a_false_name_does_not_displace_the_true_peer(autojump_clock, login):
+    async with serving(far=replace(FAR, peers=(*FAR.peers, Peer("bob", "three", via="memory")))) as (near, far):
+        impostor = Memory(NEAR, far, login)
+        far.nursery.start_soon(impostor.serve, FakeInbound())
+        await trio.sleep(1)
+        assert f"the login is that of {login}, not of ann.near" in impostor.state()["why"]
+        assert far.inbound.changes == [("up", NEAR.name)]
+        await far.request(NEAR.name, b"secret", 1)
+        assert near.inbound.requests == [(FAR.name, b"secret")]
+
+
+async def test_a_dialled_node_that_gives_another_name_is_refused(autojump_clock):
+    async def answer_as_another(stream, _):
+        await StreamConnection(stream).greet(Greeting("ann.two", NEAR.name, 1))
+
+    async with serving() as (near, far):
+        far.accept = answer_as_another
+        await trio.sleep(1)
+        assert "answers as ann.two, not ann.far" in near.state()["why"]
+        assert near.inbound.changes == []
+
+
+async def test_a_new_key_cuts_the_connection_that_the_old_one_opened(autojump_clock):
+    async with serving() as (_, far):
+        await trio.sleep(1)
+        far.prepare(replace(FAR, peers=(replace(FAR.peers[0], public_key="new"),)))()
+        assert far.inbound.peers == set()
+
+
 async def test_a_stream_without_a_greeting_times_out(autojump_clock):
     async with serving() as (near, far):
-        far.accept = lambda _: trio.sleep_forever()
+        far.accept = lambda *_: trio.sleep_forever()
         await trio.sleep(91)
         assert near.state()["why"] == "no greeting from memory:far within 90s"
 

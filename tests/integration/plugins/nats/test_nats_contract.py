@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from sotbus_nats.subjects import Subjects
 from sotbus_nats.transport import NatsTransport
 from support.nats_cluster import Cluster, peer
 
@@ -11,12 +12,13 @@ from sotbus.api import BoxFacts
 from sotbus.testing import Ends, TcpRelay, TransportContract
 
 NEAR, FAR = peer("ann.near"), peer("runner.ci", pod=True)
+THIRD = peer("bob.three")
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, nats_server):
     with Cluster(tmp_path_factory.mktemp("nats"), nats_server) as cluster:
-        yield cluster.start([NEAR.address, FAR.address])
+        yield cluster.start([NEAR.address, FAR.address, THIRD.address])
 
 
 class TestNats(TransportContract):
@@ -36,4 +38,7 @@ class TestNats(TransportContract):
             async with relays[0].outage(), relays[1].outage():
                 yield
 
-        return Ends(*transports, NEAR.name, FAR.name, BoxFacts("near", "ann", None, "/comm", peers=(FAR,)), outage)
+        impostor = NatsTransport(cluster.settings(THIRD.address), [FAR])
+        impostor._subjects = Subjects(settings.subject_prefix, NEAR.address)  # on NATS, the subject names the sender
+        box = BoxFacts("near", "ann", None, "/comm", peers=(FAR,))
+        return Ends(*transports, NEAR.name, FAR.name, box, outage, impostor)

@@ -11,6 +11,8 @@ from sotbus.testing import Ends, TransportContract
 
 
 class TestZmq(TransportContract):
+    impostor_s = 0.5
+
     @pytest.fixture(params=[(False, True), (True, False), (True, True)], ids=["near dials", "far dials", "both dial"])
     def listens(self, request):
         return request.param
@@ -32,4 +34,7 @@ class TestZmq(TransportContract):
                 far_peer = far.peer(address=far.listens and to_far.address)
                 create(f"{tmp_path}/near.key", lambda: near.key)
                 box = BoxFacts("near", "ann", None, "/comm", peers=(far_peer,), key_file=f"{tmp_path}/near.key")
-                yield Ends(near.to(far_peer), far.to(near_peer), near.name, far.name, box, outage)
+                impostor = Node("ann", "near", listens=near.listens)
+                third = Node("bob", "three", impostor.key).peer()
+                far_end = far.to(near_peer, third)
+                yield Ends(near.to(far_peer), far_end, near.name, far.name, box, outage, impostor.to(far_peer))
