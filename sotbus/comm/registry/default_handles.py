@@ -1,7 +1,7 @@
 """The handle that a project gets by default, which is sot-comm's except in a folder without a usable name.
 
 Nothing remains in a handle of a name such as ``论文``. All such folders would be ``x-HOST`` in turn, and read each
-other's mail, so they get only the hash form. With ``as_sot_comm``, the functions make no such exception.
+other's mail, so they get only the hash form. With ``as_sot_comm``, ``candidates`` makes no such exception.
 """
 
 from __future__ import annotations
@@ -19,23 +19,9 @@ def candidates(root: str, raw_host: str, *, as_sot_comm: bool = False) -> list[s
     return names[-1:] if is_placeholder and not as_sot_comm else names
 
 
-def derive(root: str, raw_host: str, agents: dict[str, object], *, as_sot_comm: bool = False) -> str:
-    """Return the first of a project's :func:`candidates` that is free or already belongs to it.
-
-    *Errors*: those of :func:`.handles.derive`.
-    """
-    withheld = [] if as_sot_comm else _list_withheld(root, raw_host)
-    held_by_others: dict[str, object] = {name: {} for name in withheld}
-    return handles.derive(root, raw_host, agents | held_by_others)
-
-
 def is_withheld(handle: str, root: str, raw_host: str) -> bool:
     """Check whether a handle, with or without a number, is one that only sot-comm would derive for a project."""
-    withheld = _list_withheld(root, raw_host)
+    allowed = candidates(root, raw_host)
+    withheld = [name for name in handles.tiers(root, raw_host) if name not in allowed]
     base, _, number = handle.rpartition("-")
     return handle in withheld or (number.isdigit() and base in withheld)
-
-
-def _list_withheld(root: str, raw_host: str) -> list[str]:
-    allowed = candidates(root, raw_host)
-    return [name for name in handles.tiers(root, raw_host) if name not in allowed]

@@ -15,6 +15,7 @@ from sotbus.comm.registry import default_handles, handles
 from sotbus.comm.registry.entry import LIVE_S, Entry
 from sotbus.comm.registry.json_text import PROTOCOL_VERSION
 from sotbus.comm.session import self_file, service_mark
+from sotbus.comm.session.project_inboxes import ProjectInboxes
 from sotbus.comm.session.record import (
     OwnRecordEditor,
     Records,
@@ -65,6 +66,7 @@ def choose_handle(
     repin: bool,
     rows: Mapping[str, bool],
     previous: str,
+    inboxes: ProjectInboxes,
     *,
     as_sot_comm: bool = False,
 ) -> tuple[str, str]:
@@ -78,6 +80,7 @@ def choose_handle(
 
     :param rows: the daemon's answers so far, by handle. True means that the daemon knows a session with that handle.
     :param previous: the handle that a resumed conversation had, or ``""``.
+    :param inboxes: says which names the inboxes of other projects hold. That does not count with ``as_sot_comm``.
     :param as_sot_comm: see :func:`join`.
 
     *Errors*: SlotTaken if ``wanted`` is unavailable. With ``repin``, it is taken even from a live session.
@@ -90,7 +93,9 @@ def choose_handle(
         return wanted, ""
 
     def is_taken(handle: str) -> bool:
-        return bool(rows.get(handle) or other_spelling(agents, handle) or _is_held(client, agents, handle))
+        if rows.get(handle) or other_spelling(agents, handle) or _is_held(client, agents, handle):
+            return True
+        return not as_sot_comm and inboxes.is_held(handle)
 
     def is_free_for_project(handle: str) -> bool:
         if is_taken(handle):
@@ -112,7 +117,7 @@ def choose_handle(
             if _may_adopt(client, entry) and not is_withheld:
                 return last_joined.handle, ""
 
-    derived = default_handles.derive(root, client.box.raw_host, agents, as_sot_comm=as_sot_comm)
+    derived = handles.derive(root, client.box.raw_host, agents) if as_sot_comm else inboxes.derive()
     handle = handles.beside(derived, is_free_for_project)
     if handle == derived:
         return handle, ""
@@ -378,7 +383,8 @@ def join(
     :param ask: asks this machine's daemon whether another session holds a handle. It returns the daemon's explanation
         if so, else ``""``. It is called before any write, without the registry lock, and only if the caller has no
         workspace ID.
-    :param as_sot_comm: derive the name exactly as sot-comm does; see :mod:`sotbus.comm.registry.default_handles`.
+    :param as_sot_comm: derive the name exactly as sot-comm does, and take it with its mail; see
+        :mod:`sotbus.comm.registry.default_handles` and :mod:`sotbus.comm.session.project_inboxes`.
 
     *Durability*: the registry entry, the inbox and the inbox's folder are synced.
     *Errors*: :class:`SlotTaken`, :class:`BadHandle`, and those of :func:`sotbus.wire.topics.read_topics`, before
@@ -518,9 +524,14 @@ class _Claim:
             if not self._must_ask:
                 return
 
-    def _choose(self, agents: dict[str, Any]) -> None:
-        """Set ``handle`` and ``beside`` to the best available choice, and note whether the daemon must confirm it."""
+    def _choose(self, agents: dict[str, Any]) -> ProjectInboxes:
+        """Set ``handle`` and ``beside`` to the best available choice, and note whether the daemon must confirm it.
+
+        Return the view of the inboxes on which the choice rests.
+        """
         session = self._client.session
+        resumed = harness_instance(self._client) if self._previous else ""
+        inboxes = ProjectInboxes(self._client, self._client.project.root, agents, resumed)
         self.handle, self.beside = choose_handle(
             self._client,
             agents,
@@ -528,6 +539,7 @@ class _Claim:
             repin=self._repin,
             rows=self._answers,
             previous=self._previous,
+            inboxes=inboxes,
             as_sot_comm=self._as_sot_comm,
         )
         if self._ask is None or self.handle in self._answers:
@@ -535,6 +547,7 @@ class _Claim:
         else:
             is_already_own = session.recorded_by(Entry.find(agents, self.handle))
             self._must_ask = not is_already_own
+        return inboxes
 
     def _ask_daemon_if_needed(self) -> None:
         """Ask the daemon whether another session holds the chosen handle, and keep the answer for the next choice.
@@ -558,7 +571,7 @@ class _Claim:
         """
         client = self._client
         agents: dict[str, Any] = document["agents"]
-        self._choose(agents)
+        inboxes = self._choose(agents)
         if self._must_ask:
             return False
         if self._wanted is None:
@@ -566,6 +579,7 @@ class _Claim:
         else:
             warn_of_live_owner(client, agents, self._wanted)
         self.former_root = owner_before(client, agents, self.handle)
+        inboxes.take(self.handle, with_mail=self._wanted is not None or self._as_sot_comm)
 
         now = stamp(client.clock())
         remove_expired_spawns(client, agents)

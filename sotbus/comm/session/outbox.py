@@ -91,8 +91,7 @@ class Outbox:
             if error.code == NotHere.code and not error.hint:
                 from sotbus.comm.session.unprompted import first_prompt_hint, unprompted
 
-                terminals = unprompted(self.client.folder, self.client.box, self.client.environ)
-                error.hint = first_prompt_hint(to, terminals, self.client.box.raw_host)
+                error.hint = first_prompt_hint(to, unprompted(self.client))
             raise
         return False
 

@@ -20,6 +20,7 @@ from sotbus.comm.session import self_file
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.join import check_spelling, other_spelling, remove_expired_spawns
 from sotbus.comm.session.outbox import Outbox
+from sotbus.comm.session.project_inboxes import ProjectInboxes
 from sotbus.comm.session.register import register_session
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
@@ -88,13 +89,11 @@ class Spawn:
                 raise SlotTaken(
                     f"@{name} is held by {holder}; nothing was started", hint=f"choose another name{release}"
                 )
-            self.handle = (name if not is_taken else "") or handles.beside(
-                self._choose_stem(name, agents),
-                lambda handle: (
-                    not (handle in agents or handle in client.session.barred or other_spelling(agents, handle))
-                ),
-            )
-            check_spelling(agents, self.handle)
+            if name is not None and is_exact:
+                self.handle = name  # the inbox passes only when the session joins, so a failed spawn changes nothing
+                check_spelling(agents, name)
+            else:
+                self.handle = self._take_default(name, agents, resumed, is_taken=is_taken)
             self._replaced = Entry.find(agents, self.handle)
             agents[self.handle] = {
                 "host": client.box.declared_host,
@@ -119,12 +118,31 @@ class Spawn:
         self_file.write(self.self_file, SelfFile(self.handle, project.repo, project.root))
         return self.handle
 
-    def _choose_stem(self, taken: str | None, agents: dict[str, Any]) -> str:
-        """Return the handle that gets a number if needed: the wanted one that is ``taken``, or else the project's."""
-        root, raw_host = self._project.root, self._client.box.raw_host
-        if taken and not default_handles.is_withheld(taken, root, raw_host):
-            return taken
-        return default_handles.derive(root, raw_host, agents)
+    def _take_default(self, former: str | None, agents: dict[str, Any], resumed: str, *, is_taken: bool) -> str:
+        """Choose a handle whose inbox has no other project's mail, and make that inbox this project's.
+
+        :param former: the handle of the conversation ``resumed``, which is used if possible, or else with a number.
+        :param is_taken: whether another session holds ``former``.
+        """
+        client = self._client
+        root = self._project.root
+        inboxes = ProjectInboxes(client, root, agents, resumed)
+
+        def is_free(handle: str) -> bool:
+            is_listed = handle in agents or other_spelling(agents, handle)
+            return not (is_listed or handle in client.session.barred or inboxes.is_held(handle))
+
+        if not former or inboxes.is_held(former):
+            handle = handles.beside(inboxes.derive(), is_free)
+        elif not is_taken:
+            handle = former
+        elif default_handles.is_withheld(former, root, client.box.raw_host):
+            handle = handles.beside(inboxes.derive(), is_free)
+        else:
+            handle = handles.beside(former, is_free)
+        check_spelling(agents, handle)
+        inboxes.take(handle, with_mail=False)
+        return handle
 
     def give_task(self, text: str) -> None:
         """Send the spawned session its first message.

@@ -7,10 +7,10 @@ from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.comm.registry import default_handles
+from sotbus.comm.session.project_inboxes import ProjectInboxes
 from sotbus.comm.session.record import Records
 from sotbus.comm.session.session import find_project
-from sotbus.errors import SotbusError
+from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import (
     arguments_of,
@@ -22,16 +22,15 @@ from sotbus.machine.processes import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Sequence
 
-    from sotbus.comm.folder import Folder
-    from sotbus.machine.box import Box
+    from sotbus.comm.session.client import Client
 
 
 class Terminal(NamedTuple):
     """An agent that is open in a terminal.
 
-    ``root`` is its project's root, and ``name`` is its ``$SOT_COMM_NAME``, or ``""``.
+    ``root`` is its project's root, and ``name`` is the handle that it will ask for.
     """
 
     title: str
@@ -41,16 +40,16 @@ class Terminal(NamedTuple):
     name: str
 
 
-def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Terminal]:
+def unprompted(client: Client) -> list[Terminal]:
     """Return the agents that are open in a terminal but will not join until their first prompt. Scans all processes.
 
     Agents that have already joined are left out. Some agent programs run their conversations in a background daemon, so
     a joined conversation cannot be traced to its terminal. For each such conversation, the oldest terminal of the same
     project that is still in the list is left out.
     """
-    terminals = list(_terminals(folder, box, environ))
+    terminals = list(_terminals(client))
     pids = {terminal.pid for terminal in terminals}
-    records = list(Records(folder, box).live()) if terminals else []
+    records = list(Records(client.folder, client.box).live()) if terminals else []
     joined = {record.pid for record in records}
     served = Counter(
         (record.harness, record.root_for(""))
@@ -65,7 +64,7 @@ def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Ter
     return waiting
 
 
-def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -> str:
+def first_prompt_hint(name: str, terminals: Sequence[Terminal]) -> str:
     """Return advice for a send that failed because the recipient may be an agent that awaits its first prompt.
 
     Return ``""`` if none of ``terminals`` would join under this name.
@@ -73,7 +72,7 @@ def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -
     base, _, number = name.rpartition("-")
     wanted = {name, base} if number.isdigit() else {name}
     for terminal in terminals:
-        if wanted & ({terminal.name} if terminal.name else set(default_handles.candidates(terminal.root, raw_host))):
+        if terminal.name in wanted:
             return (
                 f"{terminal.title} is open in that project, but needs a first prompt before it joins; "
                 "type any prompt into it, then send again"
@@ -81,33 +80,44 @@ def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -
     return ""
 
 
-def _terminals(folder: Folder, box: Box, environ: Mapping[str, str]) -> Iterator[Terminal]:
+def _terminals(client: Client) -> Iterator[Terminal]:
     """Yield this user's terminals whose agents join at their first prompt, including those that have joined."""
     try:
-        pids = own_pids(box.proc)
+        pids = own_pids(client.box.proc)
     except OSError:
         return
     for pid in pids:
         with suppress(OSError, SotbusError):
-            if found := _terminal(pid, folder, box, environ):
+            if found := _terminal(pid, client):
                 yield found
 
 
-def _terminal(pid: int, folder: Folder, box: Box, environ: Mapping[str, str]) -> Terminal | None:
+def _terminal(pid: int, client: Client) -> Terminal | None:
     """Describe the process ``pid`` if it is an agent in a terminal, of a kind that joins only at its first prompt.
 
-    Return None for any other process, and for an agent that would not join in ``folder``, the caller's comm folder.
+    Return None for any other process, and for an agent that would not join in the caller's comm folder.
     """
+    box = client.box
     process = read_process(pid, box.proc)
     kind = harnesses.named(process.harness) if process and process.terminal and not process.wrapper else None
     start = kind.harness.unprompted_folder(arguments_of(pid, box.proc)) if kind else None
     if kind is None or start is None or pid_namespace(pid, box.proc) != pid_namespace(os.getpid(), box.proc):
         return None
     own = environ_at_start(pid, box.proc)
-    if own.get("HOME") != environ.get("HOME") or own.get("SOT_COMM_HOOKS") == "off":
+    if own.get("HOME") != client.environ.get("HOME") or own.get("SOT_COMM_HOOKS") == "off":
         return None
-    installer = kind.harness.installer(environ)
-    if own.get("SOT_COMM_HOME", folder.root) != folder.root or installer is None or not installer.is_installed():
+    installer = kind.harness.installer(client.environ)
+    comm_home = client.folder.root
+    if own.get("SOT_COMM_HOME", comm_home) != comm_home or installer is None or not installer.is_installed():
         return None
     root = find_project(os.path.join(working_folder_of(pid, box.proc), start)).root
-    return Terminal(installer.title, kind.name, pid, root, own.get("SOT_COMM_NAME", ""))
+    return Terminal(installer.title, kind.name, pid, root, own.get("SOT_COMM_NAME") or _derive(client, root))
+
+
+def _derive(client: Client, root: str) -> str:
+    """Return a project's default handle. *Errors*: SotbusError."""
+    try:
+        agents = client.registry.agents()
+    except RegistryUnreadable:  # nobody may have joined yet
+        agents = {}
+    return ProjectInboxes(client, root, agents).derive()

@@ -107,7 +107,7 @@ def _first_prompt_notes(place: Place) -> list[str]:
     """Return a sentence for each running agent that will join only after its first prompt."""
     return [
         f"{terminal.title} in {terminal.root} (pid {terminal.pid}) needs a first prompt before it joins"
-        for terminal in unprompted(place.folder, place.box, place.environ)
+        for terminal in unprompted(place.client)
     ]
 
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.folder import close_quietly, open_regular, sync_folder
 from sotbus.comm.lock import flock
-from sotbus.comm.mailbox import cursor, served, shown_replies, streamed, withdrawals
+from sotbus.comm.mailbox import cursor, owner, served, shown_replies, streamed, withdrawals
 from sotbus.comm.mailbox.reader import read_marks, take_snapshot
 from sotbus.comm.mailbox.results import ResultFolder
 from sotbus.errors import SotbusError
@@ -74,6 +74,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
         served.record_path(folder, key),
         streamed.position_path(folder, key),
         withdrawals.marks_folder(folder, key),
+        owner.owner_path(folder, key),
     )
     results = ResultFolder(folder, key)
     paths = (inbox, position, position + PRUNED, *beside, results.path, folder.inbox_lock(key))

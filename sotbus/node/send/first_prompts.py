@@ -22,7 +22,7 @@ class FirstPrompts:
     """A cache of this box's agents that have had no prompt yet, refreshed at most once a second."""
 
     def __init__(self, client: Client) -> None:
-        self._client = client
+        self._client = client.with_folder(client.folder)  # with a registry of its own, for its thread
         self._thread = trio.CapacityLimiter(1)
         self._scanning = trio.Lock()
         self._terminals: list[Terminal] = []
@@ -30,12 +30,9 @@ class FirstPrompts:
 
     async def hint(self, name: str, deadline: float) -> str:
         """Return a hint if ``name`` belongs to an agent that has had no prompt yet, or else ``""``. Never raises."""
-        client = self._client
         with trio.move_on_at(min(deadline, trio.current_time() + SCAN_S)), suppress(NoThread):
             async with self._scanning:
                 if trio.current_time() >= self._due:
                     self._due, self._terminals = trio.current_time() + SCAN_S, []
-                    self._terminals = await run_in_thread(
-                        lambda: unprompted(client.folder, client.box, client.environ), self._thread
-                    )
-        return first_prompt_hint(name, self._terminals, client.box.raw_host)
+                    self._terminals = await run_in_thread(lambda: unprompted(self._client), self._thread)
+        return first_prompt_hint(name, self._terminals)

@@ -3,10 +3,10 @@
 import pytest
 from support.agent_world import conversation, desk
 
-from sotbus.comm.registry import default_handles, handles
+from sotbus.comm.registry import handles
+from sotbus.comm.session.project_inboxes import ProjectInboxes
 from sotbus.comm.session.session import find_project
 from sotbus.comm.session.spawn import Spawn
-from sotbus.comm.session.unprompted import Terminal, first_prompt_hint
 
 __all__ = ["desk"]
 
@@ -29,14 +29,10 @@ def join(agent, *words):
     ("folder", "is_hashed"),
     [(FIRST, True), ("....", True), ("- -", True), ("", True), ("x", False), ("实验x", False), ("实验2", False)],
 )
-def test_only_a_folder_without_any_usable_character_starts_with_the_hash_form(folder, is_hashed):
+def test_only_a_folder_without_any_usable_character_starts_with_the_hash_form(world, folder, is_hashed):
     root = f"/home/ann/{folder}"
     first, _, hashed = handles.tiers(root, "vm")
-    assert default_handles.derive(root, "vm", {}) == (hashed if is_hashed else first)
-    assert default_handles.derive(root, "vm", {}, as_sot_comm=True) == first
-    terminals = [Terminal("Codex", "codex", 1, root, "")]
-    assert bool(first_prompt_hint(first, terminals, "vm")) is not is_hashed
-    assert first_prompt_hint(hashed, terminals, "vm")
+    assert ProjectInboxes(world.client("a"), root, {}).derive() == (hashed if is_hashed else first)
 
 
 @pytest.mark.quick
