@@ -127,6 +127,18 @@ ROWS: list[tuple[str, str, Directory, str]] = [
         f"handle api@{NODE}",
     ),
     (
+        "service before handle",
+        "guard",
+        directory(services=[GUARD], handles=[handle_claim("guard", live=True)]),
+        f"service Guard@{NODE}",
+    ),
+    (
+        "service that is down before handle",
+        "guard",
+        directory(services=[ServiceStatus("guard", up=False)], handles=[handle_claim("guard", live=True)]),
+        "unavailable",
+    ),
+    (
         "handle, parked",
         "api",
         directory(handles=[handle_claim("api", False, parked=True)]),
