@@ -14,7 +14,17 @@ import trio
 
 from sotbus.comm.mailbox.blocks import Signature, read_signature
 from sotbus.machine import mounts
-from sotbus.machine.inotify import IN_IGNORED, IN_MODIFY, IN_MOVE_SELF, IN_Q_OVERFLOW, NEW_NAMES, read_events, watch
+from sotbus.machine.inotify import (
+    IN_IGNORED,
+    IN_MODIFY,
+    IN_MOVE_SELF,
+    IN_MOVED_TO,
+    IN_ONLYDIR,
+    IN_Q_OVERFLOW,
+    NEW_NAMES,
+    read_events,
+    watch,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -176,3 +186,28 @@ class FolderWatch:
 
     def _paths(self, events: set[tuple[int, int, bytes]]) -> set[str]:
         return {f"{self._folder}/{os.fsdecode(name)}" for _, _, name in events}
+
+
+class ReplacementWatch:
+    """A watch for renames over one file, by processes of this machine.
+
+    The kernel queues an event before the rename returns. So whatever its writer does next finds it reported.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._folder = os.path.dirname(path)
+        self._name = os.fsencode(os.path.basename(path))
+        self._fd = self._wd = -1
+
+    def __del__(self) -> None:
+        if self._fd >= 0:
+            os.close(self._fd)
+
+    def renew(self) -> None:
+        """Watch the file's folder, which may be new. This blocks; call it before reading the file."""
+        self._fd, self._wd = watch(self._fd, self._wd, self._folder, IN_MOVED_TO | IN_ONLYDIR)
+
+    def was_replaced(self) -> bool:
+        """Check whether inotify has reported a replacement since the last call. This touches no file system."""
+        events = list(read_events(self._fd)) if self._fd >= 0 else []
+        return any(name == self._name or mask & IN_Q_OVERFLOW for _, mask, name in events)

@@ -15,6 +15,7 @@ from sotbus.comm.registry.registry import RegistryFile, RegistryMissing
 from sotbus.comm.settings import GUEST
 from sotbus.errors import RegistryUnreadable
 from sotbus.runtime.threads import Worker
+from sotbus.runtime.watch import ReplacementWatch
 
 if TYPE_CHECKING:
     from sotbus.comm.protocols import LockManager
@@ -23,8 +24,9 @@ if TYPE_CHECKING:
 RECENT_S = 0.05
 """Seconds for which a snapshot of the registry is reused, or twice as long while another request renews it.
 
-The age does little harm, since it is shorter than the wait for the inbox lock that follows. A message is refused only
-on the basis of a fresh snapshot.
+A write by a process of this machine ends that at once, where inotify reports it. Otherwise the age does little harm,
+since it is shorter than the wait for the inbox lock that follows. A message is refused only on the basis of a fresh
+snapshot.
 """
 
 MISSING, UNREADABLE = "missing", "unreadable"
@@ -67,6 +69,7 @@ class FolderView:
         self.client = client
         self._worker = Worker(limiter, grace_s=0, reads=True)
         self._registry = RegistryFile(client)
+        self._watch = ReplacementWatch(client.folder.registry)
         self._agents: dict[str, Any] = {}
         self._trouble = MISSING
         self._seen: RegistrySnapshot | None = None
@@ -86,6 +89,8 @@ class FolderView:
         return self._change
 
     def _oldest(self) -> float:
+        if self._watch.was_replaced():
+            self._changed_at = trio.current_time()
         age_s = RECENT_S if self._looked is None else 2 * RECENT_S
         return max(trio.current_time() - age_s, self._changed_at)
 
@@ -134,6 +139,7 @@ class FolderView:
         clone = clone_in(folder, box, own) if may else ""
         if clone:
             may, refused = False, f"{clone}; {REMEDY}"
+        self._watch.renew()
         if self._registry.changed() or self._trouble:
             try:
                 self._agents, self._trouble = client.registry.agents(), ""

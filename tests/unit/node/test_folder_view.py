@@ -101,11 +101,21 @@ async def test_a_snapshot_cancelled_before_it_starts_releases_its_turn_once(
 async def test_a_reported_change_ends_the_use_of_a_recent_snapshot(view, world, monkeypatch):
     monkeypatch.setattr(registry_view, "RECENT_S", 60.0)
     await view.look()
-    join.leave(world.client("a"))
-    assert "a" in view.recent().agents
+    assert view.recent() is not None
     view.changed()
     assert view.recent() is None
+
+
+async def test_a_write_that_nobody_reports_ends_the_use_of_a_recent_snapshot(view, world, monkeypatch):
+    monkeypatch.setattr(registry_view, "RECENT_S", 60.0)
+    seen = await view.look()
+    world.client("a").registry.update(lambda _: False, 5)  # only the lock file comes and goes
+    assert view.recent() is seen
+    join.leave(world.client("a"))
+    assert view.recent() is None
     assert "a" not in (await view.look()).agents
+    join.join(world.client("b"), name="b")
+    assert "b" in (await view.look()).agents
 
 
 async def test_a_clock_that_stands_still_does_not_make_an_earlier_snapshot_fresh(view, world, mock_clock):
