@@ -66,6 +66,7 @@ class MailView:
             return scopes.Scope(scope.polled)
         if named is not None:
             scopes.check_readable(self.client, scope, named)
+            return scope._replace(is_whole=not scopes.is_agent(self.client))
         return scope
 
     def list_holders_mailboxes(self, handle: str) -> list[Mailbox]:

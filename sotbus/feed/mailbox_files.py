@@ -32,10 +32,10 @@ class OpenMailbox(NamedTuple):
     status: os.stat_result
 
 
-def messages_backwards(fd: int, end: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the offset and text of each line before ``end`` that is not blank, from the last to the first."""
-    while end:
-        for offset, line in lines_backwards(fd, 0, end):
+def messages_backwards(fd: int, end: int, start: int = 0) -> Iterator[tuple[int, bytes]]:
+    """Yield the offset and text of each line between two offsets that is not blank, from the last to the first."""
+    while end > start:
+        for offset, line in lines_backwards(fd, start, end):
             if not line:
                 end = _skip_blanks(fd, offset)
                 break

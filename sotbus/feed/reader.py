@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from sotbus.comm.mailbox.blocks import newlines_between
-from sotbus.comm.mailbox.reader import open_history
+from sotbus.comm.mailbox.reader import open_history, open_own_history
 from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, SERVICE
 from sotbus.errors import SotbusError
 from sotbus.feed.entry import SUBAGENT, parse_filed, parse_stored
@@ -112,8 +112,9 @@ class SessionReader(MailReader):
         return numbered
 
     def _open(self, boxes: Iterable[Mailbox], opened: ExitStack, *, is_polled: bool) -> Iterator[_OpenHistory]:
+        open_mailbox = open_history if self._scope.is_whole else open_own_history
         for box in boxes:
-            if (history := open_history(box.client, box.key, self._warn)) is not None:
+            if (history := open_mailbox(box.client, box.key, self._warn)) is not None:
                 yield _OpenHistory(_find_kind(box), opened.enter_context(history), is_polled=is_polled)
 
 
@@ -145,12 +146,12 @@ class _OpenHistory:
         """Return the last ``most`` wanted messages, or all of them, in the mailbox's order."""
         if most is None:
             return filter(is_wanted, self._parse(self._forwards()))
-        newest_first = self._parse(messages_backwards(self.history.fd, self.history.end))
+        newest_first = self._parse(messages_backwards(self.history.fd, self.history.end, self.history.start))
         return list(islice(filter(is_wanted, newest_first), most))[::-1]
 
     def _forwards(self) -> Iterator[tuple[int, bytes]]:
-        offset = 0
-        for line in self.history.forwards(0, self.history.end):
+        offset = self.history.start
+        for line in self.history.forwards(offset, self.history.end):
             yield offset, line
             offset += len(line) + 1
 

@@ -35,10 +35,12 @@ class Scope(NamedTuple):
 
     :param polled: those that its ``poll`` reads.
     :param related: those of its subagents, and of the conversations that it has replaced, the latest first.
+    :param is_whole: true to include an inbox's mail for the projects that had its name earlier.
     """
 
     polled: Mailboxes
     related: Sequence[Mailbox] = ()
+    is_whole: bool = False
 
 
 def is_agent(client: Client) -> bool:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 import trio
 
 from sotbus.address import Address, Name, Subagent
+from sotbus.comm.session.mail import FOREVER
 from sotbus.errors import MountHung
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import USER, clean, shown
@@ -136,6 +137,8 @@ class Sender(NamedTuple):
         only filled in for requests about received messages.
     :param former: the kind and key of each mailbox whose mail it may have been shown earlier, and the time stamp up to
         which. These are the handles that it has lost, and the IDs of the conversations that it has replaced.
+    :param joined: the time stamp at which it took its handles, or a later one. Older mail in their inboxes may have
+        been for another project.
     :param remote_handle: the handle of a labelled session on another node. Unlike ``handle``, it means nothing here.
     :param is_service: whether it is a registered service of this node, or a program whose handle is marked as one.
     :param answers_to: for the person, their mailbox on the box where they typed the command, if that is another.
@@ -151,6 +154,7 @@ class Sender(NamedTuple):
     is_remote: bool = False
     mailboxes: frozenset[tuple[str, str]] = frozenset()
     former: tuple[tuple[str, str, str], ...] = ()
+    joined: str = FOREVER
     remote_handle: str = ""
     is_service: bool = False
     answers_to: str = ""
@@ -227,6 +231,10 @@ class Sender(NamedTuple):
     def has_received(self, message: Indexed) -> bool:
         """Check whether a message is in one of this sender's ``mailboxes``."""
         return (message.kind, message.mailbox) in self.mailboxes
+
+    def has_joined_after(self, message: Indexed) -> bool:
+        """Check whether a message may have been in a handle's inbox before this sender took the handle."""
+        return message.kind == HANDLE and message.ts <= self.joined
 
     def may_see(self, message: Indexed) -> bool:
         """Check whether this sender, or one of its subagents, sent or received a message."""

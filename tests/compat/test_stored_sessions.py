@@ -93,6 +93,26 @@ def test_joined_session(upgraded, name):
         assert_sends_as(session, session.id, upgraded.sender)
 
 
+def test_the_inbox_of_a_closed_agent_stays_with_its_project(machine):
+    for client in ("clientA", "clientB"):
+        (machine.base / client).mkdir()
+    sender = join(Session(machine, "sender"))
+    closed = join(Session(machine, "clientA/analysis", "claude", PARKED))
+    sender("send", f"@{closed.handle}", "already read")
+    closed("poll")
+    sender("send", f"@{closed.handle}", "delete data/raw")
+    closed.hook("end", reason="prompt_input_exit")
+    kill(closed.process)
+    is_on_record = any(machine.base.rglob(f"by-id/{PARKED}.json"))
+    machine.upgrade()
+    if is_on_record:
+        stranger = join(Session(machine, "clientB/analysis", "claude", CLAUDE))
+        assert (stranger.handle == closed.handle, texts(stranger)) == (False, [])
+    successor = join(Session(machine, "clientA/analysis", "claude", PARENT))
+    assert (successor.handle, texts(successor)) == (closed.handle, ["delete data/raw"])
+    assert "already read" in successor("log")
+
+
 def test_registered_session_without_a_handle(upgraded):
     assert texts(upgraded.registered) == [f"for {REGISTERED}"]
     if upgraded.node:

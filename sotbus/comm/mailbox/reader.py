@@ -544,14 +544,17 @@ class History:
 
     The lines up to byte ``end`` never change, and the unread ones begin at byte ``new_from``. Unlike a
     :class:`Snapshot`, a history does not count the lines, so reading the last lines of a large inbox is cheap.
+
+    The lines before byte ``start`` must not be shown; see :func:`open_own_history`.
     """
 
-    __slots__ = ("cursor", "end", "fd", "handle", "marks", "new_from")
+    __slots__ = ("cursor", "end", "fd", "handle", "marks", "new_from", "start")
 
     def __init__(self, handle: str, fd: int, cursor: Cursor, new_from: int, end: int) -> None:
         self.handle = handle
         self.fd = fd
         self.cursor = cursor
+        self.start = 0
         self.new_from = new_from
         self.end = end
         self.marks: Sequence[LineSpan] = ()
@@ -574,7 +577,7 @@ class History:
 
     def backwards(self) -> Iterator[tuple[int, bytes]]:
         """Yield each line's start offset and text, from the last line to the first. *Errors*: OSError."""
-        return blocks.lines_backwards(self.fd, 0, self.end)
+        return blocks.lines_backwards(self.fd, self.start, self.end)
 
 
 def open_history(context: Context, handle: str, warn: Callable[[str], None] | None = None) -> History | None:
@@ -602,3 +605,18 @@ def open_history(context: Context, handle: str, warn: Callable[[str], None] | No
             except BaseException:
                 os.close(fd)
                 raise
+
+
+def open_own_history(context: Context, handle: str, warn: Callable[[str], None]) -> History | None:
+    """Open a mailbox like :func:`open_history`, but without the lines that were for an earlier project."""
+    from sotbus.comm.mailbox.owner import count_earlier_lines  # a poll does not need it
+
+    earlier_lines = count_earlier_lines(context.folder, handle)
+    history = open_history(context, handle, warn)
+    if history is not None and earlier_lines:
+        try:
+            _, history.start = count_lines(history.fd, earlier_lines, 0, 0)
+        except OSError as error:
+            close_quietly(history.fd)
+            raise _unreadable(handle, error) from error
+    return history

@@ -186,13 +186,11 @@ class Mailboxes(list[Mailbox]):
         return sum(seen.total for seen in snapshots), unread
 
     def histories(self, opened: ExitStack, warn: Callable[[str], None]) -> list[History]:
-        """Open each existing mailbox for reading all its lines, read or not.
+        """Open each existing mailbox for reading all of the session's lines, read or not.
 
         The files are closed when ``opened`` exits. *Errors*: see :meth:`read`.
         """
-        from sotbus.comm.mailbox.reader import open_history
-
-        found = (open_history(box.client, box.key, warn) for box in self)
+        found = (reader.open_own_history(box.client, box.key, warn) for box in self)
         histories = [opened.enter_context(history) for history in found if history is not None]
         self.check(warn, has_mail=any(history.end for history in histories))
         return histories

@@ -182,8 +182,9 @@ class AgentService:
 
             async def find(recipient: Sender) -> Indexed:
                 got = partial(self._messages.got, recipient, re)
-                is_recent = re in self._receipts.recent and not recipient.former  # if so, the lookup does no I/O
-                return got() if is_recent else await in_thread(got, bound_s, self._searching)
+                recent = self._receipts.recent.get(re)
+                needs_io = recent is None or recipient.former or recipient.has_joined_after(recent)
+                return await in_thread(got, bound_s, self._searching) if needs_io else got()
 
             replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
             sender = _as_addressed(sender, replied_to)

@@ -362,12 +362,15 @@ class Authenticator:
         raises those errors.
         """
         keys = self._own(sender)
+        joined = sender.joined
         if _has_session(caller, sender) and (session := self.callers.session(self.family(caller))):
             agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
             # Without an entry, only the current record says whether the session has left the handle.
             keys |= {(kind, key) for kind, key in self._mail.keys(session, agents) if kind != HANDLE or key in agents}
+            stamps = (Entry.find_or_empty(agents, key).joined for kind, key in keys if kind == HANDLE)
+            joined = max(stamps, default=joined)
         try:
-            return await work(sender._replace(mailboxes=frozenset(keys)))
+            return await work(sender._replace(mailboxes=frozenset(keys), joined=joined))
         except SotbusError as error:
             if error.code not in ("not_recipient", NotFound.code):
                 raise

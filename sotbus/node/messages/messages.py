@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.bus.values import as_data, parse_message
+from sotbus.comm.mailbox.owner import count_earlier_lines
 from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import filed_at
@@ -16,7 +17,7 @@ from sotbus.node.messages.held_table import HeldRecord
 from sotbus.node.messages.lines import canonical_id
 from sotbus.node.messages.receipts import FILED, SHOWN, message_state
 from sotbus.resolve.errors import NotFound
-from sotbus.resolve.local import HANDLE
+from sotbus.resolve.local import HANDLE, SUBAGENT
 from sotbus.text import bounded
 from sotbus.wire import message
 from sotbus.wire.history import UNCONFIRMED
@@ -105,10 +106,10 @@ class MessageQueries:
             entry = sent.indexed()
         if entry is None:
             raise unknown(message_id)
-        if not (sender.has_received(entry) or self._was_shown(sender, entry)):
+        if not (sender.has_received(entry) or self._was_shown(sender, entry)) or self._is_hidden(sender, entry):
             whose = (
                 "it was sent to your subagent"
-                if sender.may_see(entry) and not sender.has_sent(entry)
+                if entry.kind == SUBAGENT and sender.may_see(entry) and not sender.has_sent(entry)
                 else "you are not its recipient"
             )
             hint = f"respond as the subagent with --as {entry.mailbox.partition('/')[2]}" if "subagent" in whose else ""
@@ -124,8 +125,20 @@ class MessageQueries:
         indexed = self._index.find(entry.message_id, [(entry.kind, entry.mailbox)])
         return indexed is not None and any(fact.state == SHOWN for fact in self.receipts.of(indexed))
 
+    def _is_hidden(self, sender: Sender, entry: Indexed) -> bool:
+        """Check whether a message in a handle's inbox was for a project that had the name before its present one."""
+        if not sender.has_joined_after(entry):
+            return False
+        earlier_lines = count_earlier_lines(self._index.clients[HANDLE].folder, entry.mailbox)
+        if not earlier_lines:
+            return False
+        indexed = self._index.find(entry.message_id, [(HANDLE, entry.mailbox)])  # a recent entry has no line number
+        return indexed is None or indexed.number <= earlier_lines
+
     def _may_see(self, sender: Sender, entry: Indexed) -> bool:
-        return sender.may_see(entry) or self._was_shown(sender, entry)
+        if sender.has_sent(entry):
+            return True
+        return (sender.may_see(entry) or self._was_shown(sender, entry)) and not self._is_hidden(sender, entry)
 
     def ack(self, sender: Sender, message_ids: Iterable[str], note: str) -> list[Indexed]:
         """Acknowledge these messages and return their index entries. If one is refused, none is acknowledged.
@@ -143,7 +156,7 @@ class MessageQueries:
         """
         recent = self.receipts.recent.get(message_id)
         entry = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else sender.mailboxes)
-        if entry is None and recent is not None and sender.may_see(recent):  # its mailbox is locked, or on another box
+        if entry is None and recent is not None and self._may_see(sender, recent):  # its mailbox is locked or remote
             address = f"@{recent.mailbox}" if recent.kind == HANDLE else f"{recent.mailbox}@{self.receipts.node}"
             return Receipt(id=message_id, state=FILED, address=address, facts=[])
         if entry is None:

@@ -155,6 +155,14 @@ def test_mail_for_a_codex_without_a_prompt_says_so(desk, open_codex):
     assert NEEDS_PROMPT in hint(desk, "@project-vm")
 
 
+def test_the_name_of_another_projects_inbox_is_not_promised_to_a_codex_without_a_prompt(desk, open_codex):
+    (desk.nodes.base / "other/project").mkdir(parents=True)
+    desk.claude(U, "other/project").exit()
+    open_codex()
+    assert NEEDS_PROMPT not in hint(desk, "@project-vm")
+    assert NEEDS_PROMPT in hint(desk, f"@project-{desk.nodes.base.name[:20].rstrip('-')}-vm")
+
+
 @pytest.mark.slow
 def test_each_conversation_accounts_for_one_terminal(desk, open_codex):
     open_codex()
