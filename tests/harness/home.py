@@ -62,6 +62,11 @@ class Home:
     def project(self) -> Path:
         return self.path / "project"
 
+    @property
+    def namesake(self) -> Path:
+        """Another project whose folder has the same name."""
+        return self.path / "client/project"
+
     def environ(self, base: Mapping[str, str]) -> dict[str, str]:
         """The environment of a person's shell."""
         kept = {name: base[name] for name in ("PATH", "LANG") if name in base}
@@ -93,7 +98,7 @@ class Home:
             "hasCompletedOnboarding": True,
             "theme": "dark",
             "customApiKeyResponses": {"approved": [KEY[-20:]], "rejected": []},
-            "projects": {str(self.project): trusted, str(self.path / "other"): trusted},
+            "projects": dict.fromkeys(map(str, (self.project, self.path / "other", self.namesake)), trusted),
         }
         (self.path / ".claude.json").write_text(json.dumps(state))
         (self.path / ".claude").mkdir()

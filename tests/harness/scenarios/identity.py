@@ -50,6 +50,38 @@ def send_after_kill(box):
     assert all(text in mail for text in texts)
 
 
+@scenario()
+def projects_of_one_name(box):
+    """Mail that waits for a closed agent wakes its project's next one, and none in another folder of that name."""
+
+    def start_in(folder):
+        folder.mkdir(parents=True)
+        agent = Claude(box, box.terminal("env", "-C", str(folder), Claude.PROGRAM))
+        agent.expect_ready()
+        agent.expect_joined()
+        return agent
+
+    box.run("git", "init", "-q", str(box.home.project))
+    first = box.start(Claude)
+    box.sotbus("pause", first.handle)
+    order = box.send(first.handle, start="delete-data")
+    first.quit()
+    wait_until(lambda: not box.live_handles(), "the first agent leaves")
+
+    before = box.wakes()
+    stranger = start_in(box.home.namesake)
+    assert stranger.handle == first.handle.replace("project-", "project-client-")
+    stranger.begin_turn()
+    assert order not in stranger.read_mail() + stranger.run("sotbus log") + stranger.request.everything
+    stranger.end_turn()
+    assert box.wakes() == before
+
+    successor = start_in(box.home.project / "src")
+    assert successor.handle == first.handle
+    successor.expect_wake(before)
+    assert order in successor.read_mail()
+
+
 @scenario(Claude, Codex)
 def resume_in_reverse(box, kind):
     options, resume = ((), "--resume") if kind is Claude else (("--no-daemon",), "resume")

@@ -78,6 +78,18 @@ def test_a_box_that_is_off_blocks_only_the_handles_that_it_had(lab):
     assert "trainer" in me.run("send", "api", "trainer", "stop")[2]
 
 
+@pytest.mark.quick
+def test_a_registered_service_on_either_box_outranks_a_handle_of_its_name(federation):
+    desk, gpu = federation.site("ann.desk"), federation.site("ann.gpu")
+    federation.star(desk, gpu)
+    federation.start()
+    me = desk.agent("me")
+    for name, site in (("near", desk), ("far", gpu)):
+        service, holder = site.service(name), desk.agent(name)
+        assert_reaches(me, name, service)
+        assert holder.mail() == []
+
+
 STAGE = "import sotbus\nsotbus.sync.open_bus('stage').serve(lambda request: 'at 3 mm')"
 
 

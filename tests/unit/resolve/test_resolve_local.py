@@ -127,12 +127,6 @@ ROWS: list[tuple[str, str, Directory, str]] = [
         f"handle api@{NODE}",
     ),
     (
-        "service before handle",
-        "guard",
-        directory(services=[GUARD], handles=[handle_claim("guard", live=True)]),
-        f"service Guard@{NODE}",
-    ),
-    (
         "service that is down before handle",
         "guard",
         directory(services=[ServiceStatus("guard", up=False)], handles=[handle_claim("guard", live=True)]),

@@ -10,7 +10,7 @@ from sotbus.machine.harnesses import parkable
 from sotbus.resolve.directory import Claim, Directory, RegisteredSession, ServiceStatus
 from sotbus.resolve.local import ResolvedTarget, claims_on, resolve
 from sotbus.resolve.nodes import KnownNode, may_select, select
-from sotbus.resolve.view import OWN_USER, Answer, claim_address, decide, decide_own
+from sotbus.resolve.view import OWN_USER, Answer, claim_address, decide, decide_beyond, decide_own
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
@@ -94,6 +94,15 @@ def row(statements, to, view, expected):
 )
 def test_decision_table(to, view, expected):
     assert outcome(to, view) == expected
+
+
+def test_a_service_beyond_the_view_keeps_a_handle_there_from_being_chosen():
+    def choose(beyond):
+        return decide_beyond(Name("guard"), HERE, answers({}), answers(beyond)).outcome
+
+    assert choose({"ann.a": "handle"}).node == "ann.a"
+    refused = choose({"ann.a": "handle", "ann.z": "service"})
+    assert (refused.code, "guard@ann.z" in refused.hint) == ("not_found", True)
 
 
 def test_a_match_on_an_own_node_decides_alone_and_reports_failed_own_nodes():
