@@ -232,6 +232,15 @@ class NeedsNode(SotbusError):
     code = "unavailable"
 
 
+class PublicError(SotbusError):
+    """An error that a service's handler raises to tell the asker why, even if that is another user.
+
+    Of any other exception, such an asker gets only the class.
+    """
+
+    code = "refused"
+
+
 class PluginError(SotbusError):
     """A plugin cannot be loaded, or raised an unexpected exception.
 

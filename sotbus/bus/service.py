@@ -418,7 +418,7 @@ class Service:
             log.exception("the handler failed on %s", describe(request))
             if not is_question(request.raw):  # a stop may have caused the error, and nobody would send it again
                 await trio.lowlevel.checkpoint_if_cancelled()
-            self._answer(begun, make_result(request, format_failure(error), error=True))
+            self._answer(begun, make_result(request, format_failure(request, error), error=True))
         except BaseException as fatal:
             self._grace.cancel()
             if is_death(fatal):
@@ -458,7 +458,7 @@ class Service:
             check_reply(text, self._settings.max_text_bytes)
         except (TypeError, SotbusError) as error:
             log.error("the handler's reply to %s is invalid: %s", describe(request), error)
-            why = format_invalid(error) if isinstance(error, SotbusError) else format_failure(error)
+            why = format_invalid(error) if isinstance(error, SotbusError) else format_failure(request, error)
             return make_result(request, why, error=True)
         return make_result(request, text)
 

@@ -7,9 +7,9 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.comm.mailbox.results import Result
-from sotbus.errors import BadRequest, SotbusError, TooLarge
+from sotbus.errors import BadRequest, PublicError, SotbusError, TooLarge
 from sotbus.text import bounded
-from sotbus.wire.message import check_text, is_question, to_valid_unicode
+from sotbus.wire.message import check_text, is_question, other_users_node, to_valid_unicode
 
 if TYPE_CHECKING:
     from sotbus.bus.values import Message
@@ -116,10 +116,15 @@ def format_invalid(error: SotbusError) -> str:
     return f"error: the request was handled, but its reply cannot be sent: {why}"
 
 
-def format_failure(failure: Exception) -> str:
-    """Format an exception's class and the first line of its text. Further lines may hold a traceback."""
+def format_failure(request: Message, failure: Exception) -> str:
+    """Format an exception's class and the first line of its text. Further lines may hold a traceback.
+
+    The text may quote a password or a path, so another user gets it only from a :class:`PublicError`.
+    """
     while isinstance(failure, ExceptionGroup):
         failure = failure.exceptions[0]
+    if other_users_node(request.raw) and not isinstance(failure, PublicError):
+        return f"error: {type(failure).__name__}"
     try:
         first_line = str(failure).strip().partition("\n")[0]
     except Exception:  # the exception's own __str__ has failed

@@ -228,6 +228,14 @@ class Peer:
         return self.role == PEER and not self.same_user
 
     @property
+    def sees_private(self) -> bool:
+        """Whether this peer gets more than the public fields; see :mod:`sotbus.node.peers.public`.
+
+        A hub or spoke without ``allow`` exchanges only mail for handles, as sot-comm does between one user's boxes.
+        """
+        return self.same_user or not (self.is_federated or self.role == PEER)
+
+    @property
     def in_view(self) -> bool:
         """Whether this node also looks on this peer for the recipient of an address that has no ``@node`` part."""
         return self.is_federated and self.view

@@ -142,6 +142,7 @@ class Sender(NamedTuple):
     :param remote_handle: the handle of a labelled session on another node. Unlike ``handle``, it means nothing here.
     :param is_service: whether it is a registered service of this node, or a program whose handle is marked as one.
     :param answers_to: for the person, their mailbox on the box where they typed the command, if that is another.
+    :param public_label: the label for other users, if ``label`` is private; otherwise None.
     """
 
     kind: str
@@ -158,12 +159,15 @@ class Sender(NamedTuple):
     remote_handle: str = ""
     is_service: bool = False
     answers_to: str = ""
+    public_label: str | None = None
 
     def origin(self) -> dict[str, Any]:
         """Build the ``origin`` field of a stored message, which mail readers use to display the sender."""
         parts: dict[str, Any] = {"kind": self.kind, "id": str(self.recipient), "node": self.node}
         if self.label:
             parts["label"] = self.label
+        if self.public_label is not None:
+            parts["public_label"] = self.public_label
         handle = self.handle or self.remote_handle
         if self.label and handle not in ("", self.label):  # other nodes know the session by that too
             parts["handle"] = handle
@@ -281,6 +285,7 @@ class Hop(NamedTuple):
     :param others: for an offer, the hosts of the other boxes that get it.
     :param all_boxes: ``peer`` is a colleague's hub, and the grant for all boxes covers the message. It may go on to a
         spoke of this user even if it is ``forwarded``.
+    :param is_other_users: the sender is not known to be this user's, so no private label may match its address.
     """
 
     peer: str = ""
@@ -290,6 +295,7 @@ class Hop(NamedTuple):
     for_guest: bool = False
     others: tuple[str, ...] = ()
     all_boxes: bool = False
+    is_other_users: bool = False
 
 
 FIRST_HOP = Hop()

@@ -33,6 +33,7 @@ class RegisteredSession:
     :param pin: see :attr:`sotbus.comm.session.session.Session.pin`. A process runs a separate session for each pin.
     :param since: when the session first registered, in seconds since the epoch.
     :param seen: when the session last made a request to the node, in seconds since the epoch.
+    :param has_private_label: the label was taken from the conversation's name, so other users must not learn it.
     """
 
     instance: Instance
@@ -47,6 +48,7 @@ class RegisteredSession:
     since: float = 0.0
     seen: float = 0.0
     pin: str = ""
+    has_private_label: bool = False
 
     @property
     def key(self) -> tuple[Instance, str]:

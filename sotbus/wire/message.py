@@ -125,7 +125,7 @@ def _message_id(given: object) -> str:
     return given
 
 
-ORIGIN_FIELDS = ("kind", "id", "node", "label", "proof", "handle", "answers_to")
+ORIGIN_FIELDS = ("kind", "id", "node", "label", "public_label", "proof", "handle", "answers_to")
 """The fields of a message's ``origin`` object, which identifies the sender. The first three are required."""
 
 MAX_ORIGIN_CHARACTERS = 256

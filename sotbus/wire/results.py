@@ -365,7 +365,8 @@ class Listed(Addressed):
 
     If the entry is a handle, ``instance`` is the ID of the session that holds it. ``parked`` is true for a closed
     conversation that can be resumed. ``project`` names the folder in which the session runs, or last ran.
-    ``was`` is the last handle of a closed conversation, which only its own user sees.
+    ``was`` is the last handle of a closed conversation, which only its own user sees. If ``label`` is private too,
+    other users see ``public_label`` in its place.
 
     ``to`` is the shortest address that resolves to the recipient, and is the same for a session and its handles.
     ``harness`` is the agent program, ``state`` what the session is doing, and ``summary`` its own description of that.
@@ -376,6 +377,7 @@ class Listed(Addressed):
 
     to: str = ""
     label: str
+    public_label: str | None = None
     parked: bool
     since: float = 0.0
     busy: bool | None = None

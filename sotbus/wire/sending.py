@@ -36,10 +36,12 @@ class RecipientNote(Result):
 
     ``paused`` is the reason for its pause, if it is paused: ``budget`` or ``manual``. ``unwakeable`` is the reason
     why nothing can wake it, if it is an agent and that is so. ``wakes`` is true if the message is known to wake it once
-    it is idle, and ``awaits`` if it was waiting for this reply. ``note`` says it all in words.
+    it is idle, and ``awaits`` if it was waiting for this reply. ``note`` says it all in words. If ``name`` is private,
+    other users see ``public_name`` in its place.
     """
 
     name: str
+    public_name: str | None = None
     state: str
     paused: str = ""
     unwakeable: str = ""

@@ -162,3 +162,20 @@ def test_sessions_that_joined_before_any_node_ran(machine):
     for name, session in joined.items():
         sender("send", session.id, name)
         assert texts(session) == [name]
+
+
+@pytest.mark.since("eefc4f33")
+def test_only_a_label_that_was_registered_is_public(machine):
+    machine.serve()
+    registered = join(Session(machine, "registered", "claude", REGISTERED))
+    registered("register", "--label", "design")
+    named = join(Session(machine, "named", "claude", PARKED))
+    transcript = machine.base / "transcript.jsonl"
+    transcript.write_text('{"type":"custom-title","customTitle":"complaint"}\n')
+    named.hook("end", reason="prompt_input_exit", transcript_path=str(transcript))
+    kill(named.process)
+    machine.upgrade()
+    machine.serve()
+    rows = registered.json("recipients", "--status", "all")
+    is_private = {row["label"]: "public_label" in row for row in rows if row["kind"] == "instance"}
+    assert is_private == {"design": False, "complaint": True}

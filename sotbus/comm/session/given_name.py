@@ -34,6 +34,11 @@ def note_name(record: Record, name: str) -> None:
     record.given_name = name
 
 
+def has_private_label(record: Record) -> bool:
+    """Check whether a session's label is its conversation's name, which a model may have made up from a prompt."""
+    return record.label not in ("", record.registered_label) and record.label == _make_label(record.given_name)
+
+
 def _make_label(name: str) -> str:
     """Return a name as a label, or ``""`` if no letter or digit of it would remain."""
     label = clean(name) or ""

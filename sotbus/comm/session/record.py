@@ -94,6 +94,8 @@ class Record:
         Their notices go to this conversation.
         """
         self.label = ""
+        self.registered_label = ""
+        """The last label from ``sotbus register --label``, which other users may see."""
         self.given_name = ""
         """The last name that the user gave the conversation through the agent; see :mod:`.given_name`."""
         self.topics = ""

@@ -259,6 +259,7 @@ def _restore_label(client: Client, record: Record, instance: str) -> None:
     """Give ``record`` the label that the conversation ``instance`` had in its last run; none if it is new."""
     last = _read_last_run(client, instance)
     record.label = last.label
+    record.registered_label = last.registered_label
     record.given_name = last.given_name
 
 
@@ -333,6 +334,7 @@ def register_session(client: Client, **named: str) -> str:
         _store_id(client, record, found.id, handle, own_conversation(client))
         record.harness = record.harness if record.shared else named.get("harness") or record.harness
         record.label = named.get("label", record.label)
+        record.registered_label = named.get("label", record.registered_label)
     return found.address
 
 

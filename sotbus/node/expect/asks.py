@@ -12,7 +12,6 @@ import trio
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.lines import ULID
 from sotbus.node.messages.receipts import REPLIED
-from sotbus.node.peers import public
 from sotbus.node.values import in_thread
 from sotbus.resolve.local import ANY_BOX, SUBAGENT
 from sotbus.text import bounded
@@ -82,24 +81,23 @@ class OpenAsks:
         filed = await in_thread(partial(self._find, message_id), bound_s, self._threads)
         if filed is None:
             return None
-        state = await self._states.look_up(filed, bound_s, private=peer.same_user)
+        state = await self._states.look_up(filed, bound_s)
         asked = self.waits.asked_by(state.id)
         if not asked:
             return state
         crossings = await in_thread(lambda: list(map(self._receipts.crossings.own, asked)), bound_s, self._threads)
-        sent_to_peer = [crossing for crossing in crossings if crossing and crossing.peer in (peer.name, ANY_BOX)]
+        routes = (peer.name,) if peer.is_colleague else (peer.name, ANY_BOX)
+        sent_to_peer = [crossing for crossing in crossings if crossing and crossing.peer in routes]
         state["asking"] = [crossing.link_id for crossing in sent_to_peer if not _is_subagent(crossing.sender)]
         return state
 
-    async def filter_for_peer(self, state: RecipientState, peer: Peer, bound_s: float) -> RecipientState:
-        """Reduce a spoke's report on a recipient to what another user's node may see. *Errors*: SotbusError."""
-        visible = public.filter_state(state)
+    async def limit_to_peer(self, state: RecipientState, peer: Peer, bound_s: float) -> None:
+        """Keep only the questions to this peer in a spoke's report on a recipient. *Errors*: SotbusError."""
         asked = state.asking[:MAX_LISTED]
         if not asked:
-            return visible
+            return
         crossings = await in_thread(lambda: list(map(self._receipts.crossings.on_link, asked)), bound_s, self._threads)
-        visible["asking"] = [crossing.link_id for crossing in crossings if crossing and crossing.peer == peer.name]
-        return visible
+        state["asking"] = [crossing.link_id for crossing in crossings if crossing and crossing.peer == peer.name]
 
     async def check_not_mutual(self, message_id: str, asker: Callable[[], Awaitable[Sender]]) -> None:
         """Check that the recipient of a question is not itself waiting for a reply from the question's sender.

@@ -16,7 +16,6 @@ from sotbus.comm.session.starting import judge_spawn, spawn_subject
 from sotbus.comm.session.status import BUDGET, CLEARED, DONE, ENDED, PARKED, PAUSED, PERSON, RUNNING, UNREAD, judge
 from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
-from sotbus.node.peers.public import filter_state
 from sotbus.node.send import folder_nodes
 from sotbus.node.sessions.successors import is_same_conversation
 from sotbus.node.standstill import PastTimes
@@ -80,12 +79,9 @@ class RecipientStates:
         self._past = PastTimes()
         self._threads = trio.CapacityLimiter(THREADS)
 
-    async def look_up(
-        self, filed: Indexed, bound_s: float, *, private: bool = True, host: str | None = None
-    ) -> RecipientState:
+    async def look_up(self, filed: Indexed, bound_s: float, *, host: str | None = None) -> RecipientState:
         """Return the state of a message's recipient.
 
-        :param private: include what only this user may see.
         :param host: the other host whose node is asked, or ``""`` for none. The default is :meth:`other_host`.
 
         *Errors*: SotbusError.
@@ -104,7 +100,7 @@ class RecipientStates:
         stall_subject = state.id or spawn_subject(filed.mailbox)
         if self._is_reported(stall_subject) or self._is_reported(service_subject(filed.mailbox)):
             state["reported"] = True
-        return state if private else filter_state(state)
+        return state
 
     def other_host(self, filed: Indexed, snapshot: RegistrySnapshot, last: str = "") -> str:
         """Return the host of a recipient that is an agent on another host of the comm folder, or ``""``. No I/O.

@@ -90,7 +90,7 @@ class AllRecipients:
 
     async def _list_spoke(self, spoke: Peer, deadline: float, wanted: Filter) -> Listing:
         whole = await list_spoke(self._links, spoke, deadline, public.widen_filter(wanted), states=True)
-        rows, omitted = wanted.apply([public.filter_row(row) for row in whole.rows])
+        rows, omitted = wanted.apply(public.filter_rows(whole.rows))
         return Listing(whole.answer, rows, whole.omitted + omitted)
 
     async def _list_hub(self, colleague: Peer, deadline: float, wanted: Filter) -> Listing:

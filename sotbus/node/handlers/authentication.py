@@ -39,7 +39,7 @@ from sotbus.machine.processes import (
     pid_namespace,
     read_process,
 )
-from sotbus.node.sessions.directory import own_entry
+from sotbus.node.sessions.directory import own_entry, public_label
 from sotbus.node.values import SAID, TOOL, Sender, anonymous, in_thread
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
@@ -604,6 +604,7 @@ def _make_sender(
         owner = replace(owner, handle=named)
     entry = own_entry(owner, agents)
     label = recipients.names.of_session(owner, agents)
+    sender = Sender(INSTANCE, owner.instance, node, label, public_label=public_label(owner, agents))
     if entry is None:
-        return Sender(INSTANCE, owner.instance, node, label if owner.label else "")
-    return Sender(INSTANCE, owner.instance, node, label, owner.handle, entry.repo, is_service=entry.is_service)
+        return sender if owner.label else sender._replace(label="")
+    return sender._replace(handle=owner.handle, repo=entry.repo, is_service=entry.is_service)

@@ -11,6 +11,7 @@ import trio
 
 from sotbus.comm.settings import PEER
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
+from sotbus.node.peers import public
 from sotbus.node.peers.status import why_down
 from sotbus.node.send.admission import PeerCharge, RateLimited
 from sotbus.node.standstill import Standstill
@@ -157,11 +158,20 @@ class NodeInbound:
             )
         self._filing[mailbox] += 1
         try:
-            response = await self._service.respond(op, payload, caller, age_s)
+            return await self._serve(request, caller, age_s)
         finally:
             _release(self._filing, mailbox)
-        self.counts["refused"] += caller.kind == PEER and response.get("code") == "op_denied"
-        return response
+
+    async def _serve(self, request: LinkRequest, caller: Caller, age_s: float) -> dict[str, Any]:
+        """Run a request's handler, and return as much of its result or error as the peer may see."""
+        try:
+            result = await self._service.perform(request.op, request.payload, caller, age_s)
+        except SotbusError as error:
+            self.counts["refused"] += caller.kind == PEER and error.code == "op_denied"
+            return refusal_payload(error) if self._links.sees_private(caller.name) else public.filter_error(error)
+        if not self._links.sees_private(caller.name):
+            result = public.filter_result(request.op, result)
+        return {"ok": True, **result}
 
     async def _require_release(self, request: LinkRequest, caller: Caller) -> None:
         """Check that a peer runs a release that this node links with. Greet it if its request does not show that.

@@ -110,7 +110,9 @@ class MovedService:
         _require(node == peer.name or peer.role == HUB)
         session = known[-1]
         label = self._router.recipients.names.of_session(session)
-        caller = replace(caller, sender=Sender(INSTANCE, session.instance, self._node, label))
+        public_label = session.handle if session.has_private_label else None
+        sender = Sender(INSTANCE, session.instance, self._node, label, public_label=public_label)
+        caller = replace(caller, sender=sender)
         if request.action == AckRequest.op:
             return await ack(AckRequest.read(request.body), caller, bound_s)
         if request.action == SendRequest.op and request.body.get("re"):

@@ -217,11 +217,8 @@ class LocalSessions:
             jobs.add_to(local.row, recipients.node)
         return found
 
-    def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any], *, private: bool = True) -> None:
-        """Fill in ``harness`` (the agent program) and the work ``state`` in the rows of live sessions and handles.
-
-        :param private: also fill in ``status``, ``project`` and ``summary``, which only this user may see.
-        """
+    def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:
+        """Fill in ``harness``, ``state``, ``status``, ``project`` and ``summary`` in rows of sessions and handles."""
         running = {str(session.instance): session for session in self._instances.running()}
         # A session and its handle have a row each.
         status_of = cache(lambda name: self._statuses.status(running[name], agents, is_fresh=False))
@@ -233,7 +230,7 @@ class LocalSessions:
                 continue
             is_service_name = row.kind == HANDLE and row.state in SERVICE_STATES
             if not (row.live or is_service_name):
-                for ended in self._instances.with_id(row.instance or name)[-1:] if private else ():
+                for ended in self._instances.with_id(row.instance or name)[-1:]:
                     if not ended.is_named_bus:  # a program needs nobody to resume it
                         add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_in_commands(ended))
                 continue
@@ -243,19 +240,17 @@ class LocalSessions:
                 status = status_of(str(session.instance))
                 harness = session.harness
                 folder = session.cwd
-                if private:
-                    add_status(row, status, name_in_commands(session))
+                add_status(row, status, name_in_commands(session))
             else:
                 entry = Entry.find_or_empty(agents, name if row.kind == HANDLE else "")
                 status = self._handle_status(name, entry)
                 harness = entry.harness
                 folder = ""
-                if private:
-                    add_status(row, status, name)
+                add_status(row, status, name)
             row.update(harness=clean(harness) or "", state=status.state)
-            if private and (project := project_name(entry.repo or os.path.basename(folder))):
+            if project := project_name(entry.repo or os.path.basename(folder)):
                 row["project"] = project
-            if private and entry.summary:
+            if entry.summary:
                 row["summary"] = to_valid_unicode(entry.summary[:MAX_SUMMARY])
 
     def _parked_with_mail(

@@ -20,8 +20,7 @@ from sotbus.node.handlers.all_recipients import AllRecipients
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
 from sotbus.node.messages.lines import is_made_by
 from sotbus.node.messages.messages import unknown
-from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
-from sotbus.node.peers import colleagues, rights
+from sotbus.node.peers import colleagues, public, rights
 from sotbus.node.peers.spoke_relay import SpokeRelay
 from sotbus.node.send import folder_nodes
 from sotbus.node.send.reply_path import why_no_reply
@@ -182,7 +181,13 @@ class PeerService:
                 raise Conflict.of(message_id)
             options = {key: given[key] for key in KEPT_FIELDS if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
-            hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only, all_boxes=all_boxes)
+            hop = Hop(
+                peer.name,
+                forwarded=sender.node != peer.name,
+                live_only=request.live_only,
+                all_boxes=all_boxes,
+                is_other_users=not given.get("same_user"),
+            )
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
             new.id, new.assigned_id = (message_id, None) if request.once else (None, message_id)
             new.is_first = request.first and message_id not in self._receipts.recent
@@ -209,12 +214,12 @@ class PeerService:
                 sent = moved_inbox.as_filed_here(sent, self._node)
             self._expectations.note_sent(new)
             result = sent.result()
-            if peer.same_user and (why := why_no_reply(self._router, new, sent)):
+            if why := why_no_reply(self._router, new, sent):
                 result["no_reply"] = why
-            if peer.same_user and sent.is_announced:
+            if sent.is_announced:
                 result["notified"] = True
             if new.describe:
-                await self._notes.add_to(result, new, sent, private=peer.same_user)
+                await self._notes.add_to(result, new, sent)
             return result
         raise hung(bound_s)
 
@@ -248,7 +253,7 @@ class PeerService:
         if entry.node == self._node:
             await in_thread(partial(self._receipts.ack, [entry.message_id], request.note), bound_s, self._threads)
         else:
-            await self._remote.ack(entry, sender.origin(), request.note, deadline, via=peer.name)
+            await self._remote.ack(entry, sender.origin(), request.note, deadline)
         return results.Acknowledged(ids=[given["re"]])
 
     async def message(self, request: PeerMessage, caller: Caller, bound_s: float) -> results.Receipt:
@@ -270,7 +275,7 @@ class PeerService:
                 passed_on, deadline - GRACE_S, with_recipient=with_recipient, withdraw=request.withdraw
             )
             if receipt.recipient is not None and not peer.same_user:
-                receipt["recipient"] = await self._asks.filter_for_peer(receipt.recipient, peer, bound_s)
+                await self._asks.limit_to_peer(receipt.recipient, peer, bound_s)
             return receipt
 
         def work() -> results.Receipt | None:
@@ -286,7 +291,7 @@ class PeerService:
         if (found := await in_thread(work, bound_s, self._threads)) is None:
             raise unknown(given["id"])
         for fact in found.facts:
-            if fact.state not in (ACKED, EXPIRED, MUTED, results.WILL_NOT_RUN, results.MAY_HAVE_BEGUN):
+            if fact.state not in public.FACTS_FOR_SENDER:
                 fact["by"] = f"on {self._node}"
         if with_recipient:
             with suppress(SotbusError):  # the receipt is still worth having

@@ -15,8 +15,7 @@ from sotbus.comm.session.record import WORKING
 from sotbus.comm.session.status import UNWAKEABLE, ServiceRun, Status, judge, judge_service
 from sotbus.errors import SotbusError
 from sotbus.label import clean
-from sotbus.node.peers import public
-from sotbus.node.sessions.directory import session_label
+from sotbus.node.sessions.directory import public_label, session_label
 from sotbus.node.sessions.names import name_in_commands
 from sotbus.node.sessions.successors import is_same_conversation
 from sotbus.node.status_fields import add_status, read_status
@@ -53,11 +52,12 @@ MOVED = "on another host now, to which its mail is passed on"
 
 
 class _Recipient(NamedTuple):
-    """A recipient's name and status. ``awaits``: it waited for this reply."""
+    """A recipient's name and status. ``awaits``: it waited for this reply. ``public_name`` replaces a private name."""
 
     name: str
     status: Status
     awaits: bool = False
+    public_name: str | None = None
 
 
 class RecipientNotes:
@@ -79,12 +79,10 @@ class RecipientNotes:
         """Gather the facts for notes until cancelled. Simultaneous sends share a thread hop. *Errors*: NoThread."""
         await self._jobs.serve()
 
-    async def add_to(self, result: SendResult, new: Outgoing, sent: Dispatch, *, private: bool = True) -> None:
+    async def add_to(self, result: SendResult, new: Outgoing, sent: Dispatch) -> None:
         """Add ``recipient`` to the result of a send, if the state is known and it is not the sender.
 
         This never raises and ends before the send's deadline, because the message is filed already.
-
-        :param private: include the obstacle, which only this user may see.
         """
         if _is_to_itself(new.sender, sent):
             return
@@ -106,8 +104,6 @@ class RecipientNotes:
             where = f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"
         if found is None:
             return
-        if not private:
-            found = found._replace(status=public.filter_status(found.status))
         if sent.is_awaited:
             found = found._replace(awaits=True)
         is_quiet = bool(new.fields.get("quiet"))
@@ -163,19 +159,22 @@ class RecipientNotes:
             entry = Entry.find_or_empty(agents, sent.mailbox)
             name = sent.to_name or sent.mailbox
             session = self._session(entry.instance)
+            public_name = sent.mailbox if sent.to_name else None
             is_dead_service = entry.is_service and session is not None and not self._instances.is_live(session)
             if session is None or is_dead_service or not entry.is_on(self._router.host):
                 status = await in_thread(
                     partial(judge_holder, self._client, sent.mailbox, entry), LOOK_S, self._threads
                 )
-                return _Recipient(name, status)
+                return _Recipient(name, status, public_name=public_name)
         elif sent.kind == INSTANCE and (session := self._session(sent.mailbox)) is not None:
             name = self._router.recipients.names.of_session(session, agents)
+            public_name = public_label(session, agents)
         else:
             return None
         if not (session.harness or self._instances.is_live(session)):
-            return _Recipient(name, Status(NOT_RUNNING))
-        return await self._describe(name, session, agents)
+            return _Recipient(name, Status(NOT_RUNNING), public_name=public_name)
+        found = await self._describe(name, session, agents)
+        return found._replace(public_name=public_name)
 
     def _judge_registered(self, sent: Dispatch) -> Status:
         recipients = self._router.recipients
@@ -212,7 +211,7 @@ def _from_peer(found: RecipientNote) -> _Recipient:
     if found.wakes:  # its node has judged this very message
         status.mail_wakes = True
         status.person_wakes = True
-    return _Recipient(name, status, found.awaits)
+    return _Recipient(name, status, found.awaits, found.public_name)
 
 
 def _build_note(
@@ -226,6 +225,8 @@ def _build_note(
         wakes=status.is_woken_by(is_person=by_person, is_quiet=is_quiet),
         awaits=found.awaits,
     )
+    if found.public_name is not None:
+        note["public_name"] = clean(found.public_name) or ""
     if found.awaits and status.obstacle in ("", UNWAKEABLE):  # its wait has just ended, and it needs no wake
         note.update(unwakeable="", note=f"{shown_name} was waiting for this reply, and has it now")
         return note

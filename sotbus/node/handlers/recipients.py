@@ -119,14 +119,14 @@ class Roster:
         fetched = wanted if peer.same_user else public.widen_filter(wanted)
         rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else fetched)
         if not peer.same_user:
-            rows = [public.filter_row(row) for row in rows]
+            rows = public.filter_rows(rows)
         if snapshot.guest:
             rows = _without_handles(rows)
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
         page = _page(rows, skip, omitted + more_omitted)
 
         def add_details() -> None:
-            self._sessions.with_states(page.recipients, snapshot.agents, private=peer.same_user)
+            self._sessions.with_states(page.recipients, snapshot.agents)
             self._recipients.confirm_labels(page.recipients, snapshot.agents, self._router.is_live)
             _fit(page)
 
@@ -140,7 +140,7 @@ class Roster:
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
         rows, omitted = await self._own(snapshot, deadline, wanted)
         if states:
-            add_states = partial(self._sessions.with_states, rows, snapshot.agents, private=False)
+            add_states = partial(self._sessions.with_states, rows, snapshot.agents)
             await in_thread(add_states, deadline - trio.current_time(), self._threads)
         return Listing(NodeAnswer(node=self._recipients.node, status=OK), rows, omitted)
 
@@ -156,11 +156,12 @@ class Roster:
         else:
             await self._router.confirm_label(Address(wanted), deadline)
         snapshot = await self._router.snapshot(deadline)
-        claims = claims_on(wanted, self._recipients.directory(snapshot.agents, self._router.is_live))
+        directory = self._recipients.directory(snapshot.agents, self._router.is_live, is_public=not peer.same_user)
+        claims = claims_on(wanted, directory)
         _, best = rank(wanted, (claim for claim in claims if named or _is_own(claim.kind, snapshot)))
         rows = list(map(_describe_claim, best))
         for row in rows:
-            if row.kind == HANDLE and peer.same_user:
+            if row.kind == HANDLE:
                 entry = Entry.find_or_empty(snapshot.agents, str(wanted))
                 row["instance"] = entry.instance
                 if not entry.is_on(self._router.host):

@@ -12,6 +12,7 @@ from sotbus.comm.settings import HUB, LINKED, Settings
 from sotbus.config.peers import RELAYED, clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.log import Rate
+from sotbus.node.peers import public
 from sotbus.node.peers.clocks import PeerClocks
 from sotbus.node.peers.daemons import Daemons, LinkedDaemon
 from sotbus.node.peers.greetings import Greetings
@@ -169,6 +170,10 @@ class Links:
         """Return whether this node grants a right to a peer."""
         return node in self.federated and self.federated[node].may(right)
 
+    def sees_private(self, node: str) -> bool:
+        """Return whether a node is a peer that gets more than the public fields."""
+        return node in self.peers and self.peers[node].sees_private
+
     def has_all_boxes(self, node: str) -> bool:
         """Return whether ``node`` is a colleague's hub with which this node has linked all boxes."""
         return node in self.peers and self.peers[node].all_boxes
@@ -282,6 +287,8 @@ class Links:
         The others are tried too, because a plugin need not report its state. The next plugin is tried only if the
         request was certainly not sent. Nothing but ``hello`` is sent while the link fails :meth:`check_greeting`.
 
+        Another user's node gets only the request's public fields.
+
         *Errors*: SotbusError: nothing was sent, unless the error's ``outcome_unknown`` is true.
         *Cancellation*: the peer may still carry out the operation.
         """
@@ -296,6 +303,8 @@ class Links:
             raise NotSentError(f"{node} is not a sotbus node, and reports nothing about the mail that it has filed")
         destination = Destination(node, mail.to if mail is not None else "")
         payload = operation.payload()
+        if node in self.peers and not self.sees_private(node):
+            payload = public.filter_request(node, operation.op, payload)
         needs_greeting = self.greetings.is_due(node) or self.clocks.is_due(node, payload.get("sotbus", {}))
         if operation.op != HelloRequest.op and needs_greeting and self.can_greet(node):
             await self.check_greeting(node, bound_s)
@@ -309,7 +318,7 @@ class Links:
                     if delivery.reaches(destination):
                         return await self._ask_through(delivery, node, operation.op, payload, bound_s)
                 elif mail is not None and delivery.reaches(destination):
-                    return await _deliver(delivery, node, mail, bound_s)
+                    return await _deliver(delivery, node, FileRequest.read(payload), bound_s)
             except SotbusError as error:
                 drop_tracebacks(error)  # the transport's frames hold the request, and often the error
                 if not isinstance(error, NotSentError):

@@ -181,6 +181,8 @@ def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:
         since=listed.since,
         busy=listed.busy,
     )
+    if listed.public_label is not None:
+        row["public_label"] = clean(listed.public_label) or ""
     if listed.kind == HANDLE and 0 < len(listed.instance) <= MAX_DETAIL:
         row["instance"] = listed.instance
     if listed.kind == HANDLE and is_dotted(listed.host) and len(listed.host) <= MAX_DETAIL:

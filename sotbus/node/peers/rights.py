@@ -118,6 +118,9 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
     proofs = {ANONYMOUS: (USER,), SERVICE: (PERSON,)}.get(kind, (SAID, TOOL))
     proof = origin["proof"] if origin.get("proof") in proofs else ""
     handle = origin.get("handle", "")
+    public_label = origin.get("public_label")
+    if public_label is not None:
+        public_label = clean(public_label) or ""
     return Sender(
         kind=kind,
         recipient=address.recipient,
@@ -126,6 +129,7 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
         proof=proof,
         is_remote=True,
         remote_handle=handle if kind == INSTANCE and is_handle(handle) else "",
+        public_label=public_label,
     )
 
 

@@ -17,7 +17,6 @@ from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.held_table import HeldRecord, ReturnRecord
 from sotbus.node.messages.lines import id_on_links
 from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, message_state
-from sotbus.node.peers import public
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.peers.listing import is_kind
 from sotbus.node.send.outages import is_unanswered
@@ -271,7 +270,6 @@ class Remote:
             except SotbusError as error:
                 if error.code == NOT_LIVE and not live_only:
                     error.code = Unavailable.code
-                self._redact(error, via=new.hop.peer, peer=sent.node)
                 raise
             kind, address = result.to.kind, _address_on(node, result.to.address)
             if address and self._links.colleague_for(node) and address.node.lower() != node.lower():
@@ -294,16 +292,6 @@ class Remote:
         else:
             self._crossings.confirm(done := await ask(recorded))
         return reported._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
-
-    def _redact(self, error: SotbusError, *, via: str, peer: str) -> None:
-        """Remove private words from the error of a colleague's request that went to one of this user's boxes.
-
-        :param via: the peer that the request came from, or ``""``.
-        :param peer: the peer that it went to.
-        """
-        asker = self._links.peers.get(via)
-        if asker is not None and asker.is_colleague and self._is_own(peer):
-            public.redact_error(error, peer)
 
     def _is_own(self, peer: str) -> bool:
         return peer in self._links.peers and self._links.peers[peer].same_user
@@ -368,20 +356,14 @@ class Remote:
         self._crossings.confirm(crossing)
         return crossing
 
-    async def ack(
-        self, entry: Indexed, origin: Mapping[str, object], note: str, deadline: float, via: str = ""
-    ) -> None:
-        """Notify the sender's node that ``origin`` has acknowledged a message. The peer ``via`` brought that here."""
+    async def ack(self, entry: Indexed, origin: Mapping[str, object], note: str, deadline: float) -> None:
+        """Notify the sender's node that ``origin`` has acknowledged a message."""
         if (peer := self._links.way_back(entry.via, entry.node)) is None:
             raise Unavailable(f"no link to {entry.node}")
         request = PeerAck({"origin": origin, "re": entry.message_id}, entry.mailbox, note)
         if entry.node != peer:
             request.asker = f"{entry.sender}@{entry.node}"
-        try:
-            await self._links.call(peer, request, deadline - trio.current_time())
-        except SotbusError as error:
-            self._redact(error, via=via, peer=peer)
-            raise
+        await self._links.call(peer, request, deadline - trio.current_time())
 
     async def ask_receipt(
         self, crossing: Crossing, deadline: float, *, with_recipient: bool = False, withdraw: bool = False
@@ -394,11 +376,7 @@ class Remote:
             raise Unavailable("no box confirmed delivery")
         origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
         request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient, withdraw)
-        try:
-            receipt = await self._links.call(peer, request, deadline - trio.current_time())
-        except SotbusError as error:
-            self._redact(error, via=crossing.via, peer=peer)
-            raise
+        receipt = await self._links.call(peer, request, deadline - trio.current_time())
         is_filed = any(fact.state == FILED for fact in receipt.facts)
         for fact in receipt.facts:
             if fact.state == UNKNOWN and not (fact.reason or is_filed):

@@ -377,17 +377,19 @@ class Router:
                 return ResolveResult(node, [("handle", str(node))])
             step = STEPS.get(node) or f"a send would be forwarded to the hub {node}"
             return ResolveResult(ResolvedTarget(HANDLE, target, node=node), [("handle", step)])
-        found = self._local(target, snapshot)
+        found = self._local(target, snapshot, is_public=hop.is_other_users)
         outcome = found.outcome
-        if isinstance(outcome, NotFound) and (handle := _polled_handle(target, snapshot)):
+        if isinstance(outcome, NotFound) and not hop.is_other_users and (handle := _polled_handle(target, snapshot)):
             return self._find(AtHandle(handle), hop, snapshot)
         if isinstance(outcome, ResolvedTarget) and outcome.kind == HANDLE and snapshot.manager is None:
             node = appender(snapshot, self.links)
             found.outcome = node if isinstance(node, SotbusError) else replace(outcome, node=node)
         return found
 
-    def _local(self, address: Address, snapshot: RegistrySnapshot, *, exact: bool = False) -> ResolveResult:
-        directory = self.recipients.directory(snapshot.agents, self.is_live)
+    def _local(
+        self, address: Address, snapshot: RegistrySnapshot, *, exact: bool = False, is_public: bool = False
+    ) -> ResolveResult:
+        directory = self.recipients.directory(snapshot.agents, self.is_live, is_public=is_public)
         return resolve(address.recipient, directory, exact=exact)
 
     async def resolve_reply(self, replied_to: Indexed, deadline: float) -> ResolveResult:

@@ -45,9 +45,16 @@ def own_entry(session: RegisteredSession, agents: Mapping[str, Any]) -> Entry | 
 
 
 def session_label(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
-    """Return the name that other users and a session's recipients see. A handle that it has lost is not used."""
+    """Return the name under which a session is listed. A handle that it has lost is not used."""
     has_name = bool(session.label) or own_entry(session, agents) is not None
     return known_name(session) if has_name else ""
+
+
+def public_label(session: RegisteredSession, agents: Mapping[str, Any]) -> str | None:
+    """Return the handle, or ``""``, that other users see in place of a private label. Return None for any other."""
+    if not session.has_private_label:
+        return None
+    return session.handle if own_entry(session, agents) is not None else ""
 
 
 class Handles(Mapping[str, Claim]):
@@ -153,17 +160,21 @@ class LocalRecipients:
     def __repr__(self) -> str:
         return f"<LocalRecipients of {self.node}: {self.instances!r}, {self.services!r}>"
 
-    def directory(self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool]) -> Directory:
+    def directory(
+        self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], *, is_public: bool = False
+    ) -> Directory:
         """Return the snapshot of this node's recipients that addresses are resolved against.
 
         The snapshot does no I/O, except to check whether a process is running when that is asked.
+
+        :param is_public: leave out private labels, because another user is asking.
         """
         instances = self.instances
         return Directory(
             self.node,
             instances.is_live,
             instances.sessions,
-            instances.labels,
+            instances.public_labels if is_public else instances.labels,
             self.services,
             Handles(self.node, agents, is_live, instances.knows, self._ended_agent, instances.processes),
             self.children,
@@ -243,6 +254,8 @@ class LocalRecipients:
                     else None
                 )
                 found.append(_listed(INSTANCE, outcome.address, label, waits, recipient.since, works))
+                if recipient.has_private_label:
+                    found[-1]["public_label"] = public_label(recipient, agents)
                 held = own_entry(recipient, agents)
                 if held is not None and not waits:
                     _add_topics(found[-1], held)

@@ -33,7 +33,8 @@ _PROGRAMS = "named programs"
 """The key under which programs are counted beside the conversations of each harness."""
 
 _COLUMNS = (
-    "uuid, fork, harness, native, own_label, handle, cwd, pid, start, pidns, boot, shared, ended, since, seen, pin"
+    "uuid, fork, harness, native, own_label, handle, cwd, pid, start, pidns, boot, shared, ended, since, seen, pin,"
+    " private_label"
 )
 
 
@@ -41,6 +42,7 @@ class Instances:
     """The table of the agent sessions that this node knows. Thread-safe; changes are serialized and block on the disk.
 
     ``sessions`` indexes them by UUID and ``labels`` by label, for :class:`~sotbus.resolve.directory.Directory`.
+    ``public_labels`` has only the labels that other users may know.
 
     :param remember_s: how long to remember a session that is not running, in seconds.
 
@@ -53,6 +55,7 @@ class Instances:
     ) -> None:
         self.sessions: dict[str, tuple[RegisteredSession, ...]] = {}
         self.labels: dict[str, tuple[RegisteredSession, ...]] = {}
+        self.public_labels: dict[str, tuple[RegisteredSession, ...]] = {}
         self.processes = processes
         self.version = 0  # rises after each change
         self._store = store
@@ -169,6 +172,7 @@ class Instances:
             session = replace(
                 before,
                 label=before.label if label is None else clean(label),
+                has_private_label=label is None and before.has_private_label,
                 handle=before.handle if handle is None else clean(handle) or "",
                 native=conversation if conversation and not UUID.fullmatch(conversation) else before.native,
                 ended="",
@@ -200,7 +204,7 @@ class Instances:
                 if runs == is_live and (not runs or before.handle == new.handle):
                     return
                 new = replace(new, label=before.label, native=before.native or new.native, since=before.since)
-                new = replace(new, cwd=new.cwd or before.cwd)
+                new = replace(new, cwd=new.cwd or before.cwd, has_private_label=before.has_private_label)
             parked = displaced if runs else [new]
             self._save([*([new] if runs else []), *(replace(session, process=None) for session in parked)])
 
@@ -248,9 +252,9 @@ class Instances:
         """Record that a session's process no longer runs its conversation."""
         self._change(session, process=None)
 
-    def relabel(self, session: RegisteredSession, label: str | None) -> None:
+    def relabel(self, session: RegisteredSession, label: str | None, *, is_private: bool = False) -> None:
         """Change or remove a session's label."""
-        self._change(session, label=label)
+        self._change(session, label=label, has_private_label=is_private)
 
     def note_call(self, session: RegisteredSession) -> None:
         """Record that a session has just called the node. No I/O: :meth:`save_calls` writes the time."""
@@ -394,6 +398,7 @@ class Instances:
             self._last_in[before] -= 1
             self._last_in[after] += 1
         _move(self.labels, old, new, lambda indexed: indexed.label)
+        _move(self.public_labels, old, new, lambda indexed: None if indexed.has_private_label else indexed.label)
         _move(self._by_process, old, new, lambda indexed: indexed.process and indexed.process[:2])
         if new is not None and new.native:
             self._natives[new.harness, new.native] = new.instance.uuid
@@ -442,11 +447,12 @@ def _to_row(session: RegisteredSession) -> tuple[object, ...]:
         session.handle,
         session.cwd,
     )
-    return (*named, *process, session.shared, session.ended, session.since, session.seen, session.pin)
+    run = (session.shared, session.ended, session.since, session.seen, session.pin)
+    return (*named, *process, *run, session.has_private_label)
 
 
 def _from_row(row: tuple[Any, ...]) -> RegisteredSession:
-    conversation, fork, harness, native, label, handle, cwd, *process, shared, ended, since, seen, pin = row
+    conversation, fork, harness, native, label, handle, cwd, *process, shared, ended, since, seen, pin, private = row
     return RegisteredSession(
         Instance(conversation, fork),
         harness,
@@ -460,4 +466,5 @@ def _from_row(row: tuple[Any, ...]) -> RegisteredSession:
         since=since,
         seen=seen,
         pin=pin,
+        has_private_label=bool(private),
     )

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.address import UUID
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.session import record as records
+from sotbus.comm.session.given_name import has_private_label
 from sotbus.comm.session.mailboxes import list_mailboxes
 from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.session import find_pin
@@ -250,9 +251,10 @@ class Reconciler:
             since=record.since,
             seen=record.since,
             pin=record.pin,
+            has_private_label=has_private_label(record),
         )
         self._instances.restore(described, is_open=not record.ended)
-        if record.given_name:
+        if record.given_name or record.label:
             self._apply_label(described)
         self._successors.note([*record.follows.split(), record.instance], record.since)
         if record.harness and UUID.fullmatch(record.conversation) and record.conversation != instance.uuid:
@@ -266,11 +268,12 @@ class Reconciler:
         """Give a session the label from its record, unless that describes an earlier run."""
         for session in self._instances.with_id(described.instance):
             is_same_run = session.harness == described.harness and session.process in (None, described.process)
-            if not is_same_run or session.label == described.label:
+            is_current = (session.label, session.has_private_label) == (described.label, described.has_private_label)
+            if is_current or not is_same_run:
                 continue
             last = records.read(self.records.path_of_id(str(session.instance)))
             if session.process or last is None or last.process == described.process:
-                self._instances.relabel(session, described.label)
+                self._instances.relabel(session, described.label, is_private=described.has_private_label)
 
     def _is_credible(self, record: Record) -> bool:
         """Check whether a record may describe a session to the node. Containers can write these files too.

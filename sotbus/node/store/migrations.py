@@ -170,6 +170,9 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
     (
         # The self file that a terminal's or script's session has pinned.
         "ALTER TABLE instances ADD COLUMN pin TEXT NOT NULL DEFAULT ''",
+        # An agent's label may be its conversation's name. It is private until its record shows that it was registered.
+        "ALTER TABLE instances ADD COLUMN private_label INTEGER NOT NULL DEFAULT 0",
+        "UPDATE instances SET private_label = 1 WHERE harness <> '' AND own_label <> ''",
     ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

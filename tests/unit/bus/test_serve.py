@@ -24,7 +24,7 @@ from support.world import until as wait_until
 
 import sotbus
 from sotbus import aio, sync
-from sotbus.bus import interrupts, server, service, service_reply, service_sender
+from sotbus.bus import interrupts, server, service, service_sender
 from sotbus.bus.blocking import MailboxReader
 from sotbus.bus.portal import HandlerCall
 from sotbus.bus.service_reader import ServiceReader
@@ -33,7 +33,7 @@ from sotbus.client.kept import KeptConnections
 from sotbus.comm.mailbox import blocks, prune, served
 from sotbus.comm.mailbox.reader import read_marks
 from sotbus.comm.mailbox.results import ResultFolder
-from sotbus.errors import NeedsNode, NotJoined, Refused, SotbusError
+from sotbus.errors import NeedsNode, NotJoined, PublicError, Refused, SotbusError
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.wire.message import stamp
 from sotbus.wire.results import Addressed, SendResult
@@ -620,11 +620,12 @@ class Unprintable(Exception):
         (ExceptionGroup("tasks", [KeyError()]), "error: KeyError"),
         (Unprintable(), "error: Unprintable"),
         (OSError("x" * 1000), "error: OSError: " + "x" * 484),
+        (OSError("\udcff"), "error: OSError: \ufffd"),
         (3, "error: TypeError: the handler returned int; expected str or None"),
         ("\udcff", f"{INVALID}: the text is not valid Unicode at character 1"),
         ("x" * 300_000, f"{INVALID}: too_large: the text has 300000 bytes and the limit is 262144"),
     ],
-    ids=["lines", "group", "unprintable", "huge", "int", "surrogate", "too large"],
+    ids=["lines", "group", "unprintable", "huge", "undecodable", "int", "surrogate", "too large"],
 )
 async def test_the_asker_is_told_of_a_failure(node, caplog, outcome, text):
     node.put("bad")
@@ -640,8 +641,22 @@ async def test_the_asker_is_told_of_a_failure(node, caplog, outcome, text):
     assert [record.levelname for record in caplog.records] == ["ERROR"]
 
 
-def test_an_error_about_an_undecodable_file_name_can_be_sent():
-    assert service_reply.format_failure(OSError("\udcff")) == "error: OSError: \ufffd"
+@pytest.mark.parametrize(
+    ("failure", "fields", "text"),
+    [
+        (ValueError("password"), {"via": "bob.fs"}, "error: ValueError"),
+        (ValueError("password"), {"via": "ann.fs", "same_user": True}, "error: ValueError: password"),
+        (ExceptionGroup("tasks", [PublicError("too far")]), {"via": "bob.fs"}, "error: PublicError: too far"),
+    ],
+)
+async def test_another_user_gets_only_the_text_of_a_public_error(node, failure, fields, text):
+    node.put("bad", **fields)
+
+    async def handle(_):
+        raise failure
+
+    await serve_until(node.cursor, handle)
+    assert node.replies == [("bad", text)]
 
 
 def refusal(code, **fields):

@@ -10,7 +10,8 @@ from sotbus.comm.session.recipient_note import describe
 from sotbus.comm.session.record import Record
 from sotbus.comm.session.status import FAILURES, Facts, Failure, judge
 from sotbus.node.handlers.recipient_note import _build_note, _from_peer, _Recipient
-from sotbus.node.peers.public import filter_status
+from sotbus.node.peers.public import filter_result
+from sotbus.wire.results import RecipientNote
 
 NOW = 1e9
 
@@ -107,7 +108,8 @@ def test_a_note_promises_only_a_wake_that_will_come_and_says_the_same_over_a_lin
 def test_a_colleague_is_promised_only_what_ordinary_mail_does():
     for conditions in all_combinations():
         status = judge(gather(*conditions), NOW)
-        sent = _build_note(_Recipient("api", filter_status(status)), "api")
+        whole = _build_note(_Recipient("api", status), "api")
+        sent = RecipientNote.read(filter_result("send", {"recipient": whole})["recipient"])
         note = _build_note(_from_peer(sent), "api", by_person=True)
         assert note.wakes is bool(status.mail_wakes), conditions
         assert note.wakes or not promises(note.note), conditions
@@ -120,7 +122,6 @@ def test_formatting_changes_neither_the_facts_nor_the_status():
         known = dict(vars(facts)), dict(vars(facts.record))
         status = judge(facts, NOW)
         verdict = deepcopy(vars(status))
-        filter_status(status)
         _build_note(_Recipient("api", status, awaits=True), "api")
         assert (vars(facts), vars(facts.record)) == known, conditions
         assert vars(status) == verdict, conditions

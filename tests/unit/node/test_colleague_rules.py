@@ -7,7 +7,7 @@ import pytest
 from sotbus.address import Name, parse
 from sotbus.config.all_boxes import apply_grants
 from sotbus.config.peers import Peer
-from sotbus.errors import SotbusError
+from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.peers import colleagues, public, rights
 from sotbus.node.peers.known_spokes import KnownSpokes
@@ -100,9 +100,22 @@ def test_a_reply_cannot_come_from_another_users_node_with_a_similar_name(kind):
 
 @pytest.mark.parametrize(("obstacle", "shown"), [("blocked", {"obstacle", "obstacle_s"}), ("limit", set())])
 def test_a_receipt_keeps_only_public_fields(obstacle, shown):
-    private = {"jobs": ["1 train"], "reported": True, "status": {}, "asking": ["id"], "of_a_later_release": 1}
+    private = {"jobs": ["1 train"], "reported": True, "status": {}, "of_a_later_release": 1}
     state = RecipientState(id="x", state="idle", obstacle=obstacle, obstacle_s=1.0, **private)
-    assert public.filter_state(state).keys() == {"id", "state"} | shown
+    receipt = public.filter_result("message", {"address": "api@bob.gpu", "facts": [], "recipient": state})
+    assert receipt["recipient"].keys() == {"id", "state"} | shown
+
+
+def test_an_operation_that_is_not_listed_tells_another_user_nothing():
+    assert public.filter_result("of_a_later_release", {"id": "x"}) == {}
+    with pytest.raises(Refused):
+        public.filter_request("bob.fs", "moved", {"body": {}})
+
+
+def test_another_user_gets_the_public_part_of_an_origin():
+    origin = {"kind": "instance", "label": "title", "public_label": "api", "answers_to": "human@ann.mac", "later": 1}
+    request = public.filter_request("bob.fs", "send", {"sotbus": {"origin": origin, "notified": True}})
+    assert request == {"sotbus": {"origin": {"kind": "instance", "label": "api"}}}
 
 
 @pytest.mark.parametrize("content", ["", "[1]", "7", '{"hub": "ann.fs", "selectors": {"ann.gpu": 1}}'])

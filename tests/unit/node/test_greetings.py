@@ -84,9 +84,9 @@ class Receiver:
         self.performed, self.greeted = [], []
         self.inbound = NodeInbound(self, lambda *_, **__: None, greet=self.greeted.append)
 
-    async def respond(self, op, *_):
+    async def perform(self, op, *_):
         self.performed.append(op)
-        return {"ok": True}
+        return {}
 
     async def take(self, op, **stated):
         request = json.dumps({"v": 1, "op": op, "payload": {}, **stated}).encode()

@@ -17,9 +17,9 @@ from sotbus.wire.operations import HelloRequest
 from sotbus.wire.response import read_response, refusal_payload
 
 
-def passed_on(error, by):
+def passed_on(error, by, encode=refusal_payload):
     """Return the error as the node that asked ``by`` sees it."""
-    response = read_response({"raised_by": by} | refusal_payload(error), by)
+    response = read_response({"raised_by": by} | encode(error), by)
     with pytest.raises(Refused) as caught:
         read_result(by, HelloRequest(""), response)
     return caught.value
@@ -69,8 +69,7 @@ def test_a_colleagues_error_loses_its_private_words_and_keeps_its_meaning(make_e
     error = make_error()
     if is_from_spoke:
         error = passed_on(error, "bob.gpu")
-    public.redact_error(error, "bob.gpu")
-    at_hub = passed_on(error, "bob.fs")
+    at_hub = passed_on(error, "bob.fs", public.filter_error)
     at_spoke = passed_on(at_hub, "ann.fs")
     assert "secret" not in f"{at_hub} {at_hub.hint}"
     assert is_unreachable(at_hub, "bob.fs", "bob.gpu") == is_outage
