@@ -267,6 +267,10 @@ class Peer:
         """Return whether this node grants the peer a right, which is one of ``RIGHTS``."""
         return right in (self.allow or ())
 
+    def has_same_way(self, other: Peer) -> bool:
+        """Return whether a connection that was made and authenticated for this entry also holds for another."""
+        return (self.address, self.public_key) == (other.address, other.public_key)
+
     def is_called(self, node: str) -> bool:
         """Return whether ``node`` is this peer's name. The user part is case-sensitive and the host part is not."""
         return node.startswith(f"{self.user}.") and node[len(self.user) + 1 :].lower() == self.host.lower()

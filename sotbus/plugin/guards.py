@@ -20,7 +20,7 @@ from types import UnionType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from sotbus.comm.lock.flock import LockTimeoutError
-from sotbus.errors import PluginError, SotbusError
+from sotbus.errors import ConfigError, PluginError, SotbusError
 from sotbus.plugin import locations
 from sotbus.plugin.base_harness import BaseHarness
 from sotbus.plugin.error_text import error_hint, flatten, one_line
@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     import trio
 
     from sotbus.comm.session.failure import TurnEvent
+    from sotbus.config.peers import Peer
     from sotbus.plugin.installer import Installer
     from sotbus.plugin.link_delivery import LinkDelivery
 
@@ -334,9 +335,27 @@ class _LinkGuard(_Guard[Any]):
 
 
 class GuardedTransport(_LinkGuard):
-    """A wrapper of a plugin's :class:`Transport` that turns its faults into PluginError."""
+    """A wrapper of a plugin's :class:`Transport` that turns its faults into PluginError.
+
+    :param peers: the entries with which the transport was made.
+    """
 
     inner: Transport
+
+    def __init__(self, plugin: str, inner: Transport, report: Report, peers: Iterable[Peer] = ()) -> None:
+        super().__init__(plugin, inner, report)
+        self._first_peers = {peer.name: peer for peer in peers}
+
+    def prepare(self, box: BoxFacts) -> Callable[[], None]:
+        """Prepare a reload. *Errors*: also ConfigError if a transport without ``prepare`` would keep a replaced key."""
+        if not self._ask("prepare", lambda: hasattr(self.inner, "prepare"), True):
+            for peer in box.peers:
+                if not peer.has_same_way(self._first_peers.get(peer.name, peer)):
+                    raise ConfigError(
+                        f"{self.plugin} cannot change the key or address of {peer.name} while it runs",
+                        hint="run 'sotbus node restart'",
+                    )
+        return super().prepare(box)
 
     def reaches(self, node: str) -> bool:
         return self._ask("reaches", lambda: bool(self.inner.reaches(node)), False, node)

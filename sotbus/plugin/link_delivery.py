@@ -9,7 +9,6 @@ from typing import Any
 
 import trio
 
-from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.plugin.error_text import error_hint
 from sotbus.plugin.protocols import (
@@ -131,11 +130,6 @@ class LinkDelivery:
         """Pass a byte stream from a peer to the transport, if the transport accepts streams."""
         if (accept := getattr(self.transport, "accept", None)) is not None:
             await accept(stream)
-
-
-def is_same_way(old: Peer, new: Peer) -> bool:
-    """Check whether a connection that was made and authenticated for one entry also holds for the other."""
-    return (old.address, old.public_key) == (new.address, new.public_key)
 
 
 def file_request(filing: Filing) -> FileRequest:

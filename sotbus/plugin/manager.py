@@ -444,7 +444,7 @@ class Plugins:
                 found.append((plugin.name, GuardedDelivery(plugin.described, made, self.faults)))
                 continue
             self._claim(plugin, made.transport)
-            made.transport = GuardedTransport(plugin.described, made.transport, self.faults)
+            made.transport = GuardedTransport(plugin.described, made.transport, self.faults, box.peers)
             is_ours = type(made) is LinkDelivery  # so only its transport needs a guard
             found.append((plugin.name, made if is_ours else GuardedLinkDelivery(plugin.described, made, self.faults)))
         self.check_carriers(box, [name for name, _ in found])

@@ -422,7 +422,7 @@ class Transport(Protocol):
         """Handle peers' requests, sequentially or concurrently, until cancelled. It may be called again afterwards."""
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Prepare a config reload (SIGHUP): validate the new peers, and the files that the config names. Optional.
+        """Prepare a config reload: validate the new peers, and the files that the config names. Optional.
 
         It runs in a worker thread and may read files; it changes nothing. It returns a function that applies the
         change. The node calls that on the trio thread once every plugin has accepted the config, so it must not fail or

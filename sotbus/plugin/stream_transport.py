@@ -13,7 +13,6 @@ import trio
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.plugin.error_text import error_hint
-from sotbus.plugin.link_delivery import is_same_way
 from sotbus.plugin.protocols import THEN, BoxFacts, DialError, Inbound, NotSentError
 from sotbus.plugin.stream_connection import STREAM_ERRORS, Greeting, StreamConnection
 from sotbus.plugin.stream_settings import StreamSettings
@@ -131,7 +130,7 @@ class StreamTransport:
         def commit() -> None:
             self.box, before, self._links = box, self._links, {}
             for peer in box.peers:
-                if peer.name in before and is_same_way(before[peer.name].peer, peer):
+                if peer.name in before and before[peer.name].peer.has_same_way(peer):
                     self._links[peer.name] = before.pop(peer.name)
                     self._links[peer.name].peer = peer
                 else:

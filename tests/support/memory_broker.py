@@ -111,7 +111,13 @@ class Brokered:
         self.publish("answer", number, await self.inbound.answer(self.peer, request))
 
 
-class BrokeredContract(InMockTime, TransportContract):
+class InMemoryContract(InMockTime, TransportContract):
+    """The suite for ends that are joined in memory, and so have no logins."""
+
+    test_a_false_name_is_refused = None
+
+
+class BrokeredContract(InMemoryContract):
     kind, keeps, cuts = Brokered, False, ("near",)
 
     @pytest.fixture

@@ -52,7 +52,8 @@ def test_a_suite_passes_without_the_optional_fields_and_names_them_in_its_skips(
     done = run(tmp_path, "-m", "pytest", "-q", "-rs", cwd=tmp_path)
     assert done.returncode == 0, done.stdout
     skips = re.findall(r"^SKIPPED \[(\d+)\] .+?: needs (\S+),", done.stdout, re.MULTILINE)
-    expected = [("1", "Mailbox.box"), ("1", "Mailbox.read_more"), ("1", "was_woken"), ("9", "Ends.outage")]
+    once = ("Ends.impostor", "Mailbox.box", "Mailbox.read_more", "was_woken")
+    expected = [*(("1", name) for name in once), ("9", "Ends.outage")]
     assert sorted(skips) == expected, done.stdout
 
 

@@ -7,22 +7,21 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 import trio.testing
-from support.memory_broker import Broker, Brokered, BrokeredContract
-from support.mock_time import InMockTime
+from support.memory_broker import Broker, Brokered, BrokeredContract, InMemoryContract
 
 from sotbus.api import NotSentError, OutcomeUnknownError
 from sotbus.plugin.guards import GuardedTransport
-from sotbus.testing import Ends, FakeInbound, FakeTransport, TransportContract
+from sotbus.testing import Ends, FakeInbound, FakeTransport
 
 
-class TestFake(InMockTime, TransportContract):
+class TestFake(InMemoryContract):
     @pytest.fixture
     def ends(self) -> Ends:
         near, far = FakeTransport.pair("near", "far")
         return Ends(near, far, "near", "far", outage=near.outage)
 
 
-class TestGuarded(InMockTime, TransportContract):
+class TestGuarded(InMemoryContract):
     @pytest.fixture
     def ends(self) -> Ends:
         fakes = FakeTransport.pair("a", "b")
@@ -47,7 +46,7 @@ class TestOneRequestAtATime(BrokeredContract):
     kind = OneRequestAtATime
 
 
-class TestOutageThatNoEndNotices(InMockTime, TransportContract):
+class TestOutageThatNoEndNotices(InMemoryContract):
     @pytest.fixture
     def ends(self):
         @asynccontextmanager
@@ -84,7 +83,7 @@ class LearnsLate(FakeTransport):
 
 
 @pytest.mark.parametrize("late", ["near", "far"])
-class TestOneEndLearnsLate(InMockTime, TransportContract):
+class TestOneEndLearnsLate(InMemoryContract):
     @pytest.fixture
     def ends(self, late) -> Ends:
         near, far = ((LearnsLate if name == late else FakeTransport)(name) for name in ("near", "far"))

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import pytest
@@ -21,6 +23,7 @@ from sotbus.api import (
     LockManager,
     LockTimeoutError,
     NotSentError,
+    Peer,
     Receipt,
     Screen,
     Transport,
@@ -28,7 +31,7 @@ from sotbus.api import (
     Waker,
     hookimpl,
 )
-from sotbus.errors import BadRequest, PluginError, SotbusError
+from sotbus.errors import BadRequest, ConfigError, PluginError, SotbusError
 from sotbus.plugin.guards import GuardedDelivery, GuardedHarness, GuardedLockManager, GuardedTransport, GuardedWaker
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.wording import READ_MAIL
@@ -199,6 +202,15 @@ def test_an_interrupt_propagates_to_the_caller(contract: type, member: str) -> N
     with pytest.raises(KeyboardInterrupt):
         asked(guarded(contract, Raising(KeyboardInterrupt()), reported))
     assert reported == []
+
+
+def test_a_transport_without_prepare_cancels_a_reload_that_would_leave_a_replaced_key_in_use() -> None:
+    bob = Peer("bob", "desk", "old key")
+    transport = GuardedTransport("plugin 'x'", SimpleNamespace(), print, [bob])
+    for peers in ((), (replace(bob, allow=()),), (bob, Peer("cy", "lab", "key"))):
+        assert transport.prepare(replace(BOX, peers=peers))() is None
+    with pytest.raises(ConfigError, match=r"bob\.desk"):
+        transport.prepare(replace(BOX, peers=(replace(bob, public_key="new key"),)))
 
 
 def test_a_prepare_that_returns_nothing_to_call_is_an_error_before_anything_is_changed() -> None:
