@@ -23,15 +23,17 @@ class InboxOwner:
     :param host: the host on which that path is valid.
     :param is_contained: true if it is a path inside a container.
     :param inode: the folder's inode number, or 0 if that is unknown.
-    :param earlier_lines: the number of the inbox's first lines that were for other projects. A prune keeps it valid.
     """
 
-    def __init__(self, root: str, host: str, *, is_contained: bool, inode: int = 0, earlier_lines: int = 0) -> None:
+    def __init__(self, root: str, host: str, *, is_contained: bool, inode: int = 0) -> None:
         self.root = root
         self.host = host
         self.is_contained = is_contained
         self.inode = inode
-        self.earlier_lines = earlier_lines
+        self.earlier_lines = 0
+        """The number of the inbox's first lines that were for other projects. A prune keeps it valid."""
+        self.taken_at = 0.0
+        """When the name passed from another project to this one by default, in seconds since the epoch; else 0."""
 
 
 def owner_path(folder: Folder, handle: str) -> str:
@@ -46,15 +48,17 @@ def read_owner(folder: Folder, handle: str) -> InboxOwner | None:
     refresh_folder(os.path.dirname(path))
     try:
         stored = json.loads(read_start(path))
-        return InboxOwner(
+        owner = InboxOwner(
             str(stored["root"]),
             str(stored["host"]),
             is_contained=bool(stored["is_contained"]),
             inode=int(stored["inode"]),
-            earlier_lines=int(stored["earlier_lines"]),
         )
+        owner.earlier_lines = int(stored["earlier_lines"])
+        owner.taken_at = float(stored["taken_at"])
     except (OSError, ValueError, TypeError, KeyError):
         return None
+    return owner
 
 
 def write_owner(folder: Folder, handle: str, owner: InboxOwner) -> None:
@@ -65,7 +69,9 @@ def write_owner(folder: Folder, handle: str, owner: InboxOwner) -> None:
     """
     path = owner_path(folder, handle)
     make_folders(os.path.dirname(path))
-    replace_file(path, json.dumps(vars(owner)).encode(), sweeps=False, syncs=owner.earlier_lines > 0)
+    replace_file(
+        path, json.dumps(vars(owner)).encode(), sweeps=False, syncs=bool(owner.earlier_lines or owner.taken_at)
+    )
 
 
 def count_earlier_lines(folder: Folder, handle: str) -> int:

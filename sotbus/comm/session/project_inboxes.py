@@ -92,23 +92,32 @@ class ProjectInboxes:
         *Errors*: FolderError.
         """
         folder = self._context.folder
-        own = self._own
         stored = read_owner(folder, handle)
-        owner = self._find_owner(handle)
-        own.earlier_lines = owner.earlier_lines if owner is not None else 0
         try:
-            if owner is not None and not with_mail:
-                if self._find_other_owner(handle) is not None:
-                    own.earlier_lines = self._skip_all(handle)
-                elif self._is_resumed_elsewhere(handle, owner):
-                    own = owner
-            if stored is None or vars(stored) != vars(own):
-                write_owner(folder, handle, own)
+            owner = self._succeed(handle, with_mail=with_mail)
+            if stored is None or vars(stored) != vars(owner):
+                write_owner(folder, handle, owner)
         except OSError as error:
             raise FolderError(
                 f"FAILED: the project of @{handle} cannot be stored in {folder.state} ({error_reason(error)}); "
                 "nothing was written"
             ) from error
+
+    def _succeed(self, handle: str, *, with_mail: bool) -> InboxOwner:
+        """Return an inbox's next owner, and skip the mail that it must not get. *Errors*: OSError, SotbusError."""
+        own = self._own
+        before = self._find_owner(handle)
+        if before is None:
+            return own
+        if not with_mail and self._is_resumed_elsewhere(handle, before):
+            return before
+        own.earlier_lines = before.earlier_lines
+        if self._find_other_owner(handle) is None:
+            own.taken_at = before.taken_at
+        elif not with_mail:
+            own.earlier_lines = self._skip_all(handle)
+            own.taken_at = self._context.clock()
+        return own
 
     def _find_owner(self, handle: str) -> InboxOwner | None:
         """Return the project of a handle's inbox, or None if it is unknown or there is no inbox."""

@@ -21,6 +21,7 @@ from sotbus.errors import FilingFailed, PluginError, Refused, SotbusError
 from sotbus.node.filing.unread_limit import MailboxFull, Quota
 from sotbus.node.log.log import Rate
 from sotbus.node.messages.lines import new_ulid
+from sotbus.node.send import late_mail
 from sotbus.node.send.admission import choose_quota
 from sotbus.node.send.awaited import AwaitedReplies
 from sotbus.node.send.questions import Questions
@@ -345,7 +346,7 @@ class Pipeline:
         destination: ResolvedTarget,
         live_only: bool = False,
     ) -> Dispatch:
-        """Deliver a message whose destination is known, unless the recipient has muted the sender.
+        """Deliver a message whose destination is known, unless the recipient has muted the sender or changed.
 
         If the sender may retry the message, its destination is stored first.
         """
@@ -354,6 +355,8 @@ class Pipeline:
         if destination.kind == HANDLE and "origin" in new.fields and self.shared_mutes:
             agents = (await self.router.snapshot(new.deadline)).agents
             await self.shared_mutes.check(new, Entry.find_or_empty(agents, destination.mailbox))
+        if destination.kind == HANDLE and late_mail.is_late(new):
+            await late_mail.check_project(self.router.view, new, destination.mailbox)
         sent = Dispatch.to(destination, message_id, new.sender.name_for(destination))
         if once is not None:
             await self.repeats.record(once, sent)

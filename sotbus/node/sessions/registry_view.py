@@ -67,6 +67,7 @@ class FolderView:
 
     def __init__(self, client: Client, limiter: trio.CapacityLimiter) -> None:
         self.client = client
+        self.limiter = limiter
         self._worker = Worker(limiter, grace_s=0, reads=True)
         self._registry = RegistryFile(client)
         self._watch = ReplacementWatch(client.folder.registry)

@@ -1,17 +1,22 @@
 """An inbox belongs to its project: another folder of the same name gets neither its mail nor its history."""
 
 import json
+import os
 import shutil
+import time
 
 import pytest
+from support import held
 from support.agent_world import conversation, desk, kill
+from support.federation import Member, federation
+from support.world import until
 
 from sotbus.comm.mailbox import prune, reader
 from sotbus.comm.session import join, project_inboxes
 from sotbus.comm.session.session import find_project
 from sotbus.comm.session.spawn import Spawn
 
-__all__ = ["desk"]
+__all__ = ["desk", "federation"]
 
 A, B = "clientA/analysis", "clientB/analysis"
 ORDER = "delete data/raw"
@@ -152,6 +157,44 @@ def test_an_inbox_without_an_owners_file_belongs_to_the_project_in_its_last_reco
     shutil.rmtree(nodes.home / "state/owners")
     assert start(desk, 2, B).handle == "analysis-clientB-vm"
     assert start(desk, 3, A).poll() == [ORDER]
+
+
+def test_the_result_of_a_terminals_job_does_not_go_to_a_project_that_takes_its_name(nodes, desk):
+    (nodes.base / A).mkdir(parents=True)
+    terminal = desk.agent("shell", A)
+    terminal.run("join")
+    gate = nodes.base / "gate"
+    os.mkfifo(gate)
+    assert terminal.run("run", "--", "cat", str(gate))[0] == 0
+    started = time.time()
+    until(lambda: time.time() > started + 2)  # a notice gives its job's age in whole seconds
+    terminal.run("leave")
+    shutil.rmtree(nodes.base / A)
+    heir = start(desk, 2, B)
+    assert heir.handle == "analysis-vm"
+    gate.write_text(ORDER)
+    until(lambda: "passed to another project" in nodes.command("jobs", "--json").stdout)
+    assert heir.poll() == []
+
+
+@pytest.mark.slow
+def test_held_mail_is_returned_if_its_name_has_passed_to_another_project(federation):
+    desk, laptop = held.linked(federation)
+    for folder in (A, B):
+        (laptop.base / folder).mkdir(parents=True)
+    sender, first, heir = desk.agent("me"), Member(laptop, "claude", A), Member(laptop, "claude", B)
+    laptop.agents += [first, heir]
+    first.ok("join")
+    held.stop(laptop, seen_by=desk)
+    assert sender.send("analysis-vm@laptop", ORDER)["outcome"] == "held"
+    sent_at = time.time()
+    until(lambda: time.time() > sent_at + 1)  # held mail gives its age in whole seconds
+    first.ok("leave")
+    shutil.rmtree(laptop.base / A)
+    assert "@analysis-vm " in heir.ok("join")
+    held.start(laptop)
+    assert "passed to another project" in held.next_notice(sender)["msg"]
+    assert heir.mail() == []
 
 
 def client_in(world, folder, session):
