@@ -94,10 +94,10 @@ def test_joined_session(upgraded, name):
 
 
 def test_the_inbox_of_a_closed_agent_stays_with_its_project(machine):
-    for client in ("clientA", "clientB"):
+    for client in ("acme", "bolt"):
         (machine.base / client).mkdir()
     sender = join(Session(machine, "sender"))
-    closed = join(Session(machine, "clientA/analysis", "claude", PARKED))
+    closed = join(Session(machine, "acme/analysis", "claude", PARKED))
     sender("send", f"@{closed.handle}", "already read")
     closed("poll")
     sender("send", f"@{closed.handle}", "delete data/raw")
@@ -106,9 +106,9 @@ def test_the_inbox_of_a_closed_agent_stays_with_its_project(machine):
     is_on_record = any(machine.base.rglob(f"by-id/{PARKED}.json"))
     machine.upgrade()
     if is_on_record:
-        stranger = join(Session(machine, "clientB/analysis", "claude", CLAUDE))
+        stranger = join(Session(machine, "bolt/analysis", "claude", CLAUDE))
         assert (stranger.handle == closed.handle, texts(stranger)) == (False, [])
-    successor = join(Session(machine, "clientA/analysis", "claude", PARENT))
+    successor = join(Session(machine, "acme/analysis", "claude", PARENT))
     assert (successor.handle, texts(successor)) == (closed.handle, ["delete data/raw"])
     assert "already read" in successor("log")
 

@@ -18,7 +18,7 @@ from sotbus.comm.session.spawn import Spawn
 
 __all__ = ["desk", "federation"]
 
-A, B = "clientA/analysis", "clientB/analysis"
+A, B = "acme/analysis", "bolt/analysis"
 ORDER = "delete data/raw"
 
 
@@ -58,7 +58,7 @@ def test_either_the_folder_or_unread_mail_holds_the_name(desk, reason):
     close_with_mail(desk, is_read=reason == "folder")
     if reason == "mail":
         shutil.rmtree(desk.nodes.base / A)
-    assert start(desk, 2, B).handle == "analysis-clientB-vm"
+    assert start(desk, 2, B).handle == "analysis-bolt-vm"
 
 
 def test_a_qualified_project_keeps_its_name_and_mail_when_the_short_name_becomes_free(desk):
@@ -110,7 +110,7 @@ def test_an_explicit_name_and_comm_join_take_the_inbox_with_its_mail(desk, words
     desk.send("analysis-vm", "for B")
     taker.run("leave")
     former = start(desk, 2, A)
-    assert (former.handle, former.poll()) == ("analysis-clientA-vm", [])
+    assert (former.handle, former.poll()) == ("analysis-acme-vm", [])
 
 
 def test_a_resumed_conversation_does_not_take_back_a_name_that_another_project_has(desk):
@@ -120,7 +120,7 @@ def test_a_resumed_conversation_does_not_take_back_a_name_that_another_project_h
     desk.send(heir.handle, "for B")
     heir.exit()
     resumed = start(desk, 1, A)
-    assert (resumed.handle, resumed.poll()) == ("analysis-clientA-vm", [])
+    assert (resumed.handle, resumed.poll()) == ("analysis-acme-vm", [])
 
 
 def test_a_conversation_that_is_resumed_elsewhere_only_borrows_its_projects_name(desk):
@@ -134,9 +134,9 @@ def test_a_conversation_that_is_resumed_elsewhere_only_borrows_its_projects_name
 @pytest.mark.parametrize("known_by", ["link", "resume"])
 def test_a_moved_project_is_known_by_a_link_or_a_resumed_conversation(desk, known_by):
     close_with_mail(desk)
-    (desk.nodes.base / "clientA").rename(desk.nodes.base / "archive")
+    (desk.nodes.base / "acme").rename(desk.nodes.base / "archive")
     if known_by == "link":
-        (desk.nodes.base / "clientA").symlink_to("archive")
+        (desk.nodes.base / "acme").symlink_to("archive")
     else:
         start(desk, 1, "archive/analysis").exit()
     moved = start(desk, 2, "archive/analysis")
@@ -149,13 +149,13 @@ def test_the_name_stays_held_after_a_killed_agent_is_pruned(nodes, desk):
     kill(first.agent)
     assert nodes.command("leave", "--name", first.handle).returncode == 0
     shutil.rmtree(nodes.home / "state/sessions/vm/by-id")
-    assert start(desk, 2, B).handle == "analysis-clientB-vm"
+    assert start(desk, 2, B).handle == "analysis-bolt-vm"
 
 
 def test_an_inbox_without_an_owners_file_belongs_to_the_project_in_its_last_record(nodes, desk):
     close_with_mail(desk)
     shutil.rmtree(nodes.home / "state/owners")
-    assert start(desk, 2, B).handle == "analysis-clientB-vm"
+    assert start(desk, 2, B).handle == "analysis-bolt-vm"
     assert start(desk, 3, A).poll() == [ORDER]
 
 
@@ -220,8 +220,8 @@ def test_spawn_keeps_to_the_inboxes_of_its_project(world):
         return handle
 
     assert visit(world, A, "one") == "analysis-vm"
-    assert announce(B, None) == "analysis-clientB-vm"
-    assert announce(B, "analysis-vm", resumed=conversation(1), is_exact=False) == "analysis-clientB-vm"
+    assert announce(B, None) == "analysis-bolt-vm"
+    assert announce(B, "analysis-vm", resumed=conversation(1), is_exact=False) == "analysis-bolt-vm"
     assert announce(B, "analysis-vm") == "analysis-vm"
     assert announce(A, None) == "analysis-vm"
 
@@ -257,7 +257,7 @@ def test_a_folder_that_is_out_of_sight_holds_its_name(world, monkeypatch, place)
         join.join(client, name="analysis-vm")
     join.leave(client)
     world.project(A).rmdir()
-    assert visit(world, B, "two") == "analysis-clientB-vm"
+    assert visit(world, B, "two") == "analysis-bolt-vm"
 
 
 def test_earlier_mail_stays_hidden_and_later_mail_shown_after_a_prune(world):
