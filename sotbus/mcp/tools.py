@@ -207,7 +207,7 @@ TOOLS = (
     Tool(OPERATIONS["ask"], _ask, has_mail=True),
     Tool(OPERATIONS["reply"], lambda call: _with_advice(call, call.send())),
     Tool(OPERATIONS["ack"], _ack),
-    Tool(OPERATIONS["message"], lambda call: call.node.call(MessageRequest(**call.given))),
+    Tool(OPERATIONS["message"], lambda call: call.node.call(MessageRequest(**call.given, child=call.child))),
     Tool(OPERATIONS["track"], _track),
     Tool(OPERATIONS["topics"], _topics, invites_mail=True),
     Tool(OPERATIONS["resolve"], lambda call: call.node.call(ResolveRequest(**call.given))),

@@ -358,11 +358,13 @@ class MessageRequest(Request[results.Receipt], op="message"):
 
     :param sender: see :class:`FirstReplyRequest`.
     :param withdraw: the caller has asked this question, and has stopped waiting. A service must no longer begin it.
+    :param child: the caller's subagent that makes the request.
     """
 
     id: str
     sender: str | None = None
     withdraw: bool = False
+    child: str = ""
 
 
 class AckRequest(Request[results.Acknowledged], op="ack"):

@@ -224,7 +224,7 @@ class AgentService:
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
         """Return a message's receipt: its state (such as filed or acknowledged) and the facts that show that state."""
-        sender = await self._asker(caller, request.sender, bound_s)
+        sender = await self._asker(caller, request.sender, bound_s, request.child)
         if request.sender is None:
             sender = await self._auth.with_mailboxes(sender, caller, bound_s)
         message_id = await self._canonical(request.id, bound_s)
@@ -279,10 +279,10 @@ class AgentService:
             self._asked.forget(message_id)
         return results.FirstReply(line=line or "")
 
-    async def _asker(self, caller: Caller, script_name: str | None, bound_s: float) -> Sender:
+    async def _asker(self, caller: Caller, script_name: str | None, bound_s: float, child: str = "") -> Sender:
         """Identify the caller of a request about a sent message: its session, or the script that it names."""
         if script_name is None:
-            return await self._auth.sender(caller, bound_s)
+            return await self._auth.sender(caller, bound_s, child)
         return await self._auth.asking_script(caller, script_name, bound_s)
 
     def _polling(self, sender: Sender, message_id: str, wait_s: float) -> AbstractContextManager[None]:
