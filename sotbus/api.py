@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.installer import Rules as Rules
     from sotbus.plugin.link_delivery import LinkDelivery as LinkDelivery
     from sotbus.plugin.marketplace import MarketplaceInstaller as MarketplaceInstaller
+    from sotbus.plugin.options import select_options as select_options
     from sotbus.plugin.protocols import Addresses as Addresses
     from sotbus.plugin.protocols import BoxFacts as BoxFacts
     from sotbus.plugin.protocols import Delivery as Delivery

@@ -1258,7 +1258,7 @@ def _spawn(parser: Parser) -> None:
         "Start a session in a project folder, in a new tmux window, in the configured terminal program, or else in a "
         "detached tmux session. Its handle is reserved first, so it can receive mail before it has joined.\n\n"
         "--resume brings back a closed or killed agent with its folder, conversation and handle, and tells it to go "
-        "on. Its old command line is not repeated; arguments after -- are passed to the agent.",
+        "on. The options that restricted it are repeated, and no others; arguments after -- are passed to the agent.",
         "  sotbus spawn ~/src/api -- claude\n"
         "  sotbus spawn ~/src/api --name reviewer --task 'review the last commit' -- claude\n"
         "  sotbus spawn --resume reviewer\n"

@@ -51,21 +51,24 @@ def _resume(given: Namespace) -> int:
     texts = ([] if found.prompt in found.command else [found.prompt]) + ([] if given.task is None else [given.task])
     name = given.name if given.name is not None else found.handle or None
     task, is_exact = "\n\n".join(texts) if texts else None, given.name is not None
-    _note_lost_options(client, found)
-    handle = _spawn(client, found.folder, found.command, name, task, found.id, is_exact=is_exact)
+    _note_restrictions(client, found)
+    handle = _spawn(client, found.folder, found.command, name, task, found, is_exact=is_exact)
     if name not in (None, handle):
         client.notify(f"note: another session now holds @{name}, and gets the mail for that handle")
     output.answer(f"Resumed @{handle} ({output.shown(found.id)}) in {output.shown(found.folder)}.")
     return 0
 
 
-def _note_lost_options(client: Client, found: Resumable) -> None:
+def _note_restrictions(client: Client, found: Resumable) -> None:
+    if names := found.restrictions.names:
+        client.notify(f"note: it keeps its {output.shown(', '.join(names))}")
+    if not found.has_known_restrictions:
+        client.notify(
+            "warning: the options of its last start were not recorded. If any of them denied a tool, stop it and run "
+            f"'sotbus spawn --resume {output.shown(found.id)} -- OPTIONS'"
+        )
     if (kind := harnesses.named(found.harness)) and kind.harness.resume_note:
         client.notify(f"note: {kind.harness.resume_note}")
-    client.notify(
-        "note: the options of its last start are not repeated, including any that allow or deny tools. To pass them "
-        f"again, stop it and run 'sotbus spawn --resume {output.shown(found.id)} -- OPTIONS'"
-    )
 
 
 def _spawn(
@@ -74,13 +77,13 @@ def _spawn(
     command: list[str],
     name: str | None,
     task: str | None,
-    resumed: str = "",
+    resumed: Resumable | None = None,
     *,
     is_exact: bool = True,
 ) -> str:
     """Reserve a handle, file the task and start the program. Return the handle.
 
-    :param resumed: the ID of the conversation that the program resumes.
+    :param resumed: the conversation that the program resumes.
     :param is_exact: see :meth:`Spawn.announce`.
     """
     has_tmux = client.environ.get("TMUX") or shutil.which("tmux", path=client.environ.get("PATH"))
@@ -93,18 +96,30 @@ def _spawn(
     program = terminals.find_program(command[0], os.getcwd() if resumed else folder, client.environ)
     spawn = Spawn(client, find_project(folder))
     try:
-        spawn.announce(name, resumed, is_exact=is_exact)
+        spawn.announce(name, resumed.id if resumed else "", is_exact=is_exact)
         if task is not None:
             spawn.give_task(task)
-        _start(client, spawn, program, command, folder, has_task=task is not None or bool(resumed))
+        variables = resumed.restrictions.variables if resumed else {}
+        _start(client, spawn, program, command, folder, variables, has_task=task is not None or bool(resumed))
     except BaseException:
         spawn.undo()
         raise
     return spawn.handle
 
 
-def _start(client: Client, spawn: Spawn, program: str, command: list[str], folder: str, *, has_task: bool) -> None:
+def _start(
+    client: Client,
+    spawn: Spawn,
+    program: str,
+    command: list[str],
+    folder: str,
+    variables: dict[str, str],
+    *,
+    has_task: bool,
+) -> None:
     """Start the program of a spawned session in a new tmux window, terminal program or detached tmux session.
+
+    :param variables: further environment variables for the program.
 
     *Errors*: SotbusError, OSError. After an error, the program is not running.
     """
@@ -127,7 +142,7 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
             terminal.open()
             spawn.record(terminal.pid, terminal.start)
             spawn.describe_program(terminal.pid, terminal.start, agent.name if agent else "", terminal.tmux)
-            terminal.run(program, command, folder, environ)
+            terminal.run(program, command, folder, environ | variables)
             if agent:
                 terminals.wait_until(lambda: terminal.has_exited() or spawn.has_joined(), AGENT_START_S - START_S)
             if terminals.wait_until(terminal.has_exited, START_S):

@@ -26,8 +26,9 @@ from sotbus.comm.session.record import (
     previous_handle,
 )
 from sotbus.config.loader import cache_folder
-from sotbus.errors import NotJoined, RegistryUnreadable, SlotTaken
+from sotbus.errors import NotJoined, RegistryUnreadable, SlotTaken, SotbusError
 from sotbus.hook.presence import FAULT_TICK, MAIL_TICK, Presence, Tick, gate_path, remove_old
+from sotbus.machine import system
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin import wording
 
@@ -91,6 +92,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
         finally:  # record the event even if the session could not join
             if not was_current:
                 record.end_failure(0.0, has_work=False)
+                record.restrictions = ""
             if is_newest:
                 _note_main_agent(event, call, client, record, tick=tick, was_current=was_current)
             if not is_subagent:
@@ -140,12 +142,32 @@ def _note_main_agent(
     record.transcript = call.text("transcript_path") or record.transcript
     if not was_current or not record.folder:
         record.folder = call.folder or client.project.root
+    record.mode = call.text("permission_mode") or record.mode
+    if record.harness and record.instance and (event == "start" or not record.restrictions):
+        _note_restrictions(call, client, record)
     if event == "prompt":
         record.woken = call.is_wake or call.fields.get("by_person") is False
     _note_turn(event, call, record, float(client.clock()))
     if event in ACTIVITY and call.text("source") != "compact":
         record.activity = ACTIVITY[event]
         record.active_at = float(client.clock())
+
+
+def _note_restrictions(call: HookCall, client: Client, record: Record) -> None:
+    """Store the options and variables that restrict the agent, for a resume. After a failure, that is refused."""
+    from sotbus.comm.session import restrictions
+
+    record.restrictions = restrictions.STORED
+    arguments = call.fields.get("arguments")
+    names = (*call.harness.settings_variables, *call.harness.restricting_variables)
+    variables = {name: call.environ[name] for name in names if name in call.environ}
+    try:
+        if not isinstance(arguments, list):
+            arguments = system.arguments(record.pid, client.box.proc, -1)  # an empty one counts, as in --tools ""
+        options = call.harness.restricting_options(call.environ, arguments[1:])
+        restrictions.store(client, record, restrictions.Restrictions(options, variables, record.folder))
+    except (SotbusError, OSError) as error:
+        client.notify(f"warning: cannot store this session's restrictions, so 'spawn --resume' will refuse it: {error}")
 
 
 def _note_given_name(name: str, record: Record) -> bool:

@@ -79,7 +79,8 @@ class Descendants:
         self._seen = {(process.pid, process.start) for process in found}
         for process in found:
             with suppress(OSError):
-                process.arguments = self._system.arguments(process.pid, self._system.PROC, ARGUMENT_BYTES)
+                words = self._system.arguments(process.pid, self._system.PROC, ARGUMENT_BYTES)
+                process.arguments = [word for word in words if word]
         others = [process for process in found if process.pid != self.command]
         servers = [process for process in others if _is_tmux_server(process)]
         foreign = [*filter(self._is_foreign, others), *self._ssh_proxies(others)]

@@ -136,7 +136,7 @@ class System(Protocol):
         """
 
     def arguments(self, pid: int, proc: str, max_bytes: int) -> list[str]:
-        """Return a process's command line without empty arguments. It may be cut at ``max_bytes`` (-1: never)."""
+        """Return a process's command line. It may be cut at ``max_bytes`` (-1: never)."""
 
     def hide_arguments(self, words: Sequence[str]) -> None:
         """Erase the last arguments of this process from ``ps``, if they are these words. Never raises."""

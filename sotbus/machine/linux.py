@@ -170,7 +170,7 @@ def _is_hidden(pid: int) -> bool:
 
 def arguments(pid: int, proc: str, max_bytes: int) -> list[str]:
     with open(f"{proc}/{pid}/cmdline", "rb") as file:
-        return [os.fsdecode(word) for word in file.read(max_bytes).split(b"\0") if word]
+        return [os.fsdecode(word) for word in file.read(max_bytes).removesuffix(b"\0").split(b"\0")]
 
 
 def hide_arguments(words: Sequence[str]) -> None:

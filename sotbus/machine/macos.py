@@ -200,7 +200,7 @@ def arguments(pid: int, proc: str, max_bytes: int) -> list[str]:
     """The result is empty for another user's process, such as login(1) or launchd."""
     try:
         with _process(pid) as process:
-            return [word for word in process.cmdline() if word]
+            return list(process.cmdline())
     except PermissionError:
         return []
 

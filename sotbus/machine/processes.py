@@ -141,7 +141,7 @@ def arguments_of(pid: int, proc: str = "/proc", max_bytes: int = -1) -> list[str
 
     :raises OSError: the process has exited or cannot be read.
     """
-    return system.arguments(pid, proc, max_bytes)
+    return [word for word in system.arguments(pid, proc, max_bytes) if word]
 
 
 def environ_at_start(pid: int, proc: str = "/proc") -> dict[str, str]:

@@ -140,6 +140,14 @@ class BaseHarness:
     ``sotbus setup`` passes them on to the node.
     """
 
+    restricting_variables: Sequence[str] = ()
+    """The environment variables that can restrict the agent. A resume repeats these and ``settings_variables``."""
+
+    @property
+    def unrepeatable_options(self) -> Sequence[str]:
+        """Those of :meth:`restricting_options` that a resumed session cannot have. sotbus then refuses to resume it."""
+        return ()
+
     @property
     def wake_words(self) -> str:
         """The phrase that asks an idle agent to read its mail when it is woken; ``words`` by default."""
@@ -280,8 +288,26 @@ class BaseHarness:
         They then pass through :meth:`spawn_command`. The result is empty if the agent cannot resume it. If the result
         lacks the prompt, that is sent as the session's task.
 
-        :param given: further arguments from the user.
+        :param given: the conversation's restrictions, and then further arguments from the user.
         :param transcript: the path that the conversation's hooks have named, or ``""``.
+        """
+        return ()
+
+    def restricting_options(self, environ: Mapping[str, str], arguments: Sequence[str]) -> Sequence[Sequence[str]]:
+        """Return the options of a running agent that can restrict it, each with its values; see ``select_options``.
+
+        ``sotbus spawn --resume`` repeats them. Leave out those that only grant rights, and those that the agent
+        restores by itself, since its user may have changed them while it ran.
+
+        :param environ: the environment of its hook.
+        :param arguments: its command line, without the first word.
+        """
+        return ()
+
+    def mode_options(self, mode: str) -> Sequence[str]:
+        """Return the options that resume a conversation in the ``permission_mode`` that its hooks reported last.
+
+        Accept only known modes: this one comes from a file that a container can write.
         """
         return ()
 

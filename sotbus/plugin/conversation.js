@@ -271,8 +271,8 @@ class Conversation {
   }
 
   #input(fields) {
-    const { id, cwd, interactive, replaces, showsText, givenName } = this;
-    const optional = { replaces, given_name: givenName, shows_text: showsText || undefined };
+    const { id, cwd, interactive, replaces, showsText, givenName, commandLine } = this;
+    const optional = { replaces, given_name: givenName, arguments: commandLine, shows_text: showsText || undefined };
     return { session_id: id, cwd, interactive, ...optional, ...fields };
   }
 

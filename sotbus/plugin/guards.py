@@ -595,6 +595,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     name, words, wake_words, usage, daemon_argument, server_argument, subagent_variable = map(_attribute, [str] * 7)
     parkable, one_process_each, ends_every_turn, has_watcher, needs_waker, meta_argument = map(_attribute, [bool] * 6)
     programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
+    restricting_variables, unrepeatable_options = map(_attribute, [_texts] * 2)
     resume_note = _attribute(str)
     woken_by_sotd = _attribute(bool)
     events, foreground_s, reports_exit = _attribute(dict), _attribute(float), _attribute(bool)
@@ -721,6 +722,16 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
 
     def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
         return _texts(self._call("resume_arguments", list | tuple, (), conversation, given, prompt, transcript))
+
+    def restricting_options(self, environ: Mapping[str, str], arguments: Sequence[str]) -> Sequence[Sequence[str]]:
+        """A failure is raised as a SotbusError, because an empty result would lift the restrictions."""
+        options = self._call("restricting_options", list | tuple, None, environ, arguments)
+        if options is None:
+            raise SotbusError(f"the plugin for {self.name} cannot tell which options restrict this session")
+        return [_texts(option) for option in options]
+
+    def mode_options(self, mode: str) -> Sequence[str]:
+        return _texts(self._call("mode_options", list | tuple, (), mode))
 
     def unprompted_folder(self, argv: Sequence[str]) -> str | None:
         folder: str | None = self._call("unprompted_folder", str, None, argv)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.api import BaseHarness
+from sotbus.api import BaseHarness, select_options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -94,6 +94,10 @@ class Antigravity(BaseHarness):
     def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
         """Only the CLI names a transcript. A conversation of the SDK needs the program that ran it."""
         return [f"--conversation={conversation}", "--prompt-interactive", prompt, *given] if transcript else ()
+
+    def restricting_options(self, environ: Mapping[str, str], arguments: Sequence[str]) -> Sequence[Sequence[str]]:
+        flags = ("-sandbox", "--sandbox", "-sandbox=true", "--sandbox=true")
+        return select_options(arguments, flags=flags, values=("-mode", "--mode", "-agent", "--agent"))
 
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_antigravity.installer import AntigravityInstaller

@@ -74,7 +74,7 @@ class Claude(BaseHarness):
         *("CLAUDE_CODE_LAUNCHED_BY_SESSION_IDS", "CLAUDE_CODE_SESSION_ATTENDED"),
         *("CLAUDE_CODE_MESSAGING_SOCKET", "CLAUDE_CODE_MESSAGING_TOKEN"),
     )
-    resume_note = "a resumed Claude Code loses --allowedTools, --disallowedTools and --dangerously-skip-permissions"
+    resume_note = "options that only grant rights, such as --allowedTools, are not repeated; pass them after '--'"
     settings_variables = ("CLAUDE_CONFIG_DIR",)
     events: Mapping[str, str] = {
         "SessionStart": "start",
@@ -160,6 +160,22 @@ class Claude(BaseHarness):
             "--",
             prompt,
         ]
+
+    def restricting_options(self, environ: Mapping[str, str], arguments: Sequence[str]) -> Sequence[Sequence[str]]:
+        from sotbus_claude.restrictions import restricting_options
+
+        return restricting_options(environ, arguments)
+
+    @property
+    def unrepeatable_options(self) -> Sequence[str]:
+        from sotbus_claude.restrictions import PRINT_ONLY, SPARE
+
+        return (*PRINT_ONLY, SPARE)
+
+    def mode_options(self, mode: str) -> Sequence[str]:
+        from sotbus_claude.restrictions import MODE, MODES
+
+        return [MODE, mode] if mode in MODES else ()
 
     def was_busy(self, transcript: str, pid: int) -> bool | None:
         """Ask the file that a killed process leaves behind, and else the transcript. No hook reports Esc."""

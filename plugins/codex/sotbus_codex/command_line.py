@@ -2,6 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
+from sotbus.api import select_options
+
 VALUE_OPTIONS = {
     "-a", "--ask-for-approval", "-c", "--config", "-C", "--cd", "-i", "--image", "-m", "--model", "-p", "--profile",
     "-s", "--sandbox", "--add-dir", "--disable", "--enable", "--local-provider",
@@ -10,6 +12,24 @@ VALUE_OPTIONS = {
 
 ELSEWHERE = {"--remote", "--cloud"}
 """Options with which the conversation runs on another machine."""
+
+SETTINGS = ("-c", "--config", "-p", "--profile", "--disable", "--enable")
+"""Options that change its settings. A terminal that has one runs without the daemon, or passes it on to the daemon."""
+
+RESTORED_KEYS = ("sandbox_mode", "approval_policy", "approvals_reviewer", "default_permissions")
+"""Settings that a resume restores from the last turn, as it does ``--sandbox`` and ``--ask-for-approval``.
+
+Repeating one would undo a later change, such as a stricter choice in ``/permissions``.
+"""
+
+GRACE = "mcp_optional_startup_grace_ms"
+"""The setting that ``sotbus spawn`` adds at each start."""
+
+
+def restricting_options(given: Sequence[str], flags: Sequence[str]) -> list[list[str]]:
+    """Return the options that change its settings, unless a resume restores them, and any of ``flags``."""
+    options = select_options(given, flags=flags, values=SETTINGS)
+    return [option for option in options if option[-1].partition("=")[0].strip() not in (*RESTORED_KEYS, GRACE)]
 
 
 def split(given: Sequence[str]) -> tuple[dict[str, str], list[str]]:

@@ -40,6 +40,8 @@ class Codex(BaseHarness):
     needs_waker = True
     identity_variables = ("CODEX_TOOL_CALL_ID",)
     settings_variables = ("CODEX_HOME",)
+    unrepeatable_options = ("--ignore-rules", "--ignore-user-config")
+    """Only ``codex exec`` has these. The ignored files may allow more."""
     events: Mapping[str, str] = {
         "SessionStart": "start",
         "UserPromptSubmit": "prompt",
@@ -121,6 +123,11 @@ class Codex(BaseHarness):
 
     def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
         return ["resume", *given, "--", conversation, prompt]
+
+    def restricting_options(self, environ: Mapping[str, str], arguments: Sequence[str]) -> Sequence[Sequence[str]]:
+        from sotbus_codex.command_line import restricting_options
+
+        return restricting_options(arguments, self.unrepeatable_options)
 
     def unprompted_folder(self, argv: Sequence[str]) -> str | None:
         from sotbus_codex.command_line import unprompted_folder

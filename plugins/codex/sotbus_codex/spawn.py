@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from sotbus_codex.command_line import ELSEWHERE, operands_before_prompt, split
+from sotbus_codex.command_line import ELSEWHERE, GRACE, operands_before_prompt, split
 
 PROMPT = "You were started by 'sotbus spawn' with a task. Read it with the sotbus tool 'inbox', then carry it out."
 
-WAIT_FOR_TOOLS = "--config=mcp_optional_startup_grace_ms=60000"
+WAIT_FOR_TOOLS = f"--config={GRACE}=60000"
 """Without this, the first turn can start before ``sotbus mcp`` does, and then has no tool to read the task with."""
 
 

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from sotbus.api import BaseHarness
+from sotbus.api import BaseHarness, select_options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from sotbus.api import Installer
+
+RESTRICTING_FLAGS = ("--ignore-user-config", "--ignore-rules", "--safe-mode")
+
+RESTRICTING_VALUES = ("--toolsets", "--max-turns", "--skills")
+
+SHORT = ("-t", "-s")
 
 
 class Hermes(BaseHarness):
@@ -25,6 +31,9 @@ class Hermes(BaseHarness):
     ends_every_turn = reports_exit = True
     identity_variables = ("HERMES_SESSION_ID",)
     settings_variables = ("HERMES_HOME",)
+    """``--profile`` sets it too."""
+
+    restricting_variables = ("HERMES_WRITE_SAFE_ROOT",)
     words = "read it with the tool sotbus_inbox if available, otherwise run sotbus poll"
     usage = (
         "Write with the tool sotbus_send (expect: 10m if you need an answer). "
@@ -33,13 +42,22 @@ class Hermes(BaseHarness):
     )
 
     def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
-        """Its terminal takes no prompt from the command line."""
-        return ["--resume", conversation, *given]
+        """Its terminal takes no prompt from the command line. Some options need the subcommand."""
+        return ["chat", "--resume", conversation, *given]
+
+    def restricting_options(self, environ: Mapping[str, str], arguments: Sequence[str]) -> Sequence[Sequence[str]]:
+        values = (*_abbreviations(RESTRICTING_VALUES), *SHORT)
+        return select_options(arguments, flags=_abbreviations(RESTRICTING_FLAGS), values=values)
 
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_hermes.installer import HermesInstaller
 
         return HermesInstaller(self.name, "hermes", environ)
+
+
+def _abbreviations(options: Sequence[str]) -> list[str]:
+    """Return every spelling of these long options that argparse may accept."""
+    return [option[:length] for option in options for length in range(len("--x"), len(option) + 1)]
 
 
 def make() -> Hermes:

@@ -25,6 +25,12 @@ class Opencode(BaseHarness):
     ends_every_turn = True
     meta_argument = True
     settings_variables = ("OPENCODE_CONFIG_DIR",)
+    restricting_variables = (
+        *("OPENCODE_PERMISSION", "OPENCODE_CONFIG", "OPENCODE_CONFIG_CONTENT"),
+        *("OPENCODE_DISABLE_PROJECT_CONFIG", "OPENCODE_CONFIG_PROJECT_DISABLE"),
+        *("OPENCODE_DISABLE_EXTERNAL_SKILLS", "OPENCODE_DISABLE_CLAUDE_CODE", "OPENCODE_DISABLE_CLAUDE_CODE_SKILLS"),
+    )
+    """Its only restricting option is ``--agent``, which the conversation keeps."""
 
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
         """Only opencode's own key counts: in version 2 the model could supply any other one as an argument."""

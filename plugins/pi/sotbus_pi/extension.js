@@ -35,6 +35,7 @@ class MainSession {
       seesPerson: true,
     });
     this.conversation.givenName = ctx.sessionManager.getSessionName();
+    this.conversation.commandLine = process.argv; // Pi's process title has overwritten it
     this.#started = this.conversation
       .start()
       .then(() => this.#registerTools())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.api import BaseHarness
+from sotbus.api import BaseHarness, select_options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -11,6 +11,23 @@ if TYPE_CHECKING:
     from sotbus.api import Installer
 
 TASK = "You were started by 'sotbus spawn' with a task. Read it with 'sotbus poll', then carry it out."
+
+RESTRICTING_FLAGS = (
+    *("--no-tools", "-nt", "--no-builtin-tools", "-nbt", "--no-extensions", "-ne", "--no-skills", "-ns"),
+    *("--no-prompt-templates", "-np", "--no-context-files", "-nc", "--no-approve", "-na", "--no-mcp", "--offline"),
+)
+
+RESTRICTING_VALUES = (
+    *("--tools", "-t", "--exclude-tools", "-xt", "--system-prompt", "--append-system-prompt", "--agent-dir"),
+    *("--extension", "-e"),  # an extension may block tool calls
+)
+
+OTHER_OPTIONS = (
+    *("--provider", "--model", "--models", "--api-key", "--thinking", "--mode", "--print", "--name", "--approve"),
+    *("--continue", "--resume", "--session", "--session-id", "--session-dir", "--fork", "--no-session", "--verbose"),
+    *("--skill", "--prompt-template", "--theme", "--use-theme", "--no-themes", "--tui-mode"),
+)
+"""Pi's other long options. Any further one is an extension's, such as ``--plan``, and may restrict it."""
 
 
 class Pi(BaseHarness):
@@ -38,6 +55,14 @@ class Pi(BaseHarness):
     def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
         """The prompt goes as mail, since one in the command line would count as typed."""
         return ["--session-id", conversation, *given]
+
+    def restricting_options(self, environ: Mapping[str, str], arguments: Sequence[str]) -> Sequence[Sequence[str]]:
+        known = (*RESTRICTING_FLAGS, *RESTRICTING_VALUES, *OTHER_OPTIONS)
+        names = {word.partition("=")[0] for word in arguments if word.startswith("--")}
+        selected = select_options(
+            arguments, flags=RESTRICTING_FLAGS, values=RESTRICTING_VALUES, lists=names.difference(known)
+        )
+        return [option[:2] for option in selected]  # further words are prompts
 
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_pi.installer import PiInstaller

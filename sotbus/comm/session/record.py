@@ -122,6 +122,10 @@ class Record:
         """True if the conversation was ended on purpose: by the person, by ``/clear`` or by ``sotbus despawn``."""
         self.folder = ""
         """The working directory in which an agent's conversation started, and can be resumed."""
+        self.restrictions = ""
+        """Whether its process has options that a resume must repeat; see :mod:`.restrictions`. Empty if unknown."""
+        self.mode = ""
+        """The agent program's permission mode, as its hooks last reported it."""
         self.pending = False
         """True if the node has not stored the last registration, so that the next hook must repeat it."""
 
@@ -512,6 +516,7 @@ def describe_process(client: RecordOwner, record: Record) -> None:
     if session.harness and not record.process.matches(process):
         record.activity, record.tick, record.running = "", 0, {}
         record.woken = False
+        record.mode = ""
     record.harness, record.pid, record.start = session.harness, process.pid, process.start
     record.native = session.conversation
     record.pidns, record.boot = process.pidns, process.boot

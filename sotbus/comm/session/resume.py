@@ -1,7 +1,7 @@
 """The choice of the conversation that ``sotbus spawn --resume`` brings back, from the session records of this box.
 
-It needs no node. A record supplies only the folder, the conversation's ID and the handle; the program and its arguments
-come from the harness plugin.
+It needs no node. A record supplies only the folder, the conversation's ID, its handle and its permission mode. The
+program and its arguments come from the harness plugin, and from the conversation's :mod:`.restrictions`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import os
 from typing import TYPE_CHECKING
 
 from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session import restrictions
 from sotbus.comm.session.ending import find_ending, resume_command
 from sotbus.comm.session.record import Record, Records, paths_in, read
 from sotbus.comm.session.status import DIED, RESUME_BY_HAND
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from sotbus.comm.session.client import Client
+    from sotbus.comm.session.restrictions import Restrictions
+    from sotbus.plugin.base_harness import BaseHarness
 
 MIN_PREFIX = 8
 """The number of characters to which an ID may be shortened."""
@@ -55,8 +58,8 @@ class Resumable:
                 f"{quoted(name)} ran in another container, so its paths are not trusted here; nothing was started",
                 hint=RESUME_BY_HAND,
             )
-        self.command, self.prompt = resume_command(record, given, is_local=True)
-        if not self.command:
+        kind = harnesses.named(record.harness)
+        if kind is None or not resume_command(record, is_local=True)[0]:
             raise SotbusError(
                 f"sotbus cannot resume this conversation of {shown(record.harness)}; nothing was started",
                 hint=RESUME_BY_HAND,
@@ -66,6 +69,28 @@ class Resumable:
                 f"the folder of {quoted(name)} is missing ({shown(self.folder) or 'unknown'}); nothing was started",
                 hint=f"create it again, or resume the conversation {self.id} in the agent itself",
             )
+        self.has_known_restrictions = bool(record.restrictions)
+        self.restrictions = self._load_restrictions(record, kind.harness, given)
+        repeated = [word for option in self.restrictions.options for word in option]
+        self.command, self.prompt = resume_command(record, [*repeated, *given], is_local=True)
+
+    def _load_restrictions(self, record: Record, harness: BaseHarness, given: Sequence[str]) -> Restrictions:
+        """Return the restrictions to repeat, without the options that the user gives again, or refuse the resume."""
+        hint = f"resume the conversation {self.id} in the agent itself, with the options that it needs"
+        stored = restrictions.load(self._client, record)
+        if stored is None or stored.folder != record.folder:
+            folder = shown(restrictions.restrictions_folder(self._client))
+            raise SotbusError(f"its restrictions are missing from {folder}; nothing was started", hint=hint)
+        if lost := [name for name in stored.names if name in harness.unrepeatable_options]:
+            raise SotbusError(
+                f"it ran with {', '.join(lost)}, which a resume cannot keep; nothing was started", hint=hint
+            )
+
+        given_again = [list(option) for option in harness.restricting_options(self._client.environ, given)]
+        stored.options = [option for option in stored.options if option not in given_again]
+        if mode := list(harness.mode_options(record.mode)):
+            stored.options = [*(option for option in stored.options if option[0] != mode[0]), mode]
+        return stored
 
     def _newest_runs(self) -> list[Record]:
         """Return the last record of each agent session, the most recently active first."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.program import self_leaf
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session import old_rows
+from sotbus.comm.session import old_rows, restrictions
 from sotbus.comm.session import record as records
 from sotbus.comm.session.record import Records
 from sotbus.config.loader import cache_folder
@@ -85,6 +85,9 @@ class Leftovers:
         """
         folder, host = self._client.folder, self._client.box.declared_host
         for path in self._old_records:
+            if not self.is_recent(path):
+                yield RECORDS, path
+        for path in restrictions.list_unused(self._client):
             if not self.is_recent(path):
                 yield RECORDS, path
         for entry in self._old(self.records.current):

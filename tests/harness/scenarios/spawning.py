@@ -170,23 +170,6 @@ def extension_resumed(box, kind):
     agent.check_wake()
 
 
-@scenario()
-def resumed_without_its_options(box):
-    options = ("--disallowedTools", "Bash(echo *)")
-    agent = box.start(Claude, *options)
-    agent.begin_turn()
-    assert "denied" in agent.run("echo ran")
-    agent.end_turn()
-    agent.quit()
-    output = resume(box, agent, agent.handle)
-    assert "--disallowedTools" in output
-    assert agent.run("echo ran").startswith("ran")
-    agent.end_turn()
-    box.sotbus("despawn", agent.handle)
-    resume(box, agent, re.search(r"--resume\s+(\S+)\s+--\s+OPTIONS", output)[1], "--", *options)
-    assert "denied" in agent.run("echo ran")
-
-
 def spawn_into_new_folder(box, kind, task):
     """Spawn an agent that stops at a dialog. Wait for the report, and return the terminal of its command to attach."""
     folder = box.home.path / "new"

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import time
+from pathlib import Path
 
 import pytest
 from support.agent_world import conversation, desk, kill
@@ -14,6 +15,7 @@ from support.world import entries, until
 from sotbus.api import harness_named
 from sotbus.cli import commands
 from sotbus.comm.session import record as records
+from sotbus.comm.session import restrictions
 from sotbus.comm.session.recipient_note import judge_holder
 from sotbus.comm.session.resume import Resumable
 from sotbus.comm.session.resume_prompt import RESUMED
@@ -30,8 +32,10 @@ STALE = {"last_seen": "2001-01-01T00:00:00Z"}
 
 
 @pytest.fixture
-def client(world):
-    return world.client("api")
+def client(world, tmp_path):
+    made = world.client("api")
+    made.environ = {**made.environ, "XDG_STATE_HOME": str(tmp_path / "state")}
+    return made
 
 
 def ran(client, instance=ONE, **fields):
@@ -86,6 +90,62 @@ def test_what_cannot_be_resumed_is_refused_with_a_remedy(client, fields, error):
     with pytest.raises(SotbusError, match=error) as raised:
         Resumable(client, "api", [])
     assert raised.value.hint
+
+
+def ran_restricted(client, *options, **fields):
+    """Leave the record and the restrictions of an agent that was killed. ``fields`` then change only the record."""
+    variables = {"CLAUDE_CONFIG_DIR": "/strict"}
+    restrictions.store(client, ran(client), restrictions.Restrictions(options, variables, client.project.root))
+    ran(client, **{"restrictions": restrictions.STORED, **fields})
+
+
+@pytest.mark.quick
+def test_restrictions_are_repeated_once_and_with_the_last_mode(client):
+    options = (["--disallowedTools", "Edit"], ["--permission-mode", "auto"], ["--settings", "secret"])
+    ran_restricted(client, *options, mode="plan")
+    found = Resumable(client, "api", ["--disallowedTools=Edit"])
+    assert found.command[3:-2] == ["--settings", "secret", "--permission-mode", "plan", "--disallowedTools=Edit"]
+    assert found.restrictions.variables == {"CLAUDE_CONFIG_DIR": "/strict"}
+    shared = (path for path in Path(client.folder.root).rglob("*") if path.is_file())
+    assert not any(b"secret" in path.read_bytes() for path in shared)
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("forged", [{"restrictions": restrictions.NONE}, {"mode": "bypassPermissions"}])
+def test_a_changed_record_lifts_no_restriction(client, forged):
+    ran_restricted(client, ["--restricted"], **forged)
+    assert Resumable(client, "api", []).command[3:-2] == ["--restricted"]
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("option", "forged", "error"),
+    [
+        (["--max-budget-usd", "5"], {}, "ran with --max-budget-usd, which"),
+        (["--settings", "relative.json"], {"folder": "/"}, "restrictions are missing"),
+        (["--restricted"], {"conversation": TWO}, "restrictions are missing"),
+    ],
+)
+def test_a_resume_that_would_lose_a_restriction_is_refused(client, option, forged, error):
+    ran_restricted(client, option, **forged)
+    with pytest.raises(SotbusError, match=error):
+        Resumable(client, "api", [])
+
+
+@pytest.mark.quick
+def test_a_record_without_the_fields_for_restrictions_is_resumed_as_unknown(client):
+    stored = vars(ran(client))
+    del stored["restrictions"], stored["mode"]
+    Path(records.Records(client.folder, client.box).path_of_id(ONE)).write_text(json.dumps(stored))
+    assert not Resumable(client, "api", []).has_known_restrictions
+
+
+@pytest.mark.quick
+def test_restrictions_are_unused_once_the_record_is_gone(client):
+    ran_restricted(client, ["--restricted"])
+    assert not restrictions.list_unused(client)
+    os.unlink(records.Records(client.folder, client.box).path_of_id(ONE))
+    assert len(restrictions.list_unused(client)) == 1
 
 
 def test_a_process_of_an_earlier_boot_is_not_running(client):
@@ -159,6 +219,8 @@ def test_resume_takes_only_the_agents_arguments():
 def test_a_death_in_a_turn_keeps_its_row_and_names_the_command_that_resumes_it(desk):
     require_tool("tmux", "tmux")
     nodes, agent = desk.nodes, desk.claude(ONE, "api", lost=["wait"])
+    agent.hook("start", arguments=["claude", "--tools", "", "--allowedTools", "Bash", "--settings=key", "prompt"])
+    agent.hook("prompt", permission_mode="default")
     agent.begin_turn()
     kill(agent.agent)
 
@@ -177,10 +239,9 @@ def test_a_death_in_a_turn_keeps_its_row_and_names_the_command_that_resumes_it(d
     finally:
         end_server(str(socket))
     assert done.returncode == 1
-    assert f"{agent.home} --resume {ONE} -- {RESUMED}" in done.stderr
+    assert f"{agent.home} --resume {ONE} --tools  --settings key --permission-mode default -- {RESUMED}" in done.stderr
     before_start = " ".join(done.stderr.partition(RESUMED)[0].split())
-    assert "--disallowedTools" in before_start
-    assert f"sotbus spawn --resume {ONE} -- OPTIONS" in before_start
+    assert "it keeps its --tools, --settings, --permission-mode" in before_start
     assert rows()[0]["handle"] == "api-vm", "a failed resume leaves the handle with the dead agent"
 
 

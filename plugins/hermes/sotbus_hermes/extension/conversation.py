@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import sys
 import time
 from collections.abc import Callable
 from functools import partial
@@ -50,6 +51,7 @@ class Conversation:
         self._hooks, self._wake = hooks, wake
         self._wake_prompt = WAKE_PROMPT if has_tools else SHELL_WAKE_PROMPT
         self._fields = {"session_id": conversation_id, "cwd": cwd, "interactive": wake is not None, "shows_text": True}
+        self._fields["arguments"] = sys.argv  # a process title may have overwritten the command line
         self._lock = RLock()
         self._kept: list[HookOutput] = []
         # Outputs with mail that the agent has taken; those in the latest request; the offers to report as shown.
