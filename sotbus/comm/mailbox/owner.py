@@ -36,10 +36,15 @@ class InboxOwner:
         """When the name passed from another project to this one by default, in seconds since the epoch; else 0."""
 
 
+def owners_folder(folder: Folder) -> str:
+    """Return the folder of the files that name the inboxes' projects."""
+    return f"{folder.state}/owners"
+
+
 def owner_path(folder: Folder, handle: str) -> str:
     """Return the path of the file that names an inbox's project."""
     name = os.path.basename(folder.inbox(handle)).removesuffix(".jsonl")
-    return f"{folder.state}/owners/{name}.json"
+    return f"{owners_folder(folder)}/{name}.json"
 
 
 def read_owner(folder: Folder, handle: str) -> InboxOwner | None:

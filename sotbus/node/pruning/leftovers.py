@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.program import self_leaf
+from sotbus.comm.mailbox.owner import owners_folder
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import old_rows, restrictions
 from sotbus.comm.session import record as records
@@ -108,7 +109,8 @@ class Leftovers:
             for entry in self._old(place):
                 if entry.name.startswith(prefixes) and not _TEMPORARY.search(entry.name) and self._is_free(entry.name):
                     yield HOOK_FILES, entry.path
-        for place in (folder.selves, folder.cursors, self.records.current, self.records.by_id, *folders):
+        written = (folder.selves, folder.cursors, owners_folder(folder), self.records.current, self.records.by_id)
+        for place in (*written, *folders):
             yield from ((TEMPORARY_FILES, entry.path) for entry in self._old(place, _TEMPORARY))
 
     def _old(self, folder: str, pattern: re.Pattern[str] | None = None) -> Iterator[os.DirEntry[str]]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -43,6 +43,7 @@ async def check_project(view: FolderView, new: Outgoing, handle: str) -> None:
 
 def _find_age_s(new: Outgoing) -> float:
     """Return the seconds since a message was written, or since its job began."""
-    age_s: float = time.time() - new.written_at if new.written_at else new.fields.get(HELD_FOR, 0)
-    tracked_s = new.fields.get("notice", {}).get("tracked_s")
+    fields: Any = new.fields
+    age_s: float = time.time() - new.written_at if new.written_at else fields.get(HELD_FOR, 0)
+    tracked_s = fields.get("notice", {}).get("tracked_s")
     return age_s + tracked_s if isinstance(tracked_s, int) else age_s
