@@ -15,7 +15,6 @@ from sotbus.comm.registry import default_handles, handles
 from sotbus.comm.registry.entry import LIVE_S, Entry
 from sotbus.comm.registry.json_text import PROTOCOL_VERSION
 from sotbus.comm.session import self_file, service_mark
-from sotbus.comm.session.project_inboxes import ProjectInboxes
 from sotbus.comm.session.record import (
     OwnRecordEditor,
     Records,
@@ -44,6 +43,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.session.client import Client
+    from sotbus.comm.session.project_inboxes import ProjectInboxes
     from sotbus.machine.processes import ProcessId
 
 REMOVED, OTHERS_HANDLE, ABSENT = "removed", "another's", "absent"
@@ -529,6 +529,8 @@ class _Claim:
 
         Return the view of the inboxes on which the choice rests.
         """
+        from sotbus.comm.session.project_inboxes import ProjectInboxes  # hooks that do not join import this module too
+
         session = self._client.session
         resumed = harness_instance(self._client) if self._previous else ""
         inboxes = ProjectInboxes(self._client, self._client.project.root, agents, resumed)
