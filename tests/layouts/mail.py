@@ -119,7 +119,8 @@ def serve(sender, recipient, target, text):
     yield recipient.start_stage
     printed = sender.terminal.run("ask", "--json", "--wait", f"{sender.timeout_s:.0f}s", target, text, status=None)
     yield recipient.stop_stage
-    assert f"error: ValueError: {text}" in printed, printed
+    expected = f"error: ValueError: {text}" if sender.user == recipient.user else "error: ValueError"
+    assert json.loads(printed)["msg"] == expected, printed
     assert json.loads(printed)["sotbus"].get("error") is True, printed
 
 
