@@ -82,7 +82,7 @@ def _wait(call: HookCall, log: HookLog) -> int:
     """
     from sotbus.hook.watcher import wait
 
-    if not call.is_interactive:
+    if not call.is_interactive or call.is_unprompted:
         return 0
     gc.enable()
     client = open_client(lenient=True, environ=call.environ)

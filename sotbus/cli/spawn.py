@@ -192,7 +192,8 @@ def run_despawn(given: Namespace) -> int:
     spawned = Spawned(open_client(), given.name.removeprefix("@"))
     spawned.note_closed()
     watchdog.pause()  # the program may take its time
-    terminals.end(spawned.pid, spawned.start)
+    for pid, start in spawned.processes():
+        terminals.end(pid, start)
     watchdog.progress()
     spawned.note_closed()  # it may have registered meanwhile
     spawned.forget()

@@ -172,6 +172,11 @@ class HookCall:
         return self.fields.get("is_wake") is True
 
     @property
+    def is_unprompted(self) -> bool:
+        """Whether the agent program has started this process in advance, so that nobody may ever use it."""
+        return self.fields.get("unprompted") is True
+
+    @property
     def folder(self) -> str:
         """The folder in which the session started, or ``""`` if unknown. A tool call may run in another folder."""
         return self.text("cwd")

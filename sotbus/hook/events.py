@@ -45,6 +45,9 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
     if event != "start" and not os.path.isdir(folder.root):
         return ""  # nobody has joined here
     note_event(folder, call.harness.name, event)
+    if call.is_unprompted:
+        session.postponed_start(folder, call).write("due")
+        return ""
     client = assemble(box, call.environ, config, log, Client)
     if call.folder and not os.path.isdir(call.folder):  # a worktree that the agent has removed
         client.project = Project(os.path.realpath(call.folder), os.path.basename(call.folder))
@@ -94,8 +97,7 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
     """Update the session's liveness and work state in the registry after a hook event, and return the hook's output."""
     presence, is_in_doubt = Presence(client.environ, call.key, client.clock), _settle(event, call, client, note)
     if event == "start":
-        greeting = session.start(call, client)
-        return greeting and call.harness.answer(event, greeting)
+        return _greet(event, call, client)
     if event == "turn-end":
         return _end_turn(call, client, presence, note, is_in_doubt=is_in_doubt)
     if event == "turn-abort":
@@ -110,6 +112,9 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
         presence.stamp(client)
     if event == "prompt" and call.fields.get("by_person") is not True and load_own_record(client).failure:
         presence.make_due()  # the first tool call then shows that the model is back
+    if event == "prompt" and (postponed := session.postponed_start(client.folder, call)).read():
+        postponed.remove()
+        return _greet(event, call, client)
     is_subagent = call.text("agent_id") or client.session.subagent
     if is_subagent or not (event == "tool" or (event == "prompt" and call.is_wake)):
         return ""
@@ -119,6 +124,11 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
     from sotbus.hook.announce import announce_after_tool, announce_at_wake
 
     return (announce_after_tool if event == "tool" else announce_at_wake)(call, client)
+
+
+def _greet(event: str, call: HookCall, client: Client) -> str:
+    greeting = session.start(call, client)
+    return greeting and call.harness.answer(event, greeting)
 
 
 def _end_turn(

@@ -34,6 +34,7 @@ from sotbus.plugin import wording
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from sotbus.comm.folder import Folder
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.record import Record
     from sotbus.hook.call import HookCall
@@ -84,9 +85,13 @@ def report(event: str, call: HookCall, client: Client) -> None:
         is_newest = not is_late_or_subagent and event != "wait"  # a watcher starts together with another hook
         was_pending = record.pending
         subagents_before = _copy_subagents(record)
+        is_copy = not was_current and call.text("source") == "fork"
 
         try:
-            _establish_if_needed(event, call, client, record, was_current=was_current)
+            if is_copy:
+                _establish_copy(call, client, record)
+            else:
+                _establish_if_needed(event, call, client, record, was_current=was_current)
             if not was_current:
                 _reset_earlier_mail(call, client, record)
         finally:  # record the event even if the session could not join
@@ -101,7 +106,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
         _note_replaced_conversation(call, client, record)
         is_renamed = is_newest and _note_given_name(call.text("given_name"), record)
 
-    if was_pending or is_renamed or subagents_before != _copy_subagents(record):
+    if was_pending or is_copy or is_renamed or subagents_before != _copy_subagents(record):
         _sync(client)
 
 
@@ -117,6 +122,19 @@ def _establish_if_needed(event: str, call: HookCall, client: Client, record: Rec
     call.restart()
     starts_conversation = event == "start" and call.text("source") != "compact"
     establish(client, record, may_rejoin=starts_conversation or not had_handle)
+
+
+def _establish_copy(call: HookCall, client: Client, record: Record) -> None:
+    """Call :func:`establish` for a conversation's copy, and give it all that its original had, if that has ended."""
+    from sotbus.hook import copies
+
+    call.restart()
+    original = copies.find_original(call, client, record)
+    if original is not None:
+        copies.take_over(client, original)
+    establish(client, record, may_rejoin=True)
+    if original is not None and record.instance not in ("", original.instance):
+        copies.inherit(record, original)
 
 
 def _reset_earlier_mail(call: HookCall, client: Client, record: Record) -> None:
@@ -245,10 +263,14 @@ def report_end(call: HookCall, client: Client) -> None:
         with OwnRecordEditor(client) as record:
             if is_current(client, record):  # the node may not have seen the last name
                 _note_given_name(call.text("given_name"), record)
-            record.ended, record.since, record.tick = True, float(client.clock()), _start_tick(client)
+            if not (record.ended and record.closed):  # a copy may have replaced it long ago
+                record.since = float(client.clock())
+            record.ended = True
+            record.tick = _start_tick(client)
             record.closed |= call.fields.get("closed") is True or call.text("reason") in CONTINUING_REASONS
     finally:
-        leave(client)
+        if call.text("reason") != "moved":  # its copy is starting, and mail to the handle must not fail meanwhile
+            leave(client)
     if record.shared:  # its process lives on, so the node cannot see the end
         _sync(client)
 
@@ -393,6 +415,11 @@ def _own_handle(client: Client) -> str:
     return handle if not entry.has_slot or not session.harness or entry.may_be_alive(session) else ""
 
 
+def postponed_start(folder: Folder, call: HookCall) -> Tick:
+    """Return the file that exists while a session's join and greeting wait for its first prompt."""
+    return Tick(folder, f"{MAIL_TICK}{call.key}.start")
+
+
 def start(call: HookCall, client: Client) -> str:
     """Handle a session's start, and return a greeting with its handle and usage instructions. *Errors*: NotJoined."""
     from sotbus.comm.session.node_presence import is_contained
@@ -460,7 +487,7 @@ def _remove_old_files(client: Client) -> None:
 def clean_up(call: HookCall, client: Client) -> None:
     """Remove the files that the hooks kept for a conversation."""
     Presence(client.environ, call.key, client.clock).forget()
-    for ending in ("", ".ends", ".stop"):
+    for ending in ("", ".ends", ".stop", ".start"):
         Tick(client.folder, f"{MAIL_TICK}{call.key}{ending}").remove()
 
 

@@ -110,7 +110,19 @@ class Forwarder:
         fields = {**new.fields, **({"via": new.hop.peer} if new.hop.peer else {})}
         value = {"from": sent.name, "ts": message.stamp(), "sotbus": fields}
         is_awaited = await run_in_thread(lambda: self._awaited(sent.mailbox)(value), self._threads)
-        return heir if _takes_all(heir[0], sent.mailbox) or is_awaited or _is_inherited(fields) else None
+        return heir if self._takes_all(heir[0], sent.mailbox) or is_awaited or _is_inherited(fields) else None
+
+    def _is_continuation(self, heir: str, name: str) -> bool:
+        """Check whether a session's heir is another process of its conversation, or a copy of it."""
+        return heir != name and self._successors.continues(heir, name)
+
+    def _takes_all(self, heir: str, name: str) -> bool:
+        """Check whether an heir gets all of a session's mail, because nobody is expected to read that mailbox again.
+
+        That is so for a conversation that has moved or gone on in a copy, and for a fork, whose ID is not reused.
+        """
+        is_fork = "~" in name and is_same_conversation(heir, name)
+        return heir == name or is_fork or name in self._successors.originals(heir)
 
     async def run(self) -> None:
         """Pass mail on until cancelled. Each mailbox has its own task, so an unreachable node delays no other."""
@@ -191,7 +203,7 @@ class Forwarder:
         fields = value["sotbus"]
         if "notice" in fields:  # unlike other mail, it is shown only once
             self._notices.note_passed(fields["id"])
-        if "notice" in fields or ("re" in fields and _is_sibling(target, name)):
+        if "notice" in fields or ("re" in fields and self._is_continuation(target, name)):
             shown_replies.add(self._client.folder, name, fields.get("id", ""), value["ts"])
         self._passed.add(token, fields.get("id", ""), target, node)
 
@@ -202,7 +214,7 @@ class Forwarder:
         if not (values := self._choose(name, seen, *heir) if seen.has_lines else []):
             if heir[0] == name:
                 reader.advance(self._client, name, seen)
-            elif _is_sibling(heir[0], name):
+            elif self._is_continuation(heir[0], name):
                 self._skip_passed(name, seen)
             self._done[name] = version and (version, heir)
         return values
@@ -218,7 +230,9 @@ class Forwarder:
             reader.advance(self._client, name, seen.head(lines))
 
     def _choose(self, name: str, seen: Snapshot, target: str, node: str) -> list[tuple[str, dict[str, Any]]]:
-        values, is_awaited = [], self._awaited(name)
+        values = []
+        is_awaited = self._awaited(name)
+        takes_all = self._takes_all(target, name)
         for line in seen.new_lines():
             value, token = message.parse(line) or {}, make_token(line, is_move=target == name)
             if not isinstance(fields := value.get("sotbus"), dict) or self._passed.has(token):
@@ -227,14 +241,14 @@ class Forwarder:
                 notice.get("kind") == TURN_FAILED or (not node and self._notices.will_redirect(fields["id"]))
             ):
                 continue
-            if _takes_all(target, name) and "~" not in target:  # it may have had this message before, and passed it on
+            if takes_all and "~" not in target:  # it may have had this message before, and passed it on
                 mark = token
             else:  # it may be offered a message by two of its predecessors
                 mark = make_token(ascii((fields.get("id"), value.get("msg"))).encode(), is_move=False)
             fields |= {AWAITED: is_awaited(value), PASSED: mark}
             if (waited_s := age_s(value.get("ts"), time.time()) or 0) > LATE_S:
                 fields[message.HELD_FOR] = min(fields.get(message.HELD_FOR, 0) + waited_s, message.MAX_HELD_S)
-            if _takes_all(target, name) or fields[AWAITED] or _is_inherited(fields):
+            if takes_all or fields[AWAITED] or _is_inherited(fields):
                 values.append((token, value))
             if len(values) == BATCH:
                 break
@@ -249,19 +263,6 @@ class Forwarder:
         except OSError as error:
             raise FilingFailed(f"cannot read {path}: {error_reason(error)}") from error
         return False
-
-
-def _is_sibling(heir: str, name: str) -> bool:
-    """Check whether a session's heir is another process of its conversation."""
-    return heir != name and is_same_conversation(heir, name)
-
-
-def _takes_all(heir: str, name: str) -> bool:
-    """Check whether an heir gets all of a session's mail, because nobody will ever read that mailbox again.
-
-    That is so for a conversation that has moved, and for a fork, whose ID is not reused.
-    """
-    return heir == name or ("~" in name and is_same_conversation(heir, name))
 
 
 def _is_inherited(fields: Mapping[str, object]) -> bool:

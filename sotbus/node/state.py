@@ -159,6 +159,13 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
     for table in (instances, successors, sessions.services, children, mutes, wakes):
         table.load()
     attempts.load(store)
+    shared_mutes = SharedMutes(client, mutes)
+
+    def copy_mutes(original: str, copy: str) -> None:
+        mutes.copy(original, copy)
+        shared_mutes.publish()
+
+    successors.on_copy = copy_mutes
     targets = open_mailboxes(folder, store, client.settings, UnreadLimit(config.max_unread, config.max_unread_bytes))
     hand_over = HandOver(client, targets, children)
     hand_over.find()
@@ -185,7 +192,6 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         node_presence.announce(client)
     except OSError as error:  # a node can still deliver on a full or read-only comm folder
         log.warning("sessions not recovered", error=str(error))
-    shared_mutes = SharedMutes(client, mutes)
     shared_mutes.publish()
     person = _open_inbox(setup, sessions, client, log)
     stalls = StallTable(store, notices, person.address)

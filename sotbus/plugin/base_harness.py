@@ -201,7 +201,7 @@ class BaseHarness:
         return hook_input.get("interactive") is not False
 
     def answer(self, event: str, text: str) -> str:
-        if not text or event not in ("start", "tool", "turn-end"):
+        if not text or event not in ("start", "prompt", "tool", "turn-end"):
             return ""
         return json.dumps({"text": text})
 

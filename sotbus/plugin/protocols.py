@@ -627,6 +627,6 @@ class Harness(Protocol):
         Return ``""`` if the text is empty, or if the agent accepts no text at this event.
 
         :param event: one of :data:`HOOK_EVENTS`. At ``turn-end`` the text tells the agent why it must continue its
-            turn. At ``start`` and ``tool`` the text is added to the agent's context.
+            turn. At ``start``, ``prompt`` and ``tool`` the text is added to the agent's context.
         """
         return ""

@@ -193,7 +193,7 @@ class HarnessContract:
         for event in HOOK_EVENTS:
             assert member(harness, Harness, "answer")(event, "") == ""
             assert (
-                event in ("start", "tool", "turn-end")
+                event in ("start", "prompt", "tool", "turn-end")
                 or member(harness, Harness, "answer")(event, "there is mail") == ""
             )
 

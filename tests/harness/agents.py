@@ -248,6 +248,9 @@ class Claude(Agent):
     def pid(self):
         return self._state(sessionId=self.id).get("pid")
 
+    def has_spare(self):
+        return bool(self._state(spare=True))
+
     def is_idle(self):
         return self._state(sessionId=self.id).get("status") in ("idle", "shell")
 

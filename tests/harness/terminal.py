@@ -88,5 +88,9 @@ class Terminal:
         """Accept Codex's review of new hooks."""
         self.answer("Trust all and continue", "2", "Enter")
 
+    def close(self):
+        """Close the terminal's window, as a user does."""
+        tmux(self._socket, "kill-server")
+
     def expect_end(self):
         wait_until(lambda: not tmux(self._socket, "list-sessions"), f"the end of {self}")

@@ -105,11 +105,9 @@ class Claude(BaseHarness):
             from sotbus_claude.turns import failure_kind
 
             failure = failure_kind(hook_input["error"])
-        name = ""
-        if event == "end" and has_transcript:  # the process's own file is already gone
-            from sotbus_claude.transcript import last_given_name
-
-            name = last_given_name(str(hook_input["transcript_path"]))
+        from_files = _read_files(event, environ, hook_input)
+        if from_files is None:
+            return None
         is_own_prompt = WAKE in prompt or CONTINUATION in prompt or prompt.startswith(NOT_TYPED)
         return {
             **hook_input,
@@ -119,11 +117,11 @@ class Claude(BaseHarness):
             "is_wake": WAKE in prompt,
             "by_person": event == "prompt" and not is_own_prompt,
             "failure": failure,
-            "given_name": name,
             "tool_use_id": None if hook_input.get("tool_name") in SHELL_TOOLS else hook_input.get("tool_use_id"),
             "continues": False if notification in WAIT_STOPPED else None,
             "shows_text": has_transcript and event != "wait",
             "text_follows": has_transcript,
+            **from_files,
         }
 
     def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
@@ -237,7 +235,7 @@ class Claude(BaseHarness):
         return given_name(path, conversation)
 
     def answer(self, event: str, text: str) -> str:
-        return claude_hook_output(event, text) if text and event in ("start", "tool", "turn-end") else ""
+        return claude_hook_output(event, text) if text and event in ("start", "prompt", "tool", "turn-end") else ""
 
     def prefix_command(self, fields: Mapping[str, object], comment: str) -> str:
         """Change the command without deciding on it, so that the user's permission rules still apply."""
@@ -267,6 +265,22 @@ class Claude(BaseHarness):
 def make() -> Claude:
     """The harness."""
     return Claude()
+
+
+def _read_files(event: str, environ: Mapping[str, str], given: Mapping[str, object]) -> Mapping[str, object] | None:
+    """Return the fields of a hook's input that only Claude Code's files show, or None to ignore the call."""
+    if event in ("start", "wait"):
+        from sotbus_claude.session_files import describe_start
+
+        return describe_start(environ, str(given.get(INPUT_KEY)))
+    if event == "end" and given.get("transcript_path"):  # the process's own file is already gone
+        from sotbus_claude.transcript import has_moved, last_given_name
+
+        path = str(given["transcript_path"])
+        is_exit = given.get("reason") not in ("clear", "resume")
+        reason = "moved" if is_exit and has_moved(path) else given.get("reason")
+        return {"given_name": last_given_name(path), "reason": reason}
+    return {}
 
 
 def prompt_of(screen: Screen) -> Prompt | None:

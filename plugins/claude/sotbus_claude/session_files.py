@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 
 from sotbus.api import HarnessSession, ancestry, is_alive, pid_namespace, system
 
@@ -38,16 +39,43 @@ def is_in_background(environ: Mapping[str, str]) -> bool:
     return any(state_of(environ, agent.pid).get("kind") == "bg" for agent in ancestry(os.getpid()).layers()[:1])
 
 
+def describe_start(environ: Mapping[str, str], conversation: str) -> dict[str, object] | None:
+    """Return the hook fields that a ``SessionStart`` lacks, or None if the calling process only shows other sessions.
+
+    The left arrow and ``/background`` copy a conversation into a background session, which Claude Code calls a job.
+    After the arrow, the old process stays to show that job, and its file names it. After ``/background`` it exits, and
+    the job's own file names the original until the job first changes its state.
+    """
+    pid = environ.get("CLAUDE_PID", "")
+    own = state_of(environ, int(pid)) if _is_pid(pid) else {}
+    if own.get("parkedJobId"):
+        return None
+    if own.get("spare") is True:
+        return {"unprompted": True}
+    job = _text(own, "jobId")
+    if not (job and conversation.startswith(job)):  # a job is named after its first conversation
+        return {}
+    states = (state_of(environ, other) for other in _list_pids(_folder(environ)))
+    parked = next((state["sessionId"] for state in states if state.get("parkedJobId") == job), "")
+    original = parked or _text(_read(f"{config_folder(environ)}/jobs/{job}/state.json"), "movedFromSessionId")
+    return {"source": "fork", "replaces": original} if original else {}
+
+
 def live_sessions(environ: Mapping[str, str]) -> list[HarnessSession]:
-    """The sessions that run here, by pid."""
+    """The sessions that run here, by pid. A spare has none yet, and a process that only shows a job has none left."""
     folder = _folder(environ)
+    domain = _pid_domain()
+    states = {pid: _state(folder, pid, domain) for pid in _list_pids(folder)}
+    pids = [pid for pid, state in states.items() if not (state.get("spare") or state.get("parkedJobId"))]
+    return [session for pid in pids if (session := _session(folder, pid, domain))]
+
+
+def _list_pids(folder: str) -> list[int]:
     try:
         names = os.listdir(folder) if folder else []
     except OSError:
         return []
-    pids = sorted(int(pid) for name in names if (pid := name.removesuffix(".json")) != name and _is_pid(pid))
-    domain = _pid_domain()
-    return [session for pid in pids if (session := _session(folder, pid, domain))]
+    return sorted(int(pid) for name in names if (pid := name.removesuffix(".json")) != name and _is_pid(pid))
 
 
 def process_sessions(environ: Mapping[str, str], pid: int) -> list[HarnessSession]:
@@ -81,7 +109,13 @@ def given_name(path: str, conversation: str) -> str:
     """
     state = _read(path)
     is_own = _text(state, "sessionId").lower() == conversation.lower()
-    return _text(state, "name") if is_own and state.get("nameSource") == "user" else ""
+    name = _text(state, "name")
+    return name if is_own and state.get("nameSource") == "user" and not is_branch_title(name) else ""
+
+
+def is_branch_title(name: str) -> bool:
+    """Check whether ``/branch`` has made up a name, which it then stores as the user's."""
+    return re.search(r" \(Branch( \d+)?\)$", name) is not None
 
 
 def _is_pid(text: str) -> bool:

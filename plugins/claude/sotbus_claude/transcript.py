@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from sotbus.api import decode_json, encode_json, read_tail
+from sotbus_claude.session_files import is_branch_title
 
 INTERRUPTED = "[Request interrupted by user"
 
 NAME_ROW = b'{"type":"custom-title",'
 """The beginning of a row with a name. A generated title has another type."""
+
+MOVED_ROW = b'{"type":"continued-in",'
+"""The beginning of the last row of a conversation that has gone on in the background, under another ID."""
 
 
 def has_shown(path: str, token: str) -> bool:
@@ -35,7 +39,13 @@ def last_given_name(path: str) -> str:
         name = decode_json(found + after.partition(b"\n")[0])["customTitle"] if found else ""
     except (ValueError, LookupError):
         return ""
-    return name if isinstance(name, str) else ""
+    return name if isinstance(name, str) and not is_branch_title(name) else ""
+
+
+def has_moved(path: str) -> bool:
+    """Check whether the conversation has gone on in a background session, and has had no message since."""
+    _, found, after = read_tail(path).rpartition(MOVED_ROW)
+    return bool(found) and b'"parentUuid"' not in after
 
 
 def was_interrupted(path: str) -> bool:

@@ -195,6 +195,11 @@ class Client(Context):
     def project(self, project: Project) -> None:
         self._project = project
 
+    def enter_project(self, project: Project) -> None:
+        """Act in another project from now on. The session is identified again, since its self file depends on that."""
+        self._project = project
+        self._session = None
+
     def _follow_agent(self, session: Session, folder: str) -> bool:
         """Switch to a project in which this agent has joined, preferably one that contains ``folder``.
 

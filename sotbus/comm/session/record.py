@@ -93,6 +93,8 @@ class Record:
 
         Their notices go to this conversation.
         """
+        self.copy_of = ""
+        """The last ID in ``follows``, if this conversation is a copy of that one; see :mod:`sotbus.hook.copies`."""
         self.label = ""
         self.registered_label = ""
         """The last label from ``sotbus register --label``, which other users may see."""

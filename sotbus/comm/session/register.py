@@ -192,14 +192,17 @@ def why_no_address(client: Client, handle: str) -> str:
     return autostart.why_no_node(client)
 
 
-def sync(client: Client) -> None:
-    """Make the node read this session's record file now, instead of at its next periodic scan. *Errors*: Refused."""
+def sync(client: Client, key: str = "") -> None:
+    """Make the node read a session's record file now, instead of at its next periodic scan. *Errors*: Refused.
+
+    :param key: the session's :attr:`Session.key`; by default the caller's.
+    """
     if not has_socket(client):
         return
     from sotbus.wire.operations import SyncRequest
 
     try:
-        make_node_client(client).call(SyncRequest(client.session.key), WAIT_S)
+        make_node_client(client).call(SyncRequest(key or client.session.key), WAIT_S)
     except NeedsNode:
         return
 
@@ -225,7 +228,9 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
         is_same = conversation == record.conversation and is_current(client, record)
         is_temporary = is_same and instance.startswith(conversation) and not record.instance.startswith(conversation)
         record.former = record.instance if is_temporary else ""
-        record.follows = record.follows if is_temporary else _predecessors(client, record, instance)
+        if not is_temporary:
+            record.follows = _predecessors(client, record, instance)
+            record.copy_of = ""
         record.running, record.finished, record.tools = {}, {}, {}
         record.told = {}
         _restore_label(client, record, instance)
@@ -287,7 +292,7 @@ def _predecessors(client: Client, record: Record, instance: str) -> str:
         return ""
     if os.path.exists(Records(client.folder, client.box).path_of_id(instance)):
         return ""
-    return _lineage(record)
+    return lineage(record)
 
 
 def note_replaced(client: Client, record: Record, conversation: str) -> None:
@@ -304,10 +309,10 @@ def note_replaced(client: Client, record: Record, conversation: str) -> None:
         if other is not None and other.process.matches(record.process) and other.instance not in ("", record.instance)
     ]
     if named := [other for other in others if conversation.lower() in ("", other.conversation)]:
-        record.follows = _lineage(max(named, key=lambda other: other.active_at))
+        record.follows = lineage(max(named, key=lambda other: other.active_at))
 
 
-def _lineage(record: Record) -> str:
+def lineage(record: Record) -> str:
     """Return ``Record.follows`` for the conversation that replaces the one in ``record``."""
     return " ".join([*record.follows.split(), record.instance][-MAX_PREDECESSORS:])
 

@@ -279,17 +279,31 @@ class Spawned:
         self.start = str(found["start"] or "")
         self._slot = str(found["slot"])
         self._self_file = str(found["self_file"])
+        self._records = records.Records(client.folder, client.box)
+        self._moved = self._find_moved()
+
+    def _find_moved(self) -> dict[str, records.Record]:
+        """Return the record, by its path, of the process in which the agent has gone on with its conversation."""
+        own = records.read(self._records.path(self._slot))
+        moved = {}
+        for path in records.paths_in(self._records.current):
+            other = records.read(path)
+            if own and other and other.pidns == self._client.session.pidns and own.instance in other.follows.split():
+                moved[path] = other
+        return moved
+
+    def processes(self) -> list[tuple[int, str]]:
+        """Return the PID and start tick of each process that may run the session."""
+        return [*((record.pid, str(record.start)) for record in self._moved.values()), (self.pid, self.start)]
 
     def note_closed(self) -> None:
-        """Note in the session's record, if it has one, that it is stopped on purpose. Best effort."""
-        stored = records.Records(self._client.folder, self._client.box)
-        if not os.path.exists(path := stored.path(self._slot)):
-            return
-        with suppress(OSError), records.lock(path, self._client.settings.lock_wait_s):
-            if record := records.read(path):
-                record.closed = True
-                records.write(path, record)
-                stored.keep(record)
+        """Note in the session's records, if it has any, that it is stopped on purpose. Best effort."""
+        for path in filter(os.path.exists, (self._records.path(self._slot), *self._moved)):
+            with suppress(OSError), records.lock(path, self._client.settings.lock_wait_s):
+                if record := records.read(path):
+                    record.closed = True
+                    records.write(path, record)
+                    self._records.keep(record)
 
     def forget(self) -> None:
         """Release the spawned session's handle, and withdraw its first message if that is unread.

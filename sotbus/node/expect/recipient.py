@@ -17,7 +17,6 @@ from sotbus.comm.session.status import BUDGET, CLEARED, DONE, ENDED, PARKED, PAU
 from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
 from sotbus.node.send import folder_nodes
-from sotbus.node.sessions.successors import is_same_conversation
 from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
@@ -158,7 +157,7 @@ class RecipientStates:
             successor = self._instances.find_live(successor_id)
             if successor is not None:
                 return self._describe_session(successor, filed, snapshot)
-        if self._successors.is_live(successor_id) and not is_same_conversation(successor_id, session_id):
+        if self._successors.is_live(successor_id) and not self._successors.continues(successor_id, session_id):
             return RecipientState(**_gone(session_id, CLEARED), successor=successor_id)
         return self._describe_ended(session_id, snapshot)
 
@@ -194,6 +193,8 @@ class RecipientStates:
 
     def _began_after_reading(self, session: RegisteredSession, filed: Indexed) -> bool:
         """Check that a conversation certainly began after a message was read, and so has not seen it."""
+        for original in self._successors.originals(str(session.instance)):  # a copy knows what they have read
+            session = next(iter(self._instances.with_id(original)), session)
         began_at = stamp(session.since)
         clock_was_set_back = self._past.correct(session.since, time.time()) != session.since
         if clock_was_set_back or began_at <= filed.ts:

@@ -89,6 +89,16 @@ class MuteLists:
             self._until = {pair: until for pair, until in self._until.items() if pair != (recipient, sender)}
         return True
 
+    def copy(self, original: str, copy: str) -> None:
+        """Give a conversation's copy the mutes of its original: those that it has set, and those set against it."""
+        rows = [(copy, sender, until) for sender, until in self.of(original)]
+        rows += [(recipient, copy, until) for recipient, sender, until in self.rows() if sender == original]
+        if rows:
+            sql = "INSERT OR REPLACE INTO mutes (recipient, sender, until) VALUES (?, ?, ?)"
+            self._store.change(lambda database: database.executemany(sql, rows))
+            with self._mutex:
+                self._until = self._until | {(recipient, sender): until for recipient, sender, until in rows}
+
     def of(self, recipient: str) -> list[tuple[str, float]]:
         """Return a recipient's mutes as (sender, expiry) pairs. The expiry is a Unix time, or ``FOREVER``."""
         return sorted((sender, until) for (owner, sender), until in self._until.items() if owner == recipient)

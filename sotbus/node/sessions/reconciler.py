@@ -256,7 +256,7 @@ class Reconciler:
         self._instances.restore(described, is_open=not record.ended)
         if record.given_name or record.label:
             self._apply_label(described)
-        self._successors.note([*record.follows.split(), record.instance], record.since)
+        self._successors.note([*record.follows.split(), record.instance], record.since, record.copy_of)
         if record.harness and UUID.fullmatch(record.conversation) and record.conversation != instance.uuid:
             # A second process that started without a node has a random ID in place of a fork's.
             self._successors.note([record.conversation, record.instance], record.since)

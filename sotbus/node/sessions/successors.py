@@ -1,17 +1,18 @@
 """The choice of the session that stands for another.
 
 That is another process of its conversation, the conversation that replaced it after ``/clear``, or the conversation
-itself on the node that resumed it.
+itself on the node that resumed it. A successor that is a *copy*, as after ``/branch`` or ``/background``, knows all
+that its original knew. It counts as the same conversation under a new ID.
 """
 
 from __future__ import annotations
 
 import threading
 from itertools import filterfalse, pairwise
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.store.store import Store
@@ -21,6 +22,14 @@ if TYPE_CHECKING:
 def is_same_conversation(first: str, second: str) -> bool:
     """Check whether two session IDs differ at most in their fork number."""
     return first.partition("~")[0] == second.partition("~")[0]
+
+
+class Succession(NamedTuple):
+    """The session that replaced another one, and when."""
+
+    successor: str
+    at: float
+    is_copy: bool
 
 
 class Successors:
@@ -33,7 +42,9 @@ class Successors:
         self._instances = instances
         self._store = store
         self._mutex = threading.Lock()
-        self._next: dict[str, tuple[str, float]] = {}
+        self.on_copy: Callable[[str, str], object] = lambda *_: None
+        """Called before a copy is first stored as its original's successor. After a failure, it is called again."""
+        self._next: dict[str, Succession] = {}
         self._moved: Mapping[str, str] = {}
         self._changes = 0
 
@@ -44,23 +55,42 @@ class Successors:
 
     def load(self) -> None:
         """Load the links from the store."""
-        rows = self._store.read("SELECT instance, successor, at FROM successors")
-        self._next = {instance: (successor, at) for instance, successor, at in rows}
+        rows = self._store.read("SELECT instance, successor, at, is_copy FROM successors")
+        self._next = {old: Succession(successor, at, bool(is_copy)) for old, successor, at, is_copy in rows}
 
-    def note(self, chain: Sequence[str], at: float) -> None:
+    def note(self, chain: Sequence[str], at: float, original: str = "") -> None:
         """Record that each of these session IDs was replaced by the next.
 
         :param at: when the last one started. A conversation that was resumed and cleared again keeps its newest link.
+        :param original: the ID whose successor is a copy of it, if there is one.
         """
         with self._mutex:
-            known = self._next
-            new = [(old, after, at) for old, after in pairwise(chain) if known.get(old, ("", 0.0))[1] < at]
-            new = [link for link in new if known.get(link[0], ("",))[0] != link[1]]
-            if new:
-                sql = "INSERT OR REPLACE INTO successors (instance, successor, at) VALUES (?, ?, ?)"
-                self._store.change(lambda database: database.executemany(sql, new))
-                known.update({old: (after, at) for old, after, _ in new})
-                self._changes += 1
+            new: dict[str, Succession] = {}
+            for old, after in pairwise(chain):
+                known = self._next.get(old)
+                if known is None or (known.at < at and known.successor != after):
+                    new[old] = Succession(after, at, is_copy=old == original)
+            if not new:
+                return
+            if original in new:
+                self.on_copy(original, new[original].successor)
+            sql = "INSERT OR REPLACE INTO successors (instance, successor, at, is_copy) VALUES (?, ?, ?, ?)"
+            rows = [(old, *link) for old, link in new.items()]
+            self._store.change(lambda database: database.executemany(sql, rows))
+            self._next.update(new)
+            self._changes += 1
+
+    def originals(self, instance: str) -> list[str]:
+        """Return the IDs that a conversation had before it went on in a copy, the latest first."""
+        before = {link.successor: old for old, link in list(self._next.items()) if link.is_copy}
+        found = []
+        while instance := before.pop(instance, ""):
+            found.append(instance)
+        return found
+
+    def continues(self, heir: str, instance: str) -> bool:
+        """Check whether ``heir`` is a session's own conversation, in another process or in a copy."""
+        return is_same_conversation(heir, instance) or instance in self.originals(heir)
 
     def note_moved(self, nodes: Mapping[str, str]) -> None:
         """Set the node of each conversation that last started on another one. This is not stored."""
@@ -103,8 +133,8 @@ class Successors:
     def before(self, instance: str) -> list[str]:
         """Return the IDs whose mail may have followed to a session: its siblings and predecessors, and theirs."""
         earlier: dict[str, list[str]] = {}
-        for old, (after, _) in list(self._next.items()):
-            earlier.setdefault(after, []).append(old)
+        for old, link in list(self._next.items()):
+            earlier.setdefault(link.successor, []).append(old)
         found = [instance]
         for name in found:
             related = [*earlier.get(name, ()), *(str(session.instance) for session in self.siblings(name))]
@@ -153,7 +183,7 @@ class Successors:
                 continue
             names = [first, *(str(session.instance) for session in reversed(self.siblings(first)))]
             found |= dict.fromkeys(names)
-            waiting += [link[0] for link in map(self._next.get, names) if link is not None]
+            waiting += [link.successor for link in map(self._next.get, names) if link is not None]
         return list(found)
 
     def _lingers(self, session: RegisteredSession) -> bool:
@@ -162,7 +192,7 @@ class Successors:
         Codex keeps such a conversation open for a while, although no terminal shows it.
         """
         link = self._next.get(str(session.instance))
-        return session.shared and link is not None and self._instances.seen(session) < link[1]
+        return session.shared and link is not None and self._instances.seen(session) < link.at
 
     def is_live(self, instance: str) -> bool:
         """Check whether a session with this ID is running."""
@@ -172,7 +202,7 @@ class Successors:
         """Forget the links that were made before ``before_s``, in seconds since the epoch."""
         with self._mutex:
             self._store.change(lambda database: database.execute("DELETE FROM successors WHERE at < ?", (before_s,)))
-            self._next = {old: link for old, link in self._next.items() if link[1] >= before_s}
+            self._next = {old: link for old, link in self._next.items() if link.at >= before_s}
 
 
 def _start_order(session: RegisteredSession) -> tuple[int, int]:

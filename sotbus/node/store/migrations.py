@@ -173,6 +173,7 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         # An agent's label may be its conversation's name. It is private until its record shows that it was registered.
         "ALTER TABLE instances ADD COLUMN private_label INTEGER NOT NULL DEFAULT 0",
         "UPDATE instances SET private_label = 1 WHERE harness <> '' AND own_label <> ''",
+        "ALTER TABLE successors ADD COLUMN is_copy INTEGER NOT NULL DEFAULT 0",
     ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

@@ -1,0 +1,168 @@
+"""Claude Code's copies of a conversation, and its spare. The inputs and files are those that 2.1.358 produced."""
+
+import json
+from functools import partial
+
+import pytest
+from support.agent_world import Claude, conversation, desk, kill
+from support.world import until
+
+__all__ = ["desk"]
+
+OLD, NEW = map(conversation, (1, 2))
+JOB = NEW[:8]
+HANDLE = "project-vm"
+
+
+def make_job(desk, job_state=None, folder="project", **state):
+    """Return a background session that has yet to run its start hook."""
+    session = Claude(desk, desk.agent("claude", folder), NEW)
+    session.state = {"kind": "bg", "jobId": JOB, **state}
+    session.extra = {"CLAUDE_CODE_SESSION_ATTENDED": "0", "CLAUDE_PID": str(session.agent.process.pid)}
+    session.show(busy=False)
+    path = desk.nodes.base / f".claude/jobs/{JOB}/state.json"
+    path.parent.mkdir(parents=True)
+    path.write_text(json.dumps(job_state or {}))
+    return session
+
+
+def start(session, source):
+    greeting = session.hook("start", hook_event_name="SessionStart", source=source)
+    session.watch()
+    return greeting
+
+
+def press_left(old, source="fork", folder="project"):
+    old.state["parkedJobId"] = JOB
+    old.show(busy=False)
+    new = make_job(old.desk, folder=folder)
+    start(new, source)
+    return new
+
+
+def exit_to_background(old):
+    transcript = old.desk.nodes.base / f"{OLD}.jsonl"
+    row = {"type": "continued-in", "sessionId": OLD, "continuedInSessionId": NEW}
+    transcript.write_text(json.dumps(row, separators=(",", ":")) + "\n")
+    old.hook("end", reason="prompt_input_exit", transcript_path=str(transcript))
+    kill(old.agent)
+
+
+def start_in_background(desk):
+    new = make_job(desk, {"movedFromSessionId": OLD})
+    start(new, "fork")
+    return new
+
+
+def background(old):
+    exit_to_background(old)
+    return start_in_background(old.desk)
+
+
+def branch(old):
+    old.hook("end", reason="resume")
+    old.conversation = NEW
+    old.state = {"name": "the first prompt (Branch)", "nameSource": "user"}
+    old.show(busy=False)
+    start(old, "fork")
+    return old
+
+
+MOVES = {
+    "left arrow": press_left,
+    "left arrow before a prompt": partial(press_left, source="startup"),
+    "left arrow after /cd": partial(press_left, folder="other"),
+    "/background": background,
+    "/branch": branch,
+}
+
+
+def agents(desk):
+    """Return the ID of each agent in the registry, by handle."""
+    entries = desk.nodes.registry()["agents"]
+    return {handle: entry["instance"] for handle, entry in entries.items() if handle != "sender"}
+
+
+def read_until(session, *texts):
+    read = []
+    until(lambda: read.extend(session.poll()) or set(texts) <= set(read))
+    assert sorted(read) == sorted(texts)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("move", MOVES.values(), ids=MOVES)
+def test_a_copy_that_replaces_its_original_gets_all_that_it_had(desk, move):
+    pest = desk.agent("pi", "sender")
+    pest.join("pest")
+    old = desk.claude(OLD, lost=["wait"])
+    for command in ("register --label reviewer", "status --topics gpu", "mute pest"):
+        assert old.run(*command.split())[0] == 0
+    desk.send(HANDLE, "to the handle")
+    desk.send("reviewer", "to the label")
+
+    old.lost = set()
+    new = move(old)
+
+    assert agents(desk)[HANDLE] == NEW
+    assert desk.nodes.registry()["agents"][HANDLE]["expertise"] == ["gpu"]
+    assert "muted" in pest.run("send", "--json", HANDLE, "hi")[1]
+    new.expect_wake()
+    desk.send(OLD, "to the old ID")
+    assert desk.send("reviewer", "to the label again") == "delivered"
+    read_until(new, "to the handle", "to the label", "to the old ID", "to the label again")
+
+
+@pytest.mark.quick
+def test_the_process_that_stays_behind_neither_joins_again_nor_releases_the_handle(desk):
+    old = desk.claude(OLD)
+    old.extra = {"CLAUDE_PID": str(old.agent.process.pid)}
+    press_left(old)
+    old.hook("wait")
+    old.hook("end", reason="other")
+    assert agents(desk) == {HANDLE: NEW}
+
+
+def test_mail_to_the_handle_waits_while_the_session_moves(desk):
+    exit_to_background(desk.claude(OLD))
+    assert desk.send(HANDLE, "in between") in ("queued", "delivered")
+    read_until(start_in_background(desk), "in between")
+
+
+def test_a_pause_and_a_mute_of_the_session_follow_it(desk):
+    old = desk.claude(OLD)
+    assert desk.sender.run("mute", HANDLE)[0] == 0
+    desk.nodes.command("pause", HANDLE)
+    new = press_left(old)
+    assert "muted" in new.run("send", "--json", "sender", "hi")[1]
+    assert "paused" in desk.sender.run("recipients")[1]
+
+
+def test_a_copy_beside_its_original_is_a_new_session(desk):
+    old = desk.claude(OLD)
+    desk.send(OLD, "for the original")
+    copy = make_job(desk, {"forkSourceAlive": True, "forkParentSessionId": OLD})
+    start(copy, "fork")
+    assert agents(desk) == {HANDLE: OLD, f"{HANDLE}-2": NEW}
+    assert copy.poll() == []
+    assert old.poll() == ["for the original"]
+
+
+def test_of_two_processes_of_a_conversation_only_the_one_that_moves_is_replaced(desk):
+    moving = desk.claude(OLD)
+    desk.claude(OLD).begin_turn()
+    press_left(moving)
+    assert agents(desk) == {HANDLE: NEW, f"{HANDLE}-2": f"{OLD}~2"}
+
+
+@pytest.mark.quick
+def test_a_spare_joins_and_is_greeted_at_its_first_prompt(desk):
+    spare = make_job(desk, spare=True)
+    assert spare.hook("start", hook_event_name="SessionStart", source="startup") == ""
+    spare.hook("wait", hook_event_name="SessionStart", source="startup")
+    assert agents(desk) == {}
+
+    del spare.state["spare"]
+    spare.show(busy=True)
+    assert HANDLE in spare.hook("prompt")
+    assert agents(desk) == {HANDLE: NEW}
+    assert spare.hook("prompt") == ""
