@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.restrictions import Restrictions
-    from sotbus.plugin.base_harness import BaseHarness
 
 MIN_PREFIX = 8
 """The number of characters to which an ID may be shortened."""
@@ -70,12 +69,13 @@ class Resumable:
                 hint=f"create it again, or resume the conversation {self.id} in the agent itself",
             )
         self.has_known_restrictions = bool(record.restrictions)
-        self.restrictions = self._load_restrictions(record, kind.harness, given)
+        self.restrictions = self._load_restrictions(record, kind, given)
         repeated = [word for option in self.restrictions.options for word in option]
         self.command, self.prompt = resume_command(record, [*repeated, *given], is_local=True)
 
-    def _load_restrictions(self, record: Record, harness: BaseHarness, given: Sequence[str]) -> Restrictions:
+    def _load_restrictions(self, record: Record, kind: harnesses.HarnessKind, given: Sequence[str]) -> Restrictions:
         """Return the restrictions to repeat, without the options that the user gives again, or refuse the resume."""
+        harness = kind.harness
         hint = f"resume the conversation {self.id} in the agent itself, with the options that it needs"
         stored = restrictions.load(self._client, record)
         if stored is None or stored.folder != record.folder:
