@@ -230,6 +230,7 @@ KNOWN_NAMES = re.compile(
     r"registry\.json(\.tmp|\.new\.\d+\.\d+)?|\.registry\.lock(\.(tmp|reclaim)\.[\w.-]+)?"
     r"|inbox-lock-manager|\.inbox-lock-manager\.[\w.-]+|inbox/[\w-]+\.(jsonl|lock)|self/[\w-]+\.txt(\.tmp\.\d+\.\d+)?"
     r"|read/[\w-]+\.cursor(\.tmp\.\d+\.\d+)?|state/sotbus-offset-[\w-]+"
+    r"|state/owners/[\w-]+\.json(\.tmp\.\d+\.\d+)?"
 )
 
 

@@ -37,7 +37,7 @@ FOREIGN_TOOLS = {"bash": "bash", "jq": "jq", "flock": "util-linux", "cksum": "co
 
 KNOWN_NAMES = re.compile(
     r"registry\.json|inbox-lock-manager|inbox/a-vm\.(jsonl(\.prune\.\d+\.\d+(\.old)?)?|lock)|read/a-vm\.cursor"
-    r"|state/sotbus-offset-a-vm"
+    r"|state/sotbus-offset-a-vm|state/owners/[\w-]+\.json"
 )
 
 
