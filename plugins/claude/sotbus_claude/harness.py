@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 from sotbus.api import WAKE, BaseHarness, claude_hook_output
 
 TYPE_CHECKING = False
@@ -23,12 +21,6 @@ DIALOGS = ("", "permission_prompt", "elicitation_dialog")
 
 TOOL_USE = "claudecode/toolUseId"
 """Names a tool use in an MCP call. The hook before the call says which subagent makes it."""
-
-SHELL_TOOLS = ("Bash", "Monitor")
-"""The tools that run a shell command. Only the hook before the call can tell that a subagent makes it."""
-
-OWN_COMMANDS = ("sotbus", "comm-")
-"""Parts of the names of sotbus's commands and sot-comm's scripts. Other shell commands are left as they are."""
 
 TASK = "You were started by 'sotbus spawn' with a task. To read it, {how}. Then carry it out."
 
@@ -108,6 +100,7 @@ class Claude(BaseHarness):
         from_files = _read_files(event, environ, hook_input)
         if from_files is None:
             return None
+        is_mcp_call = str(hook_input.get("tool_name", "mcp__")).startswith("mcp__")
         is_own_prompt = WAKE in prompt or CONTINUATION in prompt or prompt.startswith(NOT_TYPED)
         return {
             **hook_input,
@@ -117,7 +110,7 @@ class Claude(BaseHarness):
             "is_wake": WAKE in prompt,
             "by_person": event == "prompt" and not is_own_prompt,
             "failure": failure,
-            "tool_use_id": None if hook_input.get("tool_name") in SHELL_TOOLS else hook_input.get("tool_use_id"),
+            "tool_use_id": hook_input.get("tool_use_id") if is_mcp_call else None,
             "continues": False if notification in WAIT_STOPPED else None,
             "shows_text": has_transcript and event != "wait",
             "text_follows": has_transcript,
@@ -238,15 +231,9 @@ class Claude(BaseHarness):
         return claude_hook_output(event, text) if text and event in ("start", "prompt", "tool", "turn-end") else ""
 
     def prefix_command(self, fields: Mapping[str, object], comment: str) -> str:
-        """Change the command without deciding on it, so that the user's permission rules still apply."""
-        arguments = fields.get("tool_input")
-        if fields.get("tool_name") not in SHELL_TOOLS or not isinstance(arguments, dict):
-            return ""
-        command = arguments.get("command", "")
-        if not any(name in command for name in OWN_COMMANDS):
-            return ""
-        changed = arguments | {"command": comment + command}
-        return json.dumps({"hookSpecificOutput": {"hookEventName": "PreToolUse", "updatedInput": changed}})
+        from sotbus_claude.shell_calls import prefix_command
+
+        return prefix_command(fields, comment)
 
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         return claude_hook_output(event, text, summary)

@@ -10,7 +10,7 @@ from glob import glob
 from typing import Any
 
 from sotbus.api import Installer, MarketplaceInstaller, Rules, SotbusError, system
-from sotbus_claude.harness import OWN_COMMANDS, SHELL_TOOLS
+from sotbus_claude.shell_calls import SHELL_TOOLS, SUBAGENT_GATE
 
 NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
 
@@ -22,14 +22,6 @@ WATCHED = ("start", "prompt", "turn-end", "turn-abort")
 
 WAITS = {"asyncRewake": True, "timeout": 24 * 86_400, "rewakeSummary": "sotbus mail", "rewakeMessage": "sotbus:"}
 """Claude Code goes on meanwhile, and a status of 2 begins a turn. A JavaScript timer overflows after 24.8 days."""
-
-SUBAGENT_GATE = (
-    "input=$(cat); "
-    """case $input in *'"agent_id"'*) ;; *) exit 0 ;; esac; """
-    f"case $input in *{'*|*'.join(OWN_COMMANDS)}*) ;; *) exit 0 ;; esac; "
-    'printf %s "$input" | '
-)
-"""A shell test that starts the hook only if a subagent may be running one of sotbus's commands."""
 
 PLUGINS_VARIABLE = "CLAUDE_CODE_PLUGIN_CACHE_DIR"
 """Moves the profile's whole ``plugins`` folder, not only the cache."""
