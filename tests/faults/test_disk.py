@@ -213,6 +213,7 @@ class Bus:
         self.check()
         made = {"inbox-lock-manager", "registry.json", "inbox/a-vm.jsonl", "self/pin-a.txt", "self/pin-b.txt"}
         made |= {"inbox/a-vm.lock", "inbox/b-vm.jsonl", "inbox/b-vm.lock", "read/b-vm.cursor"}
+        made |= {"state/owners/a-vm.json", "state/owners/b-vm.json"}
         assert set(self.look()) == made, "something is left behind"
 
 

@@ -89,7 +89,7 @@ class ProjectInboxes:
         :param with_mail: true if the handle was asked for by name. Otherwise :meth:`is_held` must have been false, and
             another project's lines are hidden.
 
-        *Errors*: FolderError.
+        *Errors*: FolderError, if the inbox had an owner.
         """
         folder = self._context.folder
         stored = read_owner(folder, handle)
@@ -98,6 +98,8 @@ class ProjectInboxes:
             if stored is None or vars(stored) != vars(owner):
                 write_owner(folder, handle, owner)
         except OSError as error:
+            if self._find_owner(handle) is None:
+                return  # the entry holds the name meanwhile, and its write reports a full disk in sot-comm's words
             raise FolderError(
                 f"FAILED: the project of @{handle} cannot be stored in {folder.state} ({error_reason(error)}); "
                 "nothing was written"
