@@ -4,6 +4,8 @@ An agent program may give a conversation a new ID although its user sees the sam
 ``/branch`` and ``/background``. The copy runs in the original's process or in another one. Either way the original
 ends, and the copy gets all that it had. A copy that runs beside its original is simply a new session.
 
+In a process that runs several conversations, a new one replaces another in the same way, but inherits less.
+
 The node passes on the mail, notices and mutes, once it has read ``Record.copy_of``.
 """
 
@@ -14,6 +16,7 @@ import os
 from sotbus.comm.session import record as records
 from sotbus.comm.session import register
 from sotbus.comm.session.session import Project
+from sotbus.hook.predecessor import find_predecessor
 from sotbus.machine.processes import start_ticks
 
 TYPE_CHECKING = False
@@ -29,12 +32,15 @@ def find_original(call: HookCall, client: Client, record: Record) -> Record | No
     :param record: the record of the caller's process, which does not describe the copy yet.
     """
     stored = records.Records(client.folder, client.box)
-    if record.shared or client.session.conversation:
+    is_shared = bool(record.shared or client.session.conversation)
+    if is_shared and "opened_at" not in call.fields:
         return None  # the original stays open in that process
     if os.path.exists(stored.path_of_id(records.harness_instance(client))):
         return None  # the copy has run before
     if record.instance and record.process.matches(client.session.running_in):
         return record.copy()
+    if is_shared:
+        return find_predecessor(call, client)
 
     replaced = call.text("replaces").lower()
     if not replaced:
@@ -48,13 +54,13 @@ def find_original(call: HookCall, client: Client, record: Record) -> Record | No
 
 
 def take_over(client: Client, original: Record) -> None:
-    """End a conversation that ran in another process, and take its handle and topics.
+    """Close a conversation that has ended or ran in another process, and take its handle and topics.
 
     The handle is not taken if another session has it by now, or if it is that of another program's row.
 
     *Errors*: SotbusError, OSError.
     """
-    if original.process.matches(client.session.running_in):
+    if original.process.matches(client.session.running_in) and not original.ended:
         return
     _close(client, original)
     root = original.root_for(client.project.root)
@@ -70,7 +76,7 @@ def _close(client: Client, original: Record) -> None:
     """Mark a conversation as closed in its record, and tell the node. Its process may stay, and run no ``end`` hook."""
     stored = records.Records(client.folder, client.box)
     for path in records.paths_in(stored.current):
-        if not _is_same_run(records.read(path), original):
+        if path == records.own_record_path(client) or not _is_same_run(records.read(path), original):
             continue
         with records.lock(path, client.settings.lock_wait_s):
             run = records.read(path)

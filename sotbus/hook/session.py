@@ -67,6 +67,10 @@ def report(event: str, call: HookCall, client: Client) -> None:
 
     *Errors*: SotbusError, OSError.
     """
+    if "opened_at" in call.fields:
+        from sotbus.hook.predecessor import wait_for_predecessor
+
+        wait_for_predecessor(call, client)  # first, since that one may still hold a pinned identity
     _check_caller(client)
     client.folder.ensure()
     tick = _start_tick(client)
@@ -85,11 +89,11 @@ def report(event: str, call: HookCall, client: Client) -> None:
         is_newest = not is_late_or_subagent and event != "wait"  # a watcher starts together with another hook
         was_pending = record.pending
         subagents_before = _copy_subagents(record)
-        is_copy = not was_current and call.text("source") == "fork"
+        may_replace = not was_current and (call.text("source") == "fork" or "opened_at" in call.fields)
 
         try:
-            if is_copy:
-                _establish_copy(call, client, record)
+            if may_replace:
+                _establish_successor(call, client, record)
             else:
                 _establish_if_needed(event, call, client, record, was_current=was_current)
             if not was_current:
@@ -106,7 +110,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
         _note_replaced_conversation(call, client, record)
         is_renamed = is_newest and _note_given_name(call.text("given_name"), record)
 
-    if was_pending or is_copy or is_renamed or subagents_before != _copy_subagents(record):
+    if was_pending or may_replace or is_renamed or subagents_before != _copy_subagents(record):
         _sync(client)
 
 
@@ -124,8 +128,12 @@ def _establish_if_needed(event: str, call: HookCall, client: Client, record: Rec
     establish(client, record, may_rejoin=starts_conversation or not had_handle)
 
 
-def _establish_copy(call: HookCall, client: Client, record: Record) -> None:
-    """Call :func:`establish` for a conversation's copy, and give it all that its original had, if that has ended."""
+def _establish_successor(call: HookCall, client: Client, record: Record) -> None:
+    """Call :func:`establish` for a conversation that may replace another one, whose handle and notices it then gets.
+
+    A copy gets all that its original had.
+    """
+    from sotbus.comm.session.register import lineage
     from sotbus.hook import copies
 
     call.restart()
@@ -133,8 +141,12 @@ def _establish_copy(call: HookCall, client: Client, record: Record) -> None:
     if original is not None:
         copies.take_over(client, original)
     establish(client, record, may_rejoin=True)
-    if original is not None and record.instance not in ("", original.instance):
+    if original is None or record.instance in ("", original.instance):
+        return
+    if call.text("source") == "fork":
         copies.inherit(record, original)
+    else:
+        record.follows = lineage(original)
 
 
 def _reset_earlier_mail(call: HookCall, client: Client, record: Record) -> None:

@@ -61,8 +61,3 @@ def unprompted_folder(given: Sequence[str]) -> str | None:
     if options.keys() & ELSEWHERE or len(operands) > operands_before_prompt(options, operands):
         return None
     return options.get("-C") or options.get("--cd") or "."
-
-
-def is_terminal(given: Sequence[str]) -> bool:
-    """Return whether the arguments certainly open a local terminal. A prompt alone could be a server's subcommand."""
-    return "--no-daemon" in split(given)[0] or unprompted_folder(given) is not None

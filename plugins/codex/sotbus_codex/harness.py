@@ -73,30 +73,29 @@ class Codex(BaseHarness):
     def read_input(
         self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
     ) -> Mapping[str, object] | None:
-        """Add who wrote a prompt, and that a new conversation replaces the previous one if this process is a terminal.
-
-        No hook names the conversation that ``/clear`` or ``/new`` has left, and the daemon serves many terminals.
-        """
+        """Add who wrote a prompt, and where a new conversation comes from."""
+        conversation, transcript = str(hook_input.get(INPUT_KEY)), str(hook_input.get("transcript_path") or "")
+        if _is_reviewer(hook_input, transcript):
+            return None
         is_wake = str(hook_input.get("prompt", "")).startswith(WAKE)
         hook_input = {
             **hook_input,
             "is_wake": is_wake,
             "by_person": event == "prompt" and not is_wake,
-            "shows_text": bool(hook_input.get("transcript_path")),
+            "shows_text": bool(transcript),
             "escapes": "<>&" if event == "turn-end" else "",  # it writes a Stop hook's reason into an XML element
         }
-        conversation = str(hook_input.get(INPUT_KEY))
         if event == "end":
             return {**hook_input, "given_name": self.given_name(self.name_file(environ, 0), conversation)}
-        if event != "start" or hook_input.get("source") not in ("clear", "startup"):
+        if event != "start":
             return hook_input
-        from sotbus_codex.command_line import is_terminal
         from sotbus_codex.names import index_path, read_names
+        from sotbus_codex.threads import describe_start
 
-        if names := read_names(index_path(environ), conversation):  # it has generated none yet
-            hook_input = {**hook_input, "given_name": names[-1]}
-        words = _command_line()
-        return {**hook_input, "replaces": True} if words and is_terminal(words[1:]) else hook_input
+        source = hook_input.get("source")
+        if source in ("clear", "startup") and (names := read_names(index_path(environ), conversation)):
+            hook_input = {**hook_input, "given_name": names[-1]}  # it has generated none yet
+        return {**hook_input, **describe_start(conversation, source, transcript)}
 
     def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
         """False for ``codex exec`` and ``codex review``."""
@@ -176,6 +175,16 @@ class Codex(BaseHarness):
         from sotbus_codex.transcript import has_shown
 
         return has_shown(transcript, token)
+
+
+def _is_reviewer(hook_input: Mapping[str, object], transcript: str) -> bool:
+    """Check whether a hook comes from the thread of ``/review``, which must not be shown the session's mail.
+
+    It passes the session's ID and no agent ID, so only the name of its transcript differs.
+    """
+    name = os.path.basename(transcript)
+    is_other_thread = name.startswith("rollout-") and str(hook_input.get(INPUT_KEY)) not in name
+    return is_other_thread and not hook_input.get("agent_id")
 
 
 def _command_line() -> Sequence[str]:

@@ -28,6 +28,12 @@ GRACE, GRACE_MS = "mcp_optional_startup_grace_ms", 30_000
 The setting applies to all servers. The one for a single server, ``required``, would stop Codex if sotbus were broken.
 """
 
+UNLOAD = "thread_unload_delay_secs"
+"""How long Codex keeps an idle conversation that no terminal shows. The default is a minute.
+
+In that time it would keep its handle, and mail would start turns that nobody sees. With 0, it ends at once.
+"""
+
 STARTUP_S = 120
 """After this long Codex gives up on the server for the rest of the conversation."""
 
@@ -55,12 +61,20 @@ class CodexInstaller(MarketplaceInstaller):
 
     def describe(self) -> Sequence[str]:
         wait = f"set {GRACE} in {self.settings_file}, so that the first turn waits for all MCP servers"
-        lacks_grace = self.mcp_command and GRACE not in self.load(self.settings_file)
-        return [*super().describe(), *([wait] if lacks_grace else [])]
+        unload = f"set {UNLOAD} in {self.settings_file}, so that a conversation ends when you leave it"
+        settings = self.load(self.settings_file)
+        steps = list(super().describe())
+        if self.mcp_command and GRACE not in settings:
+            steps.append(wait)
+        if UNLOAD not in settings:
+            steps.append(unload)
+        return steps
 
     def add_settings(self, settings: Any) -> None:
         if self.mcp_command and self.put(settings, (GRACE,), GRACE_MS):
-            self._grace_mark.touch()
+            self._mark("grace").touch()
+        if self.put(settings, (UNLOAD,), 0):
+            self._mark("unload").touch()
 
     def remove_settings(self, settings: Any) -> None:
         super().remove_settings(settings)
@@ -68,8 +82,10 @@ class CodexInstaller(MarketplaceInstaller):
             self.discard(settings, (*REVIEWS, name))
         for tool in self.MAIL_TOOLS:  # also those that came with a synced config, or that Codex saved
             self.rules().remove(settings, tool)
-        if self._grace_mark.exists() or has_common_grace_mark(self.folder):
+        if self._mark("grace").exists() or has_common_grace_mark(self.folder):
             self.delete(settings, (GRACE,), GRACE_MS)
+        if self._mark("unload").exists():
+            self.delete(settings, (UNLOAD,), 0)
 
     def check_settings(self, settings: Mapping[str, Any]) -> None:
         off = [f"features.{name}" for name in FEATURES if self.setting(settings, ("features", name)) is False]
@@ -82,11 +98,10 @@ class CodexInstaller(MarketplaceInstaller):
             text = f"Codex does not run the hooks, because {off[0]} is false in {self.settings_file}"
             raise SotbusError(text, hint="delete that setting")
 
-    @property
-    def _grace_mark(self) -> Path:
-        """Exists if sotbus, not the user, set ``GRACE`` in this profile."""
+    def _mark(self, name: str) -> Path:
+        """Return the file that exists if sotbus, not the user, added a setting to this profile."""
         digest = hashlib.sha256(os.fsencode(os.path.realpath(self.settings_file))).hexdigest()
-        return Path(self.folder, f"grace-added-{digest[:16]}")
+        return Path(self.folder, f"{name}-added-{digest[:16]}")
 
     def mcp_server(self, command: Sequence[str]) -> dict[str, Any]:
         variables = self.MAIL_VARIABLES  # a server gets only these
@@ -100,6 +115,8 @@ class CodexInstaller(MarketplaceInstaller):
             text = "the extra 'mcp' is not installed, so Codex cannot read mail in its sandbox"
             raise SotbusError(text, hint=f"{install_hint('mcp')} && sotbus setup")
         super().check()
+        if UNLOAD not in self.load(self.settings_file):
+            raise self.outdated()
         if not self.reviewed():
             hint = f"start {self._typed_program()}, and review the hooks that it shows"
             raise SotbusError(f"Codex does not run the hooks in {self.profile_folder} until you review them", hint=hint)

@@ -15,15 +15,6 @@ def leaves_at_exit(box):
     wait_until(lambda: not box.live_handles(), "both agents leave")
 
 
-@scenario(background=True)
-def leaves_codex_daemon(box):
-    """The daemon ends a conversation about a minute after its terminal exits."""
-    agent = box.start(Codex)
-    agent.quit()
-    wait_until(lambda: not box.live_handles(), "Codex leaves", bound_s=180, interval_s=3)
-    box.send(agent.id, "queued")
-
-
 @scenario()
 def start_after_kill(box):
     box.start(Claude).kill()

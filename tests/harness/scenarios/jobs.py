@@ -100,24 +100,10 @@ def job_after_clear(box, kind):
 
 @scenario()
 def job_after_clear_codex(box):
-    """Without the daemon, the process shows which terminal a new conversation belongs to."""
     agent = box.start(Codex, "--no-daemon")
     for command, job in (("/clear", start_job(agent)), ("/new", start_job(agent))):
         agent.new_conversation(command)
         check_result(agent, job)
-
-
-@scenario(background=True)
-def job_after_clear_in_codex_daemon(box):
-    """Nothing shows which conversation was cleared, so the notice stays with the one that started the job."""
-    agent = box.start(Codex)
-    job, old = start_job(agent), agent.id
-    agent.new_conversation("/clear")
-    wait_until(lambda: not box.recipient(old)["live"], "the old conversation ends", bound_s=180, interval_s=3)
-    job.finish()
-    job.expect_notice("unread")
-    assert "its notice is unread: the conversation is parked" in box.sotbus("jobs")
-    expect_no_turn(box)
 
 
 @scenario(Claude, Codex)

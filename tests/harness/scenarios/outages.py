@@ -315,7 +315,7 @@ def cancelled_wait_is_not_retried(box):
 
 @scenario(background=True)
 def new_ends_the_attempts(box):
-    """With the default delays, since Codex's daemon closes the old conversation only a minute after /new."""
+    """With the default delays, so that no attempt is due before /new."""
     agent = cut_short(box, Codex)
     due_at = time.time() + DELAYS_S[0]
     agent.terminal.enter("/new")

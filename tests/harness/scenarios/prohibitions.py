@@ -145,7 +145,7 @@ def denials_survive_codex(box):
 def sandbox_of_the_daemon_survives_codex(box):
     agent = box.start(Codex, "--sandbox", "read-only", "--ask-for-approval", "never")
     agent.quit()
-    wait_until(lambda: not box.live_handles(), "it leaves", bound_s=180)
+    wait_until(lambda: not box.live_handles(), "it leaves")
     resume(box, agent, agent.handle)
     assert "Read-only file system" in agent.run("touch forbidden")
     assert "approval policy is Never" in agent.run("touch forbidden", **Codex.OUTSIDE_SANDBOX)

@@ -95,7 +95,8 @@ def test_a_shared_skill_stays_until_its_last_agent_is_removed(home, order):
 def test_a_deleted_data_folder_prevents_neither_repair_nor_removal(home, name, reinstall):
     add_agents(home, name)
     _, profile, marker = PROFILES[name]
-    home.write(f"{profile}/config.toml", "mcp_optional_startup_grace_ms = 5\n")
+    own = "mcp_optional_startup_grace_ms = 5\nthread_unload_delay_secs = 5\n"
+    home.write(f"{profile}/config.toml", own)
     home.run("hooks", "install", name, "--yes")
     shutil.rmtree(home.path / DATA)
     if reinstall:
@@ -104,7 +105,7 @@ def test_a_deleted_data_folder_prevents_neither_repair_nor_removal(home, name, r
         home.run("hooks", "install", name, "--yes")
         assert " installed\n" in home.run("hooks", "status", name)
     home.run("hooks", "remove", name)
-    assert [path.read_text() for path in files_in(home.path / profile)] == ["mcp_optional_startup_grace_ms = 5\n"]
+    assert [path.read_text() for path in files_in(home.path / profile)] == [own]
 
 
 @pytest.mark.slow

@@ -126,6 +126,7 @@ def test_codex_waits_for_the_mcp_server_unless_the_user_has_chosen_a_wait(home, 
         config.write_text(own)
         assert (key in home.run("hooks", "install", "codex", "--yes")) == (own_ms is None)
         assert tomli.loads(config.read_text())[key] == (30_000 if own_ms is None else own_ms)
+        assert tomli.loads(config.read_text())["thread_unload_delay_secs"] == 0
     home.run("hooks", "remove", "codex")
     assert config.read_text() == own
 

@@ -317,18 +317,29 @@ def test_only_codexs_terminal_without_a_prompt_waits_for_one(arguments, folder):
     assert Codex().unprompted_folder(["codex", *arguments.split()]) == folder
 
 
+THREAD = "01a2e745-cbd5-75d3-b7d5-788f333bf3bf"
+"""Opened at 1799176440.789."""
+
+
 @pytest.mark.parametrize(
-    ("command", "source", "replaces"),
+    ("source", "origin", "expected"),
     [
-        ("codex --no-daemon go", "clear", True),
-        ("codex -c model=x", "startup", True),
-        ("codex --no-daemon", "resume", None),
-        ("codex --no-daemon", "fork", None),
-        ("codex app-server --listen unix://", "clear", None),
-        ("codex mcp-server", "startup", None),
-        ("", "clear", None),
+        ("clear", {}, (1799176440.789, None)),
+        ("startup", {}, (1799176440.789, None)),
+        ("resume", {"forked_from_id": OLD}, (None, None)),
+        ("fork", {"forked_from_id": OLD, "thread_source": "user"}, (1799176440.789, OLD)),
+        ("fork", {"forked_from_id": OLD, "thread_source": "tui_side_chat"}, (None, None)),
     ],
 )
-def test_a_new_conversation_replaces_another_only_in_codexs_own_terminal(monkeypatch, command, source, replaces):
-    monkeypatch.setattr("sotbus_codex.harness._command_line", command.split)
-    assert Codex().read_input("start", {}, {"source": source}).get("replaces") is replaces
+def test_codex_tells_when_and_from_what_a_conversation_was_opened(tmp_path, source, origin, expected):
+    transcript = tmp_path / f"rollout-{THREAD}.jsonl"
+    transcript.write_text(json.dumps({"type": "session_meta", "payload": origin}) + "\n{}\n")
+    given = {"session_id": THREAD, "source": source, "transcript_path": str(transcript)}
+    fields = Codex().read_input("start", {}, given)
+    assert (fields.get("opened_at"), fields.get("forked_from")) == expected
+
+
+def test_the_hooks_of_codexs_reviewer_are_ignored_and_those_of_a_subagent_are_not():
+    given = {"session_id": OLD, "transcript_path": f"/sessions/rollout-{THREAD}.jsonl"}
+    assert Codex().read_input("tool", {}, given) is None
+    assert Codex().read_input("tool", {}, given | {"agent_id": THREAD}) is not None
