@@ -52,7 +52,7 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
     if call.folder and not os.path.isdir(call.folder):  # a worktree that the agent has removed
         client.project = Project(os.path.realpath(call.folder), os.path.basename(call.folder))
     if event == "end":
-        session.report_end(call, client)
+        _end(call, client)
         return ""
     if event == "blocked" and call.fields.get("continues") is False:
         session.report_wait_stopped(call, client)
@@ -70,6 +70,15 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
     if event == "subagent-tool" and (agent_id := call.text("agent_id")):
         return call.harness.prefix_command(call.fields, f"{SUBAGENT_COMMENT}{shown(agent_id)}\n")
     return _respond(event, call, client, log)
+
+
+def _end(call: HookCall, client: Client) -> None:
+    """Handle a conversation's end. If its handle passes on, the work state that its hooks have set must not."""
+    try:
+        if call.text("reason") in session.CONTINUING_REASONS:
+            Presence(client.environ, call.key, client.clock).rest(client)
+    finally:
+        session.report_end(call, client)
 
 
 def _is_orphan() -> bool:

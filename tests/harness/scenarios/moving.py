@@ -5,7 +5,7 @@ import os
 
 from harness.agents import Claude, unique
 from harness.scenario import scenario
-from harness.scenarios.spawning import spawn_worker
+from harness.scenarios.spawning import resume, spawn_worker
 from harness.terminal import wait_until
 
 
@@ -105,6 +105,20 @@ def move_to_background(box):
 @scenario()
 def branch(box):
     check_move(box, lambda agent: agent.terminal.enter("/branch"))
+
+
+@scenario()
+def resume_after_a_move(box):
+    """The name means the copy, although the original's process ends later. The copy's command line denies nothing."""
+    agent = box.start(Claude, "--disallowedTools", "Bash(touch:*)")
+    agent.take_turn()
+    follow(agent, lambda: leave_and_return(agent))
+    agent.take_turn()
+    box.run("claude", "stop", agent.id[:8])
+    wait_until(lambda: not box.live_handles(), "it leaves")
+    agent.terminal.close()
+    resume(box, agent, agent.handle)
+    assert "denied" in agent.run("touch forbidden")
 
 
 @scenario()

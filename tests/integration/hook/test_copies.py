@@ -5,7 +5,10 @@ from functools import partial
 
 import pytest
 from support.agent_world import Claude, conversation, desk, kill
+from support.jobs import read_mail
 from support.world import until
+
+from sotbus.wire.message import stamp
 
 __all__ = ["desk"]
 
@@ -135,6 +138,44 @@ def test_a_pause_and_a_mute_of_the_session_follow_it(desk):
     new = press_left(old)
     assert "muted" in new.run("send", "--json", "sender", "hi")[1]
     assert "paused" in desk.sender.run("recipients")[1]
+
+
+@pytest.mark.slow
+def test_the_copy_can_answer_a_question_that_its_original_has_read(desk):
+    old = desk.claude(OLD)
+    asked = json.loads(desk.sender.run("send", "--json", "--expect", "1h", HANDLE, "question")[1])["id"]
+    assert old.poll() == ["question"]
+    read_at = stamp()
+    until(lambda: stamp() > read_at)
+    new = press_left(old)
+
+    # The node finds that a later question's recipient has ended only after it has checked the first one.
+    ending = desk.claude(conversation(3), "third")
+    later = json.loads(desk.sender.run("send", "--json", "--expect", "1h", ending.conversation, "question")[1])["id"]
+    ending.exit()
+    mail = until(lambda: read_mail(desk.sender))
+    assert [line["sotbus"]["notice"]["message"] for line in mail] == [later]
+    assert new.run("reply", asked, "answer")[0] == 0
+    assert [line["msg"] for line in read_mail(desk.sender)] == ["answer"]
+
+
+@pytest.mark.slow
+def test_a_node_that_was_down_learns_of_the_move(desk):
+    old = desk.claude(OLD)
+    desk.send(OLD, "before")
+    desk.node.end()
+    new = press_left(old)
+    assert agents(desk) == {HANDLE: NEW}
+    desk.serve()
+    read_until(new, "before")
+
+
+def test_a_dialog_that_clears_the_conversation_does_not_leave_it_blocked(desk):
+    session = desk.claude(OLD)
+    session.begin_turn()
+    session.hook("blocked")  # "Yes, clear context" approves a plan
+    session.clear(NEW)
+    assert desk.nodes.registry()["agents"][HANDLE]["state"] == "idle"
 
 
 def test_a_copy_beside_its_original_is_a_new_session(desk):
