@@ -34,7 +34,7 @@ from sotbus.wire.message import parse, shown
 from sotbus.wire.results import SendResult
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import AsyncIterator, Callable, Mapping
 
     from mcp.server.context import ServerRequestContext
     from mcp_types import CallToolRequestParams, CallToolResult, ListToolsResult
@@ -61,15 +61,19 @@ MAX_REQUEST_CHARS = 8 << 20
 """Maximum length of a line of input, in characters. The longest message fits, even if JSON escapes all of it."""
 
 
-class RequestInput(TextIOWrapper):
-    """The server's input. It ends at a line that is too long, since such a line may never end."""
+class RequestInput:
+    """The lines of the server's input. They end at one that is too long, since such a line may never end."""
 
-    has_overflowed = False
+    def __init__(self, file: BufferedReader) -> None:
+        self._file = TextIOWrapper(file, encoding="utf-8", errors="replace")
+        self.has_overflowed = False
 
-    def readline(self, size: int = MAX_REQUEST_CHARS, /) -> str:
-        line = super().readline(size)
-        self.has_overflowed = len(line) == size and not line.endswith("\n")
-        return "" if self.has_overflowed else line
+    async def __aiter__(self) -> AsyncIterator[str]:
+        while line := await trio.to_thread.run_sync(self._file.readline, MAX_REQUEST_CHARS):
+            self.has_overflowed = len(line) == MAX_REQUEST_CHARS and not line.endswith("\n")
+            if self.has_overflowed:
+                return
+            yield line
 
 
 class ResponseOutput:
@@ -202,7 +206,7 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
     stdout = TextIOWrapper(open(1, "wb", closefd=False), encoding="utf-8", newline="\n")  # noqa: SIM115
     incoming = open(0, "rb", closefd=False)  # noqa: SIM115
     await trio.to_thread.run_sync(_skip_abandoned_probe, incoming)
-    stdin = RequestInput(incoming, encoding="utf-8", errors="replace")
+    stdin = RequestInput(incoming)
     out = ResponseOutput(anyio.wrap_file(stdout))
     async with trio.open_nursery() as nursery, trio.open_nursery() as watching:
         own = McpServer(open_client, out, nursery, reply_only=reply_only)
@@ -220,7 +224,7 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
             on_unsubscribe_resource=resource.unsubscribe,
             on_subscriptions_listen=resource.listen,
         )
-        async with stdio_server(anyio.wrap_file(stdin), out) as (requests, responses):  # type: ignore[arg-type]  # it writes and flushes only
+        async with stdio_server(stdin, out) as (requests, responses):  # type: ignore[arg-type]  # it only iterates, writes and flushes
             await server.run(requests, responses, server.create_initialization_options())
         watching.cancel_scope.cancel()
     if stdin.has_overflowed:
