@@ -90,6 +90,10 @@ def report(event: str, call: HookCall, client: Client) -> None:
         was_pending = record.pending
         subagents_before = _copy_subagents(record)
         may_replace = not was_current and (call.text("source") == "fork" or "opened_at" in call.fields)
+        if record.scheduled or call.fields.get("scheduled"):
+            from sotbus.hook.scheduled import note_scheduled
+
+            note_scheduled(event, call, record)
 
         try:
             if may_replace:

@@ -24,7 +24,10 @@ TOOL_USE = "claudecode/toolUseId"
 
 TASK = "You were started by 'sotbus spawn' with a task. To read it, {how}. Then carry it out."
 
-NOT_TYPED = ("<task-notification", "<cross-session-message", "<teammate-message", "<channel")
+NOT_TYPED = (
+    *("<task-notification", "<cross-session-message", "<teammate-message", "<channel"),
+    *("# Autonomous loop", "# /loop tick"),  # a /loop without a prompt
+)
 """The beginnings of the prompts that Claude Code submits by itself."""
 
 CONTINUATION = "Continue the task you were working on when the limit was reached"
@@ -88,8 +91,6 @@ class Claude(BaseHarness):
         notification = hook_input.get("notification_type") or ""
         if event == "blocked" and notification not in (*DIALOGS, *WAIT_STOPPED):
             return None
-        tasks = hook_input.get("background_tasks")  # everything that is still running
-        running = [task.get("id") for task in tasks if isinstance(task, dict)] if isinstance(tasks, list) else None
         folder = environ.get("CLAUDE_PROJECT_DIR") or hook_input.get("cwd")  # the latter follows the agent's cd
         prompt, has_transcript = str(hook_input.get("prompt", "")), bool(hook_input.get("transcript_path"))
         failure = ""
@@ -105,7 +106,8 @@ class Claude(BaseHarness):
         return {
             **hook_input,
             "cwd": folder,
-            "running_agents": running,
+            "running_agents": _pluck(hook_input.get("background_tasks"), "id"),  # everything that is still running
+            "scheduled": _pluck(hook_input.get("session_crons"), "prompt"),
             "closed": event == "end" and hook_input.get("reason") in CLOSING,
             "is_wake": WAKE in prompt,
             "by_person": event == "prompt" and not is_own_prompt,
@@ -252,6 +254,13 @@ class Claude(BaseHarness):
 def make() -> Claude:
     """The harness."""
     return Claude()
+
+
+def _pluck(items: object, key: str) -> list[object] | None:
+    """Return one field of each object in a list, or None if there is no list."""
+    if not isinstance(items, list):
+        return None
+    return [item.get(key) for item in items if isinstance(item, dict)]
 
 
 def _read_files(event: str, environ: Mapping[str, str], given: Mapping[str, object]) -> Mapping[str, object] | None:

@@ -172,6 +172,8 @@ class Record:
 
         self.sees_person = False
         """True if the session's hooks can tell the person's prompts from wakes. Only then has it a wake budget."""
+        self.scheduled = ""
+        """The checksums of the prompts that the agent has scheduled, with spaces; see :mod:`sotbus.hook.scheduled`."""
         self.spent = 0.0
         """The units of the wake budget that were used up at the time ``spent_at``; see :mod:`.budget`."""
         self.spent_at = 0.0

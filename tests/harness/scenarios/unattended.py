@@ -137,3 +137,20 @@ def loop_is_paused(box):
     agent.begin_turn()  # the person types
     agent.respond("done")
     assert sent[-1] in agent.next_request().text()
+
+
+@scenario(background=True)
+def scheduled_prompt_keeps_a_pause(box):
+    agent = box.start(Claude, "--permission-mode", "acceptEdits")
+    agent.begin_turn()
+    prompts = ("check the build", "<<autonomous-loop>>")
+    for prompt in prompts:
+        agent.call({"tool": "CronCreate", "given": {"cron": "* * * * *", "prompt": prompt, "recurring": True}})
+    agent.end_turn()
+    box.sotbus("pause", agent.handle)
+    for _ in prompts:
+        wait_until(lambda: box.model.pending, "a scheduled prompt", bound_s=150)
+        agent.next_request()
+        agent.respond("done")
+    agent.expect_idle()
+    assert box.overview(agent)["paused"] == "manual"

@@ -42,3 +42,20 @@ def test_a_manual_pause_holds_mail_across_a_restart_until_resume(desk):
     ]:
         done = command(desk, "pause", *words)
         assert (done[0], said in done[2]) == (status, True), done
+
+
+@pytest.mark.quick
+def test_a_prompt_that_the_agent_has_scheduled_does_not_end_its_pause(desk):
+    lead = desk.claude(U, "lead")
+    long = "check the build " * 100
+    lead.hook("turn-end", session_crons=[{"prompt": "look at it"}, {"prompt": long[:1000] + "… [+600 chars]"}])
+    command(desk, "pause", "--all")
+
+    def is_paused_after(prompt, **more):
+        lead.hook("prompt", prompt=prompt)
+        lead.hook("turn-end", **more)
+        return "this session is paused" in lead.run("send", "--expect", "1h", "sender", "question")[2]
+
+    assert is_paused_after("look at it")
+    assert is_paused_after(long, session_crons=[])
+    assert not is_paused_after("look at it")
