@@ -93,7 +93,7 @@ def test_the_remedy_for_a_pattern_silences_a_colleague(boxes):
     command = remedy.replace("USER.HUB", "bob.fs")
     assert command in (TESTS.parent / "docs" / "trust.md").read_text()
     hub = boxes["ann.fs"].shell
-    for step in (f"{command} && {SETUP}", "sotbus link --accept-file ~/lab.txt --all-boxes --yes"):
+    for step in (command, "sotbus link --accept-file ~/lab.txt --all-boxes --yes"):
         hub.run(step)
         for to in ("human@ann.fs", "agent-fs@ann.fs", "agent-old@ann.old", "agent-laptop@ann.laptop"):
             assert send(bob, to).get("error") == "op_denied", (step, to)
