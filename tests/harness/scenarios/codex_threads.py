@@ -64,7 +64,10 @@ def change_of_folder_codex(box):
         leave(agent, *keys)
         go_on(agent)
         check_result(agent, job)
-    agent.check_wake(old)
+    text = box.send(old, "queued")
+    agent.next_request("the wake for mail to the old ID")
+    assert text in agent.read_mail()
+    agent.end_turn()
     bystander.check_wake()
 
 
