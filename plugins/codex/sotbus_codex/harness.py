@@ -156,8 +156,11 @@ class Codex(BaseHarness):
     def given_name(self, path: str, conversation: str) -> str:
         """Return a name that has replaced another. The ``start`` hook reports one from before the first prompt."""
         from sotbus_codex.names import read_names
+        from sotbus_codex.threads import is_side_chat
 
         names = read_names(path, conversation)
+        if len(set(names)) > 1 and is_side_chat(os.path.dirname(path), conversation):
+            names = names[1:]  # it begins with its parent's name, and still gets a generated one
         return names[-1] if len(set(names)) > 1 else ""
 
     def answer(self, event: str, text: str) -> str:

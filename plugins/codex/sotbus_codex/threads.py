@@ -6,6 +6,8 @@ left. No hook names that one. After ``/side``, ``codex fork`` and a ``/fork`` in
 
 from __future__ import annotations
 
+import time
+
 from sotbus.api import decode_json
 
 TYPE_CHECKING = False
@@ -27,11 +29,26 @@ def read_origin(transcript: str) -> Mapping[str, object]:
         return {}
 
 
+def find_opening_time(conversation: str) -> float:
+    """Return the Unix time at which a thread was opened, or 0 if its ID does not show that."""
+    try:
+        return int(conversation.replace("-", "")[:TIME_DIGITS], 16) / 1000
+    except ValueError:
+        return 0.0
+
+
+def is_side_chat(codex_home: str, conversation: str) -> bool:
+    """Check whether a thread comes from ``/side``. Its transcript is in the folder of its first day."""
+    from pathlib import Path
+
+    day = time.strftime("%Y/%m/%d", time.localtime(find_opening_time(conversation)))
+    transcripts = (path for path in Path(codex_home, "sessions", day).glob("*.jsonl") if conversation in path.name)
+    return any(read_origin(str(path)).get("thread_source") == SIDE_CHAT for path in transcripts)
+
+
 def describe_start(conversation: str, source: object, transcript: str) -> dict[str, object]:
     """Return the input fields of a ``start`` hook that let sotbus find the conversation which this one replaces."""
-    try:
-        opened_at = int(conversation.replace("-", "")[:TIME_DIGITS], 16) / 1000
-    except ValueError:
+    if not (opened_at := find_opening_time(conversation)):
         return {}
     if source in ("startup", "clear"):
         return {"opened_at": opened_at}

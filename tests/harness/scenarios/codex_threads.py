@@ -123,11 +123,12 @@ def copies_beside_the_original_codex(box):
     side = Codex(box, agent.terminal)
     for copy in (fork, side):
         copy.take_turn()
-        wait_until(lambda copy=copy: box.recipient(copy.id).get("live"), "the copy joins")
+        copy.expect_joined()
     assert len(box.live_handles()) == 3
     check_result(agent, job)
     agent.check_wake()
-    side.check_wake(side.id)
+    side.check_wake()
+    assert box.recipient(side.id)["label"] == side.handle, "its generated title is no name"
 
 
 @scenario()
