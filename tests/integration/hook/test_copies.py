@@ -4,6 +4,8 @@ import json
 from functools import partial
 
 import pytest
+from sotbus_claude.session_files import given_name
+from sotbus_claude.transcript import last_given_name
 from support.agent_world import Claude, conversation, desk, kill
 from support.jobs import read_mail
 from support.world import until
@@ -176,6 +178,16 @@ def test_a_dialog_that_clears_the_conversation_does_not_leave_it_blocked(desk):
     session.hook("blocked")  # "Yes, clear context" approves a plan
     session.clear(NEW)
     assert desk.nodes.registry()["agents"][HANDLE]["state"] == "idle"
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(("title", "name"), [("fix it (Branch)", ""), ("fix it (Branch 2)", ""), ("Branch", "Branch")])
+def test_the_title_that_branch_makes_up_is_no_name(tmp_path, title, name):
+    path = tmp_path / "file"
+    path.write_text(json.dumps({"sessionId": NEW, "name": title, "nameSource": "user"}))
+    assert given_name(str(path), NEW) == name
+    path.write_text(json.dumps({"type": "custom-title", "customTitle": title}, separators=(",", ":")))
+    assert last_given_name(str(path)) == name
 
 
 def test_a_copy_beside_its_original_is_a_new_session(desk):
