@@ -15,6 +15,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -24,7 +25,7 @@ from support.world import until as wait_until
 
 import sotbus
 from sotbus import aio, sync
-from sotbus.bus import interrupts, server, service, service_sender
+from sotbus.bus import interrupts, server, service, service_reply, service_sender
 from sotbus.bus.blocking import MailboxReader
 from sotbus.bus.portal import HandlerCall
 from sotbus.bus.service_reader import ServiceReader
@@ -620,12 +621,11 @@ class Unprintable(Exception):
         (ExceptionGroup("tasks", [KeyError()]), "error: KeyError"),
         (Unprintable(), "error: Unprintable"),
         (OSError("x" * 1000), "error: OSError: " + "x" * 484),
-        (OSError("\udcff"), "error: OSError: \ufffd"),
         (3, "error: TypeError: the handler returned int; expected str or None"),
         ("\udcff", f"{INVALID}: the text is not valid Unicode at character 1"),
         ("x" * 300_000, f"{INVALID}: too_large: the text has 300000 bytes and the limit is 262144"),
     ],
-    ids=["lines", "group", "unprintable", "huge", "undecodable", "int", "surrogate", "too large"],
+    ids=["lines", "group", "unprintable", "huge", "int", "surrogate", "too large"],
 )
 async def test_the_asker_is_told_of_a_failure(node, caplog, outcome, text):
     node.put("bad")
@@ -639,6 +639,11 @@ async def test_the_asker_is_told_of_a_failure(node, caplog, outcome, text):
     [reply] = node.filed.values()
     assert (reply.text, reply.error) == (text, True)
     assert [record.levelname for record in caplog.records] == ["ERROR"]
+
+
+def test_an_error_about_an_undecodable_file_name_can_be_sent():
+    request = SimpleNamespace(raw={})
+    assert service_reply.format_failure(request, OSError("\udcff")) == "error: OSError: \ufffd"
 
 
 @pytest.mark.parametrize(
