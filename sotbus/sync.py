@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import replace
 from functools import partial, wraps
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
 
 import trio
@@ -28,6 +28,9 @@ __all__ = ["Bus", "Mail", "Message", "open_bus"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+SIGNAL_CHECK_S = 1.0
+"""Maximum seconds for which a waiting main thread can miss a signal."""
 
 
 def open_bus(
@@ -174,10 +177,23 @@ class Bus:
         scope, results = trio.CancelScope(), SimpleQueue[Future[T]]()
         try:
             self._portal.start(work, scope, results.put, confirms)
-            return results.get().result()
+            return _take(results).result()
         except BaseException:
             self._portal.soon(scope.cancel)
             raise
+
+
+def _take(queue: SimpleQueue[T]) -> T:
+    """Wait for a queue's next item, so that Ctrl-C always ends the wait.
+
+    Python does not notice a signal that arrives just before the main thread blocks, until that thread runs again.
+    """
+    timeout_s = SIGNAL_CHECK_S if threading.current_thread() is threading.main_thread() else None
+    while True:
+        try:
+            return queue.get(timeout=timeout_s)
+        except Empty:
+            continue
 
 
 class _HandlerThreads:
@@ -216,7 +232,7 @@ class _HandlerThreads:
 
     def _work(self) -> None:
         while True:
-            call = self._calls.get()
+            call = _take(self._calls)
             if call is None:
                 return
             if self._service.is_stopped or self._bus._portal.stopped:
@@ -253,7 +269,7 @@ class _HandlerThreads:
         """Wait until the service has ended and has marked its finished requests as read."""
         self._bus._portal.check_not_forked()  # a handler's child process may unwind to here
         while self._done is None:
-            self._wakeups.get()
+            _take(self._wakeups)
         return self._done
 
 

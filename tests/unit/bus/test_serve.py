@@ -1021,6 +1021,19 @@ def test_wrong_arguments_spend_no_request(node, handler, workers, error):
     assert unread() == ["a"]
 
 
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_ctrl_c_that_does_not_wake_the_main_thread_still_ends_a_blocking_serve(node, workers):
+    def interrupt():
+        wait_until(lambda: node.replies)
+        signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+
+    node.put("a")
+    with sync.open_bus("stage") as bus:
+        threading.Thread(target=interrupt).start()
+        with pytest.raises(KeyboardInterrupt):
+            bus.serve(lambda _: "done", workers)
+
+
 @pytest.mark.parametrize("presses", [1, 2])
 def test_only_a_second_ctrl_c_interrupts_a_single_blocking_handler(node, monkeypatch, presses):
     monkeypatch.setattr(interrupts, "STOP_S", WAIT_S)
