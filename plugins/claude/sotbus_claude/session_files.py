@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import json
 import os
-import re
 
 from sotbus.api import HarnessSession, ancestry, is_alive, pid_namespace, system
+from sotbus_claude.transcript import is_branch_title
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -111,11 +111,6 @@ def given_name(path: str, conversation: str) -> str:
     is_own = _text(state, "sessionId").lower() == conversation.lower()
     name = _text(state, "name")
     return name if is_own and state.get("nameSource") == "user" and not is_branch_title(name) else ""
-
-
-def is_branch_title(name: str) -> bool:
-    """Check whether ``/branch`` has made up a name, which it then stores as the user's."""
-    return re.search(r" \(Branch( \d+)?\)$", name) is not None
 
 
 def _is_pid(text: str) -> bool:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
+
 from sotbus.api import decode_json, encode_json, read_tail
-from sotbus_claude.session_files import is_branch_title
 
 INTERRUPTED = "[Request interrupted by user"
 
@@ -40,6 +41,11 @@ def last_given_name(path: str) -> str:
     except (ValueError, LookupError):
         return ""
     return name if isinstance(name, str) and not is_branch_title(name) else ""
+
+
+def is_branch_title(name: str) -> bool:
+    """Check whether ``/branch`` has made up a name, which it then stores as the user's."""
+    return re.search(r" \(Branch( \d+)?\)$", name) is not None
 
 
 def has_moved(path: str) -> bool:
