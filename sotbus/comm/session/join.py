@@ -208,7 +208,7 @@ def check_spelling(agents: Mapping[str, Any], handle: str) -> None:
         )
 
 
-def owner_before(client: Client, agents: Mapping[str, Any], handle: str) -> str | None:
+def owner_before(client: Client, agents: Mapping[str, Any], inboxes: ProjectInboxes, handle: str) -> str | None:
     """Return the root of the project that last held a handle.
 
     Return None if that was the caller's project, and ``""`` if it is unknown.
@@ -216,7 +216,7 @@ def owner_before(client: Client, agents: Mapping[str, Any], handle: str) -> str 
     own, root = self_file.read(client.session.own_path), Entry.find_or_empty(agents, handle).root
     if root == client.project.root or (own is not None and (own.handle, own.root) == (handle, client.project.root)):
         return None
-    return root
+    return root or inboxes.find_other_root(handle)
 
 
 def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]:
@@ -288,16 +288,28 @@ def _row_key(entry: Entry) -> Row:
     return entry.workspace_id, entry.host, entry.root
 
 
-def live_bare_name(client: Client, agents: dict[str, Any], handle: str, *, as_sot_comm: bool = False) -> str:
-    """Return the project's first-choice handle (``folder-host``) if a live session of another project holds it.
+def explain_qualified(
+    client: Client, agents: dict[str, Any], inboxes: ProjectInboxes, handle: str, *, as_sot_comm: bool = False
+) -> str:
+    """Say that another project holds the first-choice handle (``folder-host``), or return ``""`` if none does.
 
-    Otherwise return ``""``. See :func:`join` for ``as_sot_comm``.
+    See :func:`join` for ``as_sot_comm``.
     """
     bare = default_handles.candidates(client.project.root, client.box.raw_host, as_sot_comm=as_sot_comm)[0]
-    entry = Entry.find(agents, bare)
-    if entry is None or handle == bare or entry.root == client.project.root:
+    if handle == bare:
         return ""
-    return bare if entry.is_live(client.clock()) else ""
+    entry = Entry.find(agents, bare)
+    if entry is not None and entry.root != client.project.root and entry.is_live(client.clock()):
+        return (
+            f"WARNING: @{bare} is in use in another project, so this session is @{handle}; mail to the shorter name "
+            "goes to the other project"
+        )
+    if not inboxes.is_held(bare):
+        return ""
+    return (
+        f"note: @{bare} belongs to the project {shown(inboxes.find_other_root(bare))}, so this session is @{handle}; "
+        f"if that project has moved here, 'sotbus join {bare}' takes its name and mail"
+    )
 
 
 def warn_of_live_owner(client: Client, agents: dict[str, Any], wanted: str) -> None:
@@ -437,11 +449,8 @@ def join(
     claim.take_handle()
     if repin:  # only then can the previous holder be alive
         Records(client.folder, client.box).note_takeover(claim.handle, session.key, client.settings.lock_wait_s)
-    if claim.shorter_name:
-        client.notify(
-            f"WARNING: @{claim.shorter_name} is live in another project, so this session is @{claim.handle}; mail "
-            "to the shorter name goes to the other project"
-        )
+    if claim.why_qualified:
+        client.notify(claim.why_qualified)
     _warn_of_other_protocol(client, claim.protocol_version)
 
     # Write the session's files.
@@ -499,8 +508,8 @@ class _Claim:
         self.others: list[str] = []
         self.released: list[str] = []
         """The session's earlier handles, whose entries were deleted."""
-        self.shorter_name = ""
-        """The result of :func:`live_bare_name`, unless the handle was requested by name."""
+        self.why_qualified = ""
+        """The result of :func:`explain_qualified`, unless the handle was requested by name."""
         self.former_root: str | None = None
         """The result of :func:`owner_before`."""
         self.protocol_version: object = None
@@ -577,10 +586,10 @@ class _Claim:
         if self._must_ask:
             return False
         if self._wanted is None:
-            self.shorter_name = live_bare_name(client, agents, self.handle, as_sot_comm=self._as_sot_comm)
+            self.why_qualified = explain_qualified(client, agents, inboxes, self.handle, as_sot_comm=self._as_sot_comm)
         else:
             warn_of_live_owner(client, agents, self._wanted)
-        self.former_root = owner_before(client, agents, self.handle)
+        self.former_root = owner_before(client, agents, inboxes, self.handle)
         inboxes.take(self.handle, with_mail=self._wanted is not None or self._as_sot_comm)
 
         now = stamp(client.clock())

@@ -83,6 +83,11 @@ class ProjectInboxes:
         except (OSError, SotbusError):
             return True
 
+    def find_other_root(self, handle: str) -> str:
+        """Return the root of the other project that a handle's inbox belongs to, or ``""``."""
+        owner = self._find_other_owner(handle)
+        return owner.root if owner is not None else ""
+
     def take(self, handle: str, *, with_mail: bool) -> None:
         """Make a handle's inbox this project's. Call it with the registry lock held, before the entry is written.
 

@@ -51,7 +51,7 @@ def test_comm_join_derives_as_sot_comm_does_and_a_held_handle_stays(desk):
     old, new = desk.agent("claude", FIRST), desk.agent("claude", SECOND)
     assert join(old, "comm", "join") == join(old, "join") == ("x-vm", "")
     assert join(new, "join") == (hash_form(desk, SECOND), "")  # without a warning that x-vm is taken
-    assert "@x-vm is live in another project" in join(desk.agent("claude", "x"), "join")[1]
+    assert "@x-vm is in use in another project" in join(desk.agent("claude", "x"), "join")[1]
 
 
 def test_a_conversation_resumes_under_its_earlier_handle_but_no_new_one_takes_that(desk):

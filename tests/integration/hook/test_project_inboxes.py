@@ -61,6 +61,16 @@ def test_either_the_folder_or_unread_mail_holds_the_name(desk, reason):
     assert start(desk, 2, B).handle == "analysis-bolt-vm"
 
 
+@pytest.mark.quick
+def test_a_moved_project_is_told_how_to_get_its_mail(desk):
+    close_with_mail(desk)
+    (desk.nodes.base / "acme").rename(desk.nodes.base / "bolt")
+    moved = desk.agent("claude", B)
+    assert f"@analysis-vm belongs to the project {desk.nodes.base / A}, so" in moved.run("join")[2]
+    assert f"belonged to the project {desk.nodes.base / A}" in moved.run("join", "analysis-vm")[2]
+    assert ORDER in moved.run("poll")[1]
+
+
 def test_a_qualified_project_keeps_its_name_and_mail_when_the_short_name_becomes_free(desk):
     close_with_mail(desk, is_read=True)
     second = start(desk, 2, B)

@@ -555,7 +555,7 @@ def test_join_reports_inherited_unread_mail_and_fresh_skips_it(world: World, sot
         assert sotbus("send", "@old", text, project="ann").status == 0
     if pruned:
         sotbus("leave", "--name", "old", project="ann")
-    owner = "an earlier session" if pruned else f"the project {world.project('old')}"
+    owner = f"the project {world.project('old')}"
     done = sotbus("join", "--name", "old", "--repin", project="new")
     said = f"note: @old belonged to {owner}, and its mailbox still has 2 unread messages from @ann\n"
     assert said in done.err
