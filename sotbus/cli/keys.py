@@ -350,6 +350,8 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         )
     else:
         output.answer(f"allow       only mail to @handles; for addresses add --allow {','.join(GRANTS[peer.role])}")
+    if peer.targets is not None:
+        output.answer(f"targets     {', '.join(peer.targets) or 'none'}")
     if given.roaming:
         output.answer("roaming     an outage is not reported")
     elif given.roaming is False and here.complete(peer).roams:

@@ -57,3 +57,5 @@ def test_a_registered_service_and_the_inbox_get_no_warning(home):
     home.run("service", "register", "guard", "--token")
     assert "--targets" not in home.run(*TRUST, "--targets", "Guard,human")
     assert "--targets" not in home.run("doctor", status=None)
+    assert "\ntargets     " in home.run(*TRUST, "--allow", "reply,list")
+    assert "\ntargets     " not in home.run(*TRUST, "--targets", "")
