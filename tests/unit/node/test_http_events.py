@@ -17,7 +17,8 @@ async def test_an_idle_stream_reads_again_only_after_a_send_with_an_unknown_outc
         return {"messages": list(mail)}
 
     service = SimpleNamespace(name="u.vm", under_way=0, perform=perform)
-    api = Api(SharedState(service, waiters, None), SimpleNamespace(check=lambda _: "guard"))
+    guard = SimpleNamespace(check=lambda _: "guard", authorize=lambda _: "guard")
+    api = Api(SharedState(service, waiters, None), guard)
     [route] = [one for one in ROUTES if one.path == "/v1/events"]
     request = Request({"type": "http", "method": "GET", "headers": [], "query_string": b""})
     stream = (await api.respond(route, request)).body_iterator
