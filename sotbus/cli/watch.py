@@ -7,6 +7,7 @@ import os
 import stat
 import sys
 from argparse import Namespace
+from collections import deque
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
@@ -35,6 +36,9 @@ if TYPE_CHECKING:
 SILENT_S = 10.0
 """How long one read may take before a note says that the file system does not respond."""
 
+REMEMBERED = 1000
+"""The number of printed messages that are not printed again when the node passes them on to a new conversation."""
+
 
 def run_watch(given: Namespace) -> int:
     from sotbus.cli.reading import MailView  # slow to import, and "poll --wait" does not need it
@@ -55,22 +59,38 @@ def run_watch(given: Namespace) -> int:
 
 async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace) -> None:
     """Print messages as they arrive. *Errors*: those of :func:`follow`; OSError if printing fails."""
+    from sotbus.feed.scope import list_followed_mailboxes
+
     client = view.client
+    worker = await get_worker(client)
+    trio.lowlevel.spawn_system_task(report_silence, client, worker)  # ends with the run
+    find_followed = partial(list_followed_mailboxes, client, set())
+    is_own = given.handle is None and not (client.as_person or client.session.subagent)
+    if is_own:  # the usual ID mailbox would ask for a restart after a change of ID
+        followed = {box.path: box for box in await worker.run(find_followed)}
+        boxes = [followed.get(box.path, box) for box in boxes]
+    shown: deque[object] = deque(maxlen=REMEMBERED)
 
     def show(line: bytes) -> None:
         value = message.parse(line)
-        if value is not None:
-            output.out(messages.as_json(line) if given.json else view.format(value, raw=given.raw))
-            output.flush()
+        if value is None:
+            return
+        fields = value.get("sotbus")
+        if isinstance(fields, dict):
+            if message.PASSED in fields and fields.get("id") in shown:
+                return
+            shown.append(fields.get("id"))
+        output.out(messages.as_json(line) if given.json else view.format(value, raw=given.raw))
+        output.flush()
 
     async def find_more() -> Sequence[Mailbox]:
-        """Look for the mailboxes of the name's next holder, as after ``/clear``."""
+        """Look for the mailboxes of the caller's next conversation, or of the name's next holder."""
+        if is_own:
+            return await worker.run(find_followed)
         if given.handle is None or given.handle.startswith("@"):
             return []
         return await worker.run(partial(view.list_holders_mailboxes, boxes[0].owner or given.handle))
 
-    worker = await get_worker(client)
-    trio.lowlevel.spawn_system_task(report_silence, client, worker)  # ends with the run
     await follow(boxes, show, unread=given.unread, idle=check_reader, worker=worker, find_more=find_more)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder, is_foreign_state
@@ -125,6 +126,27 @@ def list_holders_mailboxes(client: Client, name: str) -> list[Mailbox]:
     if entry is None or not entry.is_on(client.box.declared_host):
         return []
     return _for_session(client, [], name, entry.instance).polled
+
+
+def list_followed_mailboxes(client: Client, instances: set[str]) -> list[Mailbox]:
+    """Return the ID mailboxes of the caller's process, and of the conversations that have replaced ``instances``.
+
+    Their IDs are added to that set. Each mailbox is read only while its process stays in that conversation.
+    """
+    own, state = records.own_record_path(client), _find_state(client)
+    boxes = []
+    for path in records.paths_in(os.path.dirname(own)) if state else ():
+        record = records.read(path) or records.Record()
+        if _is_file_name(record.instance) and (path == own or instances.intersection(record.follows.split())):
+            instances.add(record.instance)
+            is_ours = partial(_has_id, records.RecordReader(path), record.instance)
+            boxes.append(Mailbox(client.with_folder(StateMail(state, INSTANCE)), record.instance, is_ours))
+    return boxes
+
+
+def _has_id(reader: records.RecordReader, instance: str) -> bool:
+    record = reader.read()
+    return record is None or instance in (record.instance, record.former)
 
 
 def _for_session(client: Client, inboxes: list[Mailbox], handle: str, instance: str) -> Scope:
