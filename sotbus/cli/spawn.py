@@ -196,6 +196,7 @@ def run_despawn(given: Namespace) -> int:
         terminals.end(pid, start)
     watchdog.progress()
     spawned.note_closed()  # it may have registered meanwhile
+    spawned.check_stopped()
     spawned.forget()
     output.answer(f"Stopped @{spawned.handle}.")
     return 0

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 
 from sotbus.comm.session import record as records
-from sotbus.comm.session import register
+from sotbus.comm.session import register, work_state
 from sotbus.comm.session.session import Project
 from sotbus.hook.predecessor import find_predecessor
 from sotbus.machine.processes import start_ticks
@@ -54,7 +54,7 @@ def find_original(call: HookCall, client: Client, record: Record) -> Record | No
 
 
 def take_over(client: Client, original: Record) -> None:
-    """Close a conversation that has ended or ran in another process, and take its handle and topics.
+    """Close a conversation that has ended or ran in another process, and take its handle, topics and summary.
 
     The handle is not taken if another session has it by now, or if it is that of another program's row.
 
@@ -70,6 +70,8 @@ def take_over(client: Client, original: Record) -> None:
     if entry is None or (entry.has_slot and entry.instance == original.instance):
         client.enter_project(Project(root, os.path.basename(root)))  # the agent may have changed its folder since
         register.join(client, name=handle, repin=True, expertise=register.parse_expertise(original.topics))
+        if entry is not None and entry.summary and entry.state in work_state.STATES:
+            work_state.declare(client, entry.state, entry.summary)
 
 
 def _close(client: Client, original: Record) -> None:
@@ -82,6 +84,7 @@ def _close(client: Client, original: Record) -> None:
             run = records.read(path)
             if run is None or not _is_same_run(run, original):
                 continue
+            run.moving |= not run.ended
             run.ended = run.closed = True
             run.tick = int(start_ticks(os.getpid(), client.box.proc) or 0)  # its hooks that still run are late
             run.since = float(client.clock())
@@ -95,9 +98,10 @@ def _is_same_run(run: Record | None, original: Record) -> bool:
 
 
 def inherit(record: Record, original: Record) -> None:
-    """Give the record of a copy its original's predecessors, label, wake budget and pause."""
+    """Give the record of a copy its original's predecessors, label, wake budget, pause and scheduled prompts."""
     record.follows = register.lineage(original)
     record.copy_of = original.instance
+    record.moved_from = " ".join([*original.moved_from.split(), original.instance][-register.MAX_PREDECESSORS :])
     record.label = original.label
     record.registered_label = original.registered_label
     record.given_name = original.given_name
@@ -106,3 +110,4 @@ def inherit(record: Record, original: Record) -> None:
     record.spent_at = original.spent_at
     record.paused = original.paused
     record.paused_at = original.paused_at
+    record.scheduled = original.scheduled

@@ -9,6 +9,8 @@ from __future__ import annotations
 import time
 
 from sotbus.comm.session.record import Records, paths_in, read
+from sotbus.machine import system
+from sotbus.machine.processes import start_ticks
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,6 +23,9 @@ EARLY_S, LATE_S = 1.0, 10.0
 
 WAIT_S = 4.0
 """Seconds after its opening for which a conversation waits for that hook. Its first prompt may be automatic."""
+
+START_S = 10.0
+"""Seconds that a new terminal may take to open its first conversation."""
 
 POLL_S = 0.1
 
@@ -50,7 +55,26 @@ def find_predecessor(call: HookCall, client: Client) -> Record | None:
         return None
     candidates = _list_candidates(call, client)
     ended = [other for other in candidates if other.ended and -EARLY_S <= other.since - opened_at <= LATE_S]
-    return max(ended, key=lambda other: other.active_at, default=None)
+    last = max(ended, key=lambda other: other.active_at, default=None)
+    if last is not None and call.text("source") == "startup" and _has_new_terminal(client, last, opened_at):
+        return None
+    return last
+
+
+def _has_new_terminal(client: Client, ended: Record, opened_at: float) -> bool:
+    """Check whether a terminal of the project started just before ``opened_at``, and too late to have shown ``ended``.
+
+    The conversation that was opened then is that terminal's first, and the other one's end is a coincidence.
+    """
+    from sotbus.comm.session.unprompted import list_terminals
+
+    earliest = max(ended.began_at, opened_at - START_S)
+    for terminal in list_terminals(client):
+        is_near = (terminal.harness, terminal.root) == (ended.harness, client.project.root)
+        start = start_ticks(terminal.pid, client.box.proc)
+        if is_near and start and earliest < client.clock() - system.age_s(int(start)) < opened_at:
+            return True
+    return False
 
 
 def _list_candidates(call: HookCall, client: Client) -> list[Record]:

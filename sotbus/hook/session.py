@@ -106,6 +106,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
             if not was_current:
                 record.end_failure(0.0, has_work=False)
                 record.restrictions = ""
+                record.began_at = float(client.clock())
             if is_newest:
                 _note_main_agent(event, call, client, record, tick=tick, was_current=was_current)
             if not is_subagent:
@@ -275,19 +276,21 @@ def report_end(call: HookCall, client: Client) -> None:
     if call.text("reason") in CONTINUING_REASONS and not client.session.conversation:
         return
     _check_caller(client)
+    is_moving = call.text("reason") == "moved"
     try:
         with OwnRecordEditor(client) as record:
             if is_current(client, record):  # the node may not have seen the last name
                 _note_given_name(call.text("given_name"), record)
             if not (record.ended and record.closed):  # a copy may have replaced it long ago
                 record.since = float(client.clock())
+                record.moving = is_moving
             record.ended = True
             record.tick = _start_tick(client)
             record.closed |= call.fields.get("closed") is True or call.text("reason") in CONTINUING_REASONS
     finally:
-        if call.text("reason") != "moved":  # its copy is starting, and mail to the handle must not fail meanwhile
+        if not is_moving:  # its copy is starting, and mail to the handle must not fail meanwhile
             leave(client)
-    if record.shared:  # its process lives on, so the node cannot see the end
+    if record.shared or is_moving:  # the process alone does not tell the node what has happened
         _sync(client)
 
 

@@ -112,6 +112,10 @@ class Forwarder:
         is_awaited = await run_in_thread(lambda: self._awaited(sent.mailbox)(value), self._threads)
         return heir if self._takes_all(heir[0], sent.mailbox) or is_awaited or _is_inherited(fields) else None
 
+    def is_copy(self, heir: str, name: str) -> bool:
+        """Check whether a session's heir is its copy, or a copy of that."""
+        return name in self._successors.originals(heir)
+
     def _is_continuation(self, heir: str, name: str) -> bool:
         """Check whether a session's heir is another process of its conversation, or a copy of it."""
         return heir != name and self._successors.continues(heir, name)
@@ -122,7 +126,7 @@ class Forwarder:
         That is so for a conversation that has moved or gone on in a copy, and for a fork, whose ID is not reused.
         """
         is_fork = "~" in name and is_same_conversation(heir, name)
-        return heir == name or is_fork or name in self._successors.originals(heir)
+        return heir == name or is_fork or self.is_copy(heir, name)
 
     async def run(self) -> None:
         """Pass mail on until cancelled. Each mailbox has its own task, so an unreachable node delays no other."""

@@ -137,6 +137,7 @@ class Directory:
         is queued.
     :param is_live: checks whether a session's process is running. It is called during resolution, and its result is
         never cached.
+    :param is_moving: checks whether the session with an ID has ended, and a copy is about to replace it.
     """
 
     node: str
@@ -147,3 +148,4 @@ class Directory:
     handles: Mapping[str, Claim] = field(default_factory=dict)
     children: Mapping[Instance, Sequence[Child]] = field(default_factory=dict)
     parkable: frozenset[str] = frozenset()
+    is_moving: Callable[[str], bool] = lambda _: False

@@ -84,16 +84,17 @@ def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
     """Return one node's candidate recipients for a name or an ID."""
     node = directory.node
 
-    def live(sessions: Iterable[RegisteredSession], label: str = "") -> list[Claim]:
-        running = filter(directory.is_live, sessions)
-        return [Claim(INSTANCE, session.instance, node, True, False, label, session.harness) for session in running]
+    def claims(sessions: Iterable[RegisteredSession], label: str = "") -> list[Claim]:
+        return [Claim(INSTANCE, session.instance, node, True, False, label, session.harness) for session in sessions]
 
     if isinstance(wanted, Instance):
-        found = live(directory.sessions.get(wanted.uuid, ()))
+        found = claims(filter(directory.is_live, directory.sessions.get(wanted.uuid, ())))
         if not found and is_resumable(wanted, directory):  # a conversation with a live fork is not parked
             return [Claim(INSTANCE, wanted, node, live=False, parked=True)]
         return found
-    found = live(directory.labels.get(wanted.text, ()), wanted.text)
+    labelled = directory.labels.get(wanted.text, ())
+    moving = (session for session in labelled if directory.is_moving(str(session.instance)))
+    found = claims(filter(directory.is_live, labelled), wanted.text) or claims(moving, wanted.text)
     if (service := directory.services.get(wanted.text.lower())) is not None:
         found.append(Claim(SERVICE, Name(service.name), node, service.is_live))
     if (handle := directory.handles.get(wanted.text)) is not None:
@@ -115,6 +116,8 @@ REMOTE = "remote"
 
 HERE, ANY_BOX = "", "*"
 """Special values for a destination's node: this node, and whichever linked box has the recipient's handle."""
+
+MOVING = "the conversation is moving to another process, which will get the mail"
 
 LIST_HINT = "run 'sotbus recipients' to list addresses"
 
@@ -257,6 +260,8 @@ class _Search:
             hint = "" if last.harness else "to reach its next run, send to its name: sotbus send NAME TEXT"
             raise Gone(f"{wanted} was {what} that has ended and cannot be resumed", hint=hint)
         self._note("seen before", f"a parked {last.harness} conversation")
+        if self._in.is_moving(str(wanted)):
+            return ResolvedTarget(INSTANCE, self._at(wanted), MOVING)
         return ResolvedTarget(INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it")
 
     def _subagent(self, wanted: Subagent) -> ResolvedTarget:
@@ -342,7 +347,8 @@ class _Search:
     def _label(self, text: str, live: list[Claim]) -> ResolvedTarget:
         if len(live) == 1:
             self._note("label", "one live session")
-            return ResolvedTarget(INSTANCE, self._at(live[0].recipient))
+            waits = MOVING if self._in.is_moving(str(live[0].recipient)) else ""
+            return ResolvedTarget(INSTANCE, self._at(live[0].recipient), waits)
         self._note("label", f"{len(live)} live sessions" if live else "none")
         if live:
             candidates = [self._at(claim.recipient) for claim in live]

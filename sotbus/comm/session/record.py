@@ -95,6 +95,8 @@ class Record:
         """
         self.copy_of = ""
         """The last ID in ``follows``, if this conversation is a copy of that one; see :mod:`sotbus.hook.copies`."""
+        self.moved_from = ""
+        """The IDs of the originals that it is a copy of, with spaces. Unlike ``follows``, this outlasts a resume."""
         self.label = ""
         self.registered_label = ""
         """The last label from ``sotbus register --label``, which other users may see."""
@@ -119,9 +121,13 @@ class Record:
         """
         self.since = 0.0
         """The time at which the session last registered or ended, in seconds since the epoch."""
+        self.began_at = 0.0
+        """The time at which the hooks first saw this conversation in this process."""
         self.ended = False
         self.closed = False
         """True if the conversation was ended on purpose: by the person, by ``/clear`` or by ``sotbus despawn``."""
+        self.moving = False
+        """True if it has ended only because it goes on in a copy, which may take a while to start."""
         self.folder = ""
         """The working directory in which an agent's conversation started, and can be resumed."""
         self.restrictions = ""

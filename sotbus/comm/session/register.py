@@ -233,10 +233,11 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
             record.copy_of = ""
         record.running, record.finished, record.tools = {}, {}, {}
         record.told = {}
-        _restore_label(client, record, instance)
+        _restore_last_run(client, record, instance)
     describe_process(client, record)
     record.instance, record.conversation = instance, conversation
     record.since, record.ended, record.closed = float(client.clock()), False, False
+    record.moving = False
     if not handle:
         return
     if client.session.guarded:
@@ -260,12 +261,13 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
     record.pending = was_pending
 
 
-def _restore_label(client: Client, record: Record, instance: str) -> None:
-    """Give ``record`` the label that the conversation ``instance`` had in its last run; none if it is new."""
+def _restore_last_run(client: Client, record: Record, instance: str) -> None:
+    """Give ``record`` the label and the originals that the conversation ``instance`` had in its last run."""
     last = _read_last_run(client, instance)
     record.label = last.label
     record.registered_label = last.registered_label
     record.given_name = last.given_name
+    record.moved_from = last.moved_from or record.moved_from  # a process keeps them through /clear
 
 
 def last_topics(client: Client) -> list[str]:

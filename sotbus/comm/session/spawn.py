@@ -280,17 +280,31 @@ class Spawned:
         self._slot = str(found["slot"])
         self._self_file = str(found["self_file"])
         self._records = records.Records(client.folder, client.box)
+        self._own = records.read(self._records.path(self._slot)) or records.Record()
         self._moved = self._find_moved()
 
     def _find_moved(self) -> dict[str, records.Record]:
         """Return the record, by its path, of the process in which the agent has gone on with its conversation."""
-        own = records.read(self._records.path(self._slot))
+        if not self._own.ended:
+            return {}
         moved = {}
         for path in records.paths_in(self._records.current):
             other = records.read(path)
-            if own and other and other.pidns == self._client.session.pidns and own.instance in other.follows.split():
+            if other and other.pidns == self._client.session.pidns and self._own.instance in other.moved_from.split():
                 moved[path] = other
         return moved
+
+    def check_stopped(self) -> None:
+        """Check that the conversation does not run on under its handle, as after a resume by hand.
+
+        *Errors*: NotHere; RegistryUnreadable.
+        """
+        entry = Entry.find_or_empty(self._client.registry.agents(), self.handle)
+        if entry.instance == self._own.instance and entry.slot != self._slot and entry.is_alive(self._client.session):
+            raise NotHere(
+                f"@{self.handle} was resumed in a process that 'sotbus spawn' did not start, and is still running",
+                hint="end it in its own terminal",
+            )
 
     def processes(self) -> list[tuple[int, str]]:
         """Return the PID and start tick of each process that may run the session."""

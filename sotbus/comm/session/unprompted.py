@@ -47,7 +47,7 @@ def unprompted(client: Client) -> list[Terminal]:
     a joined conversation cannot be traced to its terminal. For each such conversation, the oldest terminal of the same
     project that is still in the list is left out.
     """
-    terminals = list(_terminals(client))
+    terminals = list(list_terminals(client))
     pids = {terminal.pid for terminal in terminals}
     records = list(Records(client.folder, client.box).live()) if terminals else []
     joined = {record.pid for record in records}
@@ -80,7 +80,7 @@ def first_prompt_hint(name: str, terminals: Sequence[Terminal]) -> str:
     return ""
 
 
-def _terminals(client: Client) -> Iterator[Terminal]:
+def list_terminals(client: Client) -> Iterator[Terminal]:
     """Yield this user's terminals whose agents join at their first prompt, including those that have joined."""
     try:
         pids = own_pids(client.box.proc)

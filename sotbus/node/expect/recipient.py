@@ -128,6 +128,8 @@ class RecipientStates:
 
     def _describe(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         """Describe a message's recipient from what this node can see. This blocks."""
+        if self._instances.is_moving(filed.mailbox):
+            return RecipientState()  # the state is unknown until its copy has started
         if filed.kind == HANDLE:
             return self._describe_holder(filed, snapshot)
         if filed.kind == SERVICE:
@@ -144,7 +146,7 @@ class RecipientStates:
         return RecipientState(id=name, state=RUNNING)
 
     def _describe_instance(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
-        """Describe a session that was addressed by its ID, or its successor if the message was passed on to that."""
+        """Describe a session that was addressed by its ID, or its successor if that has the message too."""
         session_id = filed.mailbox.partition("/")[0]
         session = self._instances.find_live(session_id)
         if session is not None:
@@ -153,7 +155,7 @@ class RecipientStates:
         successor_id = self._successors.current(session_id)
         if self._successors.moved_to(session_id):  # its new node reports its stalls
             return RecipientState(id=session_id)
-        if self._receipts.passed.last(filed.message_id):
+        if self._receipts.passed.last(filed.message_id) or session_id in self._successors.originals(successor_id):
             successor = self._instances.find_live(successor_id)
             if successor is not None:
                 return self._describe_session(successor, filed, snapshot)

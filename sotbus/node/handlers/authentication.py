@@ -416,8 +416,9 @@ class Authenticator:
         return (*((HANDLE, handle, until) for handle, until in handles.items()), *replaced)
 
     def _list_survived(self, instance: str) -> list[str]:
-        """Return the IDs of the ended processes of a session's conversation. It may answer what they were sent."""
-        names = (str(sibling.instance) for sibling in self._successors.siblings(instance))
+        """Return the IDs of a conversation's ended processes and originals. It may answer what they were sent."""
+        names = [str(sibling.instance) for sibling in self._successors.siblings(instance)]
+        names += self._successors.originals(instance)
         return [name for name in names if not self._successors.is_live(name)]
 
     def _services_around(self, family: ProcessChain, session: RegisteredSession | None) -> list[str]:

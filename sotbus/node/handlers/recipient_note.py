@@ -82,9 +82,11 @@ class RecipientNotes:
     async def add_to(self, result: SendResult, new: Outgoing, sent: Dispatch) -> None:
         """Add ``recipient`` to the result of a send, if the state is known and it is not the sender.
 
+        Mail that is passed on to a running copy of its conversation is reported as delivered.
+
         This never raises and ends before the send's deadline, because the message is filed already.
         """
-        if _is_to_itself(new.sender, sent):
+        if _is_to_itself(new.sender, sent) or self._instances.is_moving(sent.mailbox):
             return
         found, where = None, ""
         if sent.is_local:
@@ -94,6 +96,11 @@ class RecipientNotes:
                     found = await self._local(sent, agents)
                 elif heir[1]:
                     found = _Recipient("", Status(MOVED))
+                elif self._forwarder.is_copy(heir[0], sent.mailbox):
+                    result["outcome"] = "delivered"
+                    result.to["live"] = True
+                    result.pop("waits", None)
+                    found = await self._local(sent._replace(mailbox=heir[0]), agents)
                 else:
                     found = await self._local(sent._replace(mailbox=heir[0]), agents)
                     where = " (its new conversation, which gets this message too)"

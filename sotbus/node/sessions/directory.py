@@ -179,6 +179,7 @@ class LocalRecipients:
             Handles(self.node, agents, is_live, instances.knows, self._ended_agent, instances.processes),
             self.children,
             self._parkable,
+            instances.is_moving,
         )
 
     def _ended_agent(self, entry: Entry) -> Instance | None:

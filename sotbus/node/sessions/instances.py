@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 REMEMBER_S = 90 * 86_400.0
 """Default number of seconds for which a session is remembered after it was last seen."""
 
+MOVE_S = 60.0
+"""Seconds for which a conversation that goes on in a copy does not count as ended, while that copy starts."""
+
 _PROGRAMS = "named programs"
 """The key under which programs are counted beside the conversations of each harness."""
 
@@ -67,6 +70,7 @@ class Instances:
         self._last_in: Counter[str] = Counter()  # by harness, the conversations that it ran last and has not closed
         self._called: dict[tuple[Instance, str], float] = {}  # call times that may be newer than the store's
         self._parked_at: object = None
+        self._moving: dict[str, RegisteredSession] = {}
 
     def __repr__(self) -> str:
         return f"<Instances, {sum(map(len, self.sessions.values()))} known>"
@@ -126,6 +130,19 @@ class Instances:
         """Check whether a session is parked: this node knows it, no process runs it, and it has not ended for good."""
         known = self.with_id(instance)
         return bool(known) and not any(session.process or session.ended for session in known)
+
+    def note_moving(self, session: RegisteredSession) -> None:
+        """Note that a session has ended at its ``since``, and that its copy is starting. This is not stored."""
+        self._moving[str(session.instance)] = session
+
+    def end_move(self, instance: str) -> None:
+        """Note that a session is not moving, or no longer."""
+        self._moving.pop(instance, None)
+
+    def is_moving(self, name: str) -> bool:
+        """Check whether the session with this ID or handle has ended, and its copy is about to replace it."""
+        recent = (session for session in list(self._moving.values()) if self._clock() < session.since + MOVE_S)
+        return any(name in (str(session.instance), session.handle) for session in recent)
 
     def seen(self, session: RegisteredSession) -> float:
         """Return when a session last called the node, in seconds since the epoch."""

@@ -257,6 +257,11 @@ class Reconciler:
         if record.given_name or record.label:
             self._apply_label(described)
         self._successors.note([*record.follows.split(), record.instance], record.since, record.copy_of)
+        self._instances.end_move(record.copy_of)
+        if record.moving and not self._successors.is_replaced(record.instance):
+            self._instances.note_moving(described)
+        else:
+            self._instances.end_move(record.instance)
         if record.harness and UUID.fullmatch(record.conversation) and record.conversation != instance.uuid:
             # A second process that started without a node has a random ID in place of a fork's.
             self._successors.note([record.conversation, record.instance], record.since)

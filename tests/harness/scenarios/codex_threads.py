@@ -4,7 +4,7 @@ from harness.agents import Codex, unique
 from harness.scenario import scenario
 from harness.scenarios.extensions import expect_no_turn
 from harness.scenarios.jobs import check_result, start_job
-from harness.scenarios.spawning import spawn_worker
+from harness.scenarios.spawning import resume, spawn_worker
 from harness.terminal import wait_until
 
 
@@ -45,6 +45,22 @@ def new_and_clear_codex(box):
 
 
 @scenario()
+def new_terminal_beside_a_quit_codex(box):
+    """One conversation ends just as the other is opened, as at /new. Its job's result must wait for its resume."""
+    agent, _ = start_named(box)
+    job = start_job(agent)
+    stranger = Codex(box, box.terminal("codex"))
+    stranger.expect_prompt()
+    leave(agent, "/quit")
+    stranger.expect_ready()
+    stranger.expect_joined()
+    assert stranger.handle != agent.handle
+    resume(box, agent, agent.id)
+    agent.end_turn()
+    check_result(agent, job)
+
+
+@scenario()
 def change_of_folder_codex(box):
     """The user goes on in a copy, which gets all that the original had."""
     (box.home.project / "src").mkdir()
@@ -64,7 +80,7 @@ def change_of_folder_codex(box):
         leave(agent, *keys)
         go_on(agent)
         check_result(agent, job)
-    text = box.send(old, "queued")
+    text = box.send(old, "delivered")
     agent.next_request("the wake for mail to the old ID")
     assert text in agent.read_mail()
     agent.end_turn()

@@ -40,6 +40,13 @@ def attach(agent):
     agent.terminal.expect("❯")
 
 
+def respawn(agent):
+    before = agent.pid()
+    agent.box.run("claude", "respawn", agent.id[:8])
+    wait_until(lambda: agent.pid() not in (None, before), "it runs again")
+    wait_until(lambda: agent.box.recipient(agent.id)["live"], "it joins again")
+
+
 def check_move(box, move):
     """Give an agent a name, a topic, a mute, a job and a prohibition; check that it has them after `move`."""
     muted = {"SOT_COMM_SELF_FILE": str(box.home.path / "pest")}
@@ -63,7 +70,7 @@ def check_move(box, move):
     assert "muted" in refusal.stdout + refusal.stderr
     assert "api" in box.sotbus("recipients", "--topic", "gpu")
 
-    text = box.send(old, ("queued", "delivered"))
+    text = box.send(old, "delivered")
     agent.next_request("the wake for mail to the old ID")
     assert text in agent.read_mail()
     agent.end_turn()
@@ -95,10 +102,7 @@ def move_to_background(box):
     agent.terminal.expect_end()
     attach(agent)
     agent.take_turn()
-    before = agent.pid()
-    box.run("claude", "respawn", agent.id[:8])
-    wait_until(lambda: agent.pid() not in (None, before), "it runs again")
-    wait_until(lambda: box.recipient(agent.id)["live"], "it joins again")
+    respawn(agent)
     agent.check_wake("api")
 
 
@@ -169,6 +173,9 @@ def despawn_after_a_move(box):
     first = agent.pid()
     follow(agent, lambda: leave_and_return(agent))
     agent.check_reply()
+    respawn(agent)
+    attach(agent)
+    follow(agent, lambda: agent.terminal.enter("/branch"))
     box.sotbus("despawn", "worker")
     assert agent.pid() is None
     assert not os.path.exists(f"/proc/{first}/cwd")

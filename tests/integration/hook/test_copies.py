@@ -10,6 +10,8 @@ from support.agent_world import Claude, conversation, desk, kill
 from support.jobs import read_mail
 from support.world import until
 
+from sotbus.comm.session import record as records
+from sotbus.comm.session.budget import MANUAL
 from sotbus.wire.message import stamp
 
 __all__ = ["desk"]
@@ -73,6 +75,10 @@ def branch(old):
     return old
 
 
+def clear(old):
+    old.clear(NEW)
+
+
 MOVES = {
     "left arrow": press_left,
     "left arrow before a prompt": partial(press_left, source="startup"),
@@ -100,7 +106,7 @@ def test_a_copy_that_replaces_its_original_gets_all_that_it_had(desk, move):
     pest = desk.agent("pi", "sender")
     pest.join("pest")
     old = desk.claude(OLD, lost=["wait"])
-    for command in ("register --label reviewer", "status --topics gpu", "mute pest"):
+    for command in ("register --label reviewer", "status --topics gpu", "status done merged", "mute pest"):
         assert old.run(*command.split())[0] == 0
     desk.send(HANDLE, "to the handle")
     desk.send("reviewer", "to the label")
@@ -109,10 +115,11 @@ def test_a_copy_that_replaces_its_original_gets_all_that_it_had(desk, move):
     new = move(old)
 
     assert agents(desk)[HANDLE] == NEW
-    assert desk.nodes.registry()["agents"][HANDLE]["expertise"] == ["gpu"]
+    entry = desk.nodes.registry()["agents"][HANDLE]
+    assert (entry["expertise"], entry.get("state"), entry.get("summary")) == (["gpu"], "done", "merged")
     assert "muted" in pest.run("send", "--json", HANDLE, "hi")[1]
     new.expect_wake()
-    desk.send(OLD, "to the old ID")
+    assert desk.send(OLD, "to the old ID") == "delivered"
     assert desk.send("reviewer", "to the label again") == "delivered"
     read_until(new, "to the handle", "to the label", "to the old ID", "to the label again")
 
@@ -127,10 +134,49 @@ def test_the_process_that_stays_behind_neither_joins_again_nor_releases_the_hand
     assert agents(desk) == {HANDLE: NEW}
 
 
-def test_mail_to_the_handle_waits_while_the_session_moves(desk):
-    exit_to_background(desk.claude(OLD))
-    assert desk.send(HANDLE, "in between") in ("queued", "delivered")
+@pytest.mark.parametrize("name", [HANDLE, "reviewer", OLD])
+def test_mail_waits_while_the_session_moves(desk, name):
+    old = desk.claude(OLD)
+    old.run("register", "--label", "reviewer")
+    exit_to_background(old)
+    status, out, errors = desk.sender.run("send", name, "in between")
+    assert status == 0
+    assert "resume" not in out + errors
     read_until(start_in_background(desk), "in between")
+
+
+def test_a_reply_to_the_original_is_delivered_to_the_copy(desk):
+    old = desk.claude(OLD)
+    asked = json.loads(old.run("send", "--json", "sender", "question")[1])["id"]
+    new = press_left(old)
+    result = json.loads(desk.sender.run("reply", "--json", asked, "answer")[1])
+    assert (result["outcome"], result["to"]["live"], result.get("waits")) == ("delivered", True, None)
+    read_until(new, "answer")
+
+
+def test_the_prompt_of_a_loop_does_not_end_the_pause_of_a_copy(desk):
+    old = desk.claude(OLD)
+    old.end_turn(session_crons=[{"prompt": "check the build"}])
+    desk.nodes.command("pause", HANDLE)
+    press_left(old).hook("prompt", prompt="check the build")
+    paths = desk.nodes.base.rglob("sessions/*/current/*claude*.json")
+    assert [record.paused for record in map(records.read, map(str, paths)) if record.instance == NEW] == [MANUAL]
+
+
+@pytest.mark.parametrize("move", [press_left, branch, clear], ids=lambda move: move.__name__)
+def test_a_watch_follows_its_own_conversation_and_no_other(desk, move):
+    old, other = desk.claude(OLD), desk.claude(conversation(3))
+    watched = desk.nodes.base / "watched"
+    watched.touch()
+    old.agent.leave(watched.with_suffix(".ended"), watched, "watch", "--unread", **{old.variable: OLD})
+    desk.send(OLD, "before")
+    until(lambda: "before" in watched.read_text())
+    move(old)
+    desk.send(other.conversation, "foreign")
+    for text in ("after", "last"):
+        desk.send(NEW, text)
+        until(lambda text=text: text in watched.read_text())
+    assert [line.split()[-1] for line in watched.read_text().splitlines()] == ["before", "after", "last"]
 
 
 def test_a_pause_and_a_mute_of_the_session_follow_it(desk):
@@ -142,21 +188,32 @@ def test_a_pause_and_a_mute_of_the_session_follow_it(desk):
     assert "paused" in desk.sender.run("recipients")[1]
 
 
-@pytest.mark.slow
-def test_the_copy_can_answer_a_question_that_its_original_has_read(desk):
-    old = desk.claude(OLD)
-    asked = json.loads(desk.sender.run("send", "--json", "--expect", "1h", HANDLE, "question")[1])["id"]
-    assert old.poll() == ["question"]
-    read_at = stamp()
-    until(lambda: stamp() > read_at)
-    new = press_left(old)
-
-    # The node finds that a later question's recipient has ended only after it has checked the first one.
-    ending = desk.claude(conversation(3), "third")
+def check_no_notice(desk, number):
+    """Check that no earlier question gets a notice. The node finds a later one's end only after it has checked them."""
+    ending = desk.claude(conversation(number), "third")
     later = json.loads(desk.sender.run("send", "--json", "--expect", "1h", ending.conversation, "question")[1])["id"]
     ending.exit()
     mail = until(lambda: read_mail(desk.sender))
     assert [line["sotbus"]["notice"]["message"] for line in mail] == [later]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [HANDLE, OLD])
+@pytest.mark.parametrize("is_slow", [False, True], ids=["left arrow", "a slow move"])
+def test_the_copy_can_answer_a_question_that_its_original_has_read(desk, name, is_slow):
+    old = desk.claude(OLD)
+    asked = json.loads(desk.sender.run("send", "--json", "--expect", "1h", name, "question")[1])["id"]
+    assert old.poll() == ["question"]
+    read_at = stamp()
+    until(lambda: stamp() > read_at)
+    if is_slow:
+        exit_to_background(old)
+        check_no_notice(desk, 3)
+        new = start_in_background(desk)
+    else:
+        new = press_left(old)
+
+    check_no_notice(desk, 4)
     assert new.run("reply", asked, "answer")[0] == 0
     assert [line["msg"] for line in read_mail(desk.sender)] == ["answer"]
 
@@ -188,6 +245,36 @@ def test_the_title_that_branch_makes_up_is_no_name(tmp_path, title, name):
     assert given_name(str(path), NEW) == name
     path.write_text(json.dumps({"type": "custom-title", "customTitle": title}, separators=(",", ":")))
     assert last_given_name(str(path)) == name
+
+
+def start_spawned(desk):
+    """Return a session with the self file and the description that ``sotbus spawn`` gives it."""
+    session = Claude(desk, desk.agent("claude"), OLD)
+    session.extra = {"SOT_COMM_SELF_FILE": str(desk.nodes.base / "spawn.txt")}
+    session.start()
+    (path,) = desk.nodes.base.rglob("sessions/*/current/spawn*.json")
+    record = records.read(str(path))
+    spawned = {"host": "vm", "pid": record.pid, "start": record.start, "slot": path.stem, "self_file": ""}
+    (path.parents[3] / f"spawned-{HANDLE}").write_text(json.dumps(spawned))
+    return session
+
+
+def test_despawn_stops_a_copy_that_was_started_again_and_cleared(desk):
+    press_left(start_spawned(desk)).exit()
+    again = desk.claude(NEW)
+    again.clear(conversation(3))
+    assert desk.sender.run("despawn", HANDLE)[0] == 0
+    until(lambda: again.agent.process.poll() is not None)
+    again.agent.end()
+
+
+def test_despawn_says_that_it_has_not_stopped_a_conversation_that_was_resumed_by_hand(desk):
+    start_spawned(desk).exit()
+    again = desk.claude(OLD)
+    status, _, errors = desk.sender.run("despawn", HANDLE)
+    assert status == 1
+    assert "still running" in errors
+    assert again.agent.process.poll() is None
 
 
 def test_a_copy_beside_its_original_is_a_new_session(desk):
