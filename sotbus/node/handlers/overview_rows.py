@@ -282,12 +282,16 @@ class LocalSessions:
     def _has_died(self, session: RegisteredSession) -> bool:
         return (ending := self._endings.get(session)) is not None and ending.how != CLOSED
 
+    def has_copy(self, row: Listed) -> bool:
+        """Check whether a row is that of a closed conversation which has gone on in a copy."""
+        return row.parked and self._successors.has_copy(row.address.partition("@")[0])
+
     def _keeps_row(self, session: RegisteredSession, directory: Directory) -> bool:
         """Check whether a session that is not running is shown while work waits: it has died, or mail queues for it.
 
         A program is not, because nobody needs to resume it.
         """
-        if session.ended or session.is_named_bus:
+        if session.ended or session.is_named_bus or self._successors.has_copy(str(session.instance)):
             return False
         return self._has_died(session) or try_resolve(session.instance, directory) is not None
 

@@ -97,9 +97,8 @@ class RecipientNotes:
                 elif heir[1]:
                     found = _Recipient("", Status(MOVED))
                 elif self._forwarder.is_copy(heir[0], sent.mailbox):
-                    result["outcome"] = "delivered"
-                    result.to["live"] = True
-                    result.pop("waits", None)
+                    if self._instances.find_live(heir[0]):
+                        _mark_delivered(result)
                     found = await self._local(sent._replace(mailbox=heir[0]), agents)
                 else:
                     found = await self._local(sent._replace(mailbox=heir[0]), agents)
@@ -206,6 +205,12 @@ class RecipientNotes:
             status = await self._jobs.run(partial(self._statuses.status, session, agents), key=same_look)
             return _Recipient(name, status)
         raise hung(LOOK_S)
+
+
+def _mark_delivered(result: SendResult) -> None:
+    result["outcome"] = "delivered"
+    result.to["live"] = True
+    result.pop("waits", None)
 
 
 def _from_peer(found: RecipientNote) -> _Recipient:

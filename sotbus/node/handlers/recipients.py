@@ -68,6 +68,8 @@ class Roster:
         direct = view.select(selector) if selector else [here, *sorted(links.federated)]
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())  # the caller may have just joined
         rows, omitted = await self._own(snapshot, deadline, wanted) if here in direct else ([], 0)
+        if not wanted.name:
+            rows = [row for row in rows if not self._sessions.has_copy(row)]
         peers = [node for node in direct if node != here]
         if not selector:
             found = await view.spokes.with_peers(peers, deadline, wanted)

@@ -145,15 +145,20 @@ class Successors:
         """Check whether a session was cleared, and another conversation now stands for it."""
         return instance in self._next and not is_same_conversation(self.current(instance), instance)
 
+    def has_copy(self, instance: str) -> bool:
+        """Check whether a copy stands for a session, even one that is not running. Resuming the session ends that."""
+        return instance in self._next and instance in self.originals(self.current(instance))
+
     def heir(self, instance: str) -> tuple[str, str] | None:
         """Return who reads in place of a conversation that is not running: an ID, and its node if that is another.
 
-        Return None if the conversation runs, or nobody does so now.
+        Return None if the conversation runs, or nobody does so now. A copy counts even while it is not running.
         """
         if not self.has_link(instance) or self.is_live(instance):
             return None
         name = instance if instance in self._moved else self.current(instance)
-        return (name, self.moved_to(name)) if name in self._moved or self.is_live(name) else None
+        is_heir = name in self._moved or self.is_live(name) or self.has_copy(instance)
+        return (name, self.moved_to(name)) if is_heir else None
 
     def current(self, instance: str) -> str:
         """Return the ID of the conversation that now stands for ``instance``, which may be ``instance`` itself.

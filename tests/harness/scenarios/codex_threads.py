@@ -70,7 +70,7 @@ def change_of_folder_codex(box):
     box.run("git", "-c", "user.name=me", "-c", "user.email=me@example.org", "commit", "-m", "Start")
     agent, bystander = start_named(box)
     moves = (
-        (f"/cd {box.home.project}/src",),
+        ("/cd src",),  # on a busy box, Codex may drop the slashes of a path that is typed fast
         ("/worktree", "Continue current conversation", "1"),
         ("/fork", "Create new Git worktree", "2"),
     )

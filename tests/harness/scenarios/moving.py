@@ -62,7 +62,7 @@ def check_move(box, move):
     agent.end_turn()
 
     old = follow(agent, lambda: move(agent))
-    wait_until(lambda: not box.recipient(old)["live"], "the original ends")
+    wait_until(lambda: not box.recipient(old), "the original is no longer listed")
     for target in ("api", "reviewer", agent.id):
         agent.check_wake(target)
     assert box.live_handles() == {"api", "pest"}

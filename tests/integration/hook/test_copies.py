@@ -154,6 +154,18 @@ def test_a_reply_to_the_original_is_delivered_to_the_copy(desk):
     read_until(new, "answer")
 
 
+def test_a_copy_that_has_died_still_stands_for_its_original(desk):
+    old = desk.claude(OLD)
+    new = press_left(old)
+    kill(new.agent)
+    old.exit()
+    assert desk.send(OLD, "to the old ID") == "queued"
+    until(lambda: "1 unread" in desk.sender.run("recipients")[1])
+    assert OLD not in desk.sender.run("recipients")[1]
+    assert OLD not in desk.nodes.command("top", "--json").stdout
+    read_until(desk.claude(NEW), "to the old ID")
+
+
 def test_the_prompt_of_a_loop_does_not_end_the_pause_of_a_copy(desk):
     old = desk.claude(OLD)
     old.end_turn(session_crons=[{"prompt": "check the build"}])
