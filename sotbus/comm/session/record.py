@@ -203,9 +203,10 @@ class Record:
         return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
 
     def copy(self) -> Record:
-        """Return a shallow copy."""
+        """Return a copy that later changes of this record leave alone."""
         copied = Record()
-        vars(copied).update(vars(self))
+        for name, value in vars(self).items():
+            setattr(copied, name, value.copy() if isinstance(value, dict) else value)
         return copied
 
     def end_failure(self, at: float, *, has_work: bool) -> None:

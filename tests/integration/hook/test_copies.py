@@ -318,3 +318,14 @@ def test_a_spare_joins_and_is_greeted_at_its_first_prompt(desk):
     assert HANDLE in spare.hook("prompt")
     assert agents(desk) == {HANDLE: NEW}
     assert spare.hook("prompt") == ""
+
+
+def test_a_conversation_gets_its_handle_back_when_its_process_returns_to_it(desk):
+    session, other = desk.claude(OLD), desk.claude(NEW)
+    other.exit()
+    for resumed, handle in ((NEW, f"{HANDLE}-2"), (OLD, HANDLE)):
+        session.hook("end", reason="resume")
+        session.conversation = resumed
+        session.show(busy=False)
+        start(session, "resume")
+        assert agents(desk) == {handle: resumed}
