@@ -55,6 +55,11 @@ class Hermes(Extended):
         prompts = [line for line in self.terminal.screen().splitlines() if "❯" in line]
         return bool(prompts) and re.match(r"(\w+ )?❯", prompts[-1])  # after the name of a profile
 
+    def check_wake(self, target=None):
+        """Its screen is idle before the hook at the turn's end has looked for mail, which would then need no wake."""
+        wait_until(lambda: self.box.json("node")["watchers"], "its watcher waits")
+        return super().check_wake(target)
+
     def begin_turn(self):
         super().begin_turn()
         self.terminal.expect(BUSY)
