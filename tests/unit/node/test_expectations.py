@@ -143,7 +143,7 @@ def test_a_declared_state_is_told_at_the_deadline_and_not_before(declared, state
 
 def look_up(record, entry=None, sent_at=1000, is_read=False):
     session = SimpleNamespace(instance=ID, handle="")
-    instances = SimpleNamespace(find_live={ID: session}.get)
+    instances = SimpleNamespace(find_live={ID: session}.get, is_moving=lambda _: False)
     filed = SimpleNamespace(message_id="Q", kind="instance", mailbox=ID, ts=stamp(sent_at))
     facts = [Fact(state="shown", at=stamp(1002), by="")] * is_read
     states = RecipientStates(

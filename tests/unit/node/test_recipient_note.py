@@ -29,7 +29,9 @@ class Agents:
         self.registry = {}
         self.looks = []
         self.found = []
-        instances = SimpleNamespace(with_id=lambda name: [RegisteredSession(Instance(name), "claude")])
+        instances = SimpleNamespace(
+            with_id=lambda name: [RegisteredSession(Instance(name), "claude")], is_moving=lambda _: False
+        )
         names = SimpleNamespace(of_session=lambda *_: "")
         router = SimpleNamespace(recipients=SimpleNamespace(instances=instances, names=names), snapshot=self.snapshot)
         statuses = SimpleNamespace(ask_wakers=AsyncMock(), status=self.status)
