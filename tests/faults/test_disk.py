@@ -841,7 +841,7 @@ def test_a_new_folder_is_created_although_link_replies_are_lost(shared_faultfs: 
     finally:
         shared_faultfs.clear()
     left = {path.name for path in (shared_faultfs.backing / home).iterdir()}
-    assert left == {"inbox", "inbox-lock-manager", "read", "registry.json", "self"}
+    assert left == {"inbox", "inbox-lock-manager", "read", "registry.json", "self", "state"}
 
 
 def names_of(lock: Path) -> str:

@@ -674,7 +674,7 @@ def test_a_hundred_registry_writes_of_both_at_once_lose_nothing(both: Both) -> N
     stays = {f"{name}-{n}" for kind, name in writers for n in range(0, joins[kind], 2)}
     assert set(both.registry()["agents"]) == {"first", "last"} | stays
     left = {path.name for path in both.world.home.iterdir() if ".reclaim." not in path.name}
-    assert left == {"inbox", "inbox-lock-manager", "read", "registry.json", "self"}
+    assert left == {"inbox", "inbox-lock-manager", "read", "registry.json", "self", "state"}
 
 
 # --- the registry lock -----------------------------------------------------------------------------------------------
