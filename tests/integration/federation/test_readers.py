@@ -3,6 +3,7 @@
 import json
 import re
 
+import psutil
 import pytest
 from support import held
 from support.agent_world import conversation, desk
@@ -75,6 +76,8 @@ def test_all_readers_agree_on_a_mixed_history(boxes, tmp_path):
     watched, saved = tmp_path / "watched", tmp_path / "saved"
     api.leave(tmp_path / "ended", watched, "watch", "--unread", "--json")
     until(lambda: watched.exists() and watched.read_text().count("\n") == len(received))
+    for watch in psutil.Process(api.process.pid).children(recursive=True):
+        watch.kill()
     api.ok("export", str(saved))
     everything = feed(here, "api")
     in_feed = [each for each in feed(here) if each["to_name"] in ("api", "guard")]
