@@ -170,9 +170,11 @@ def answered(call: Call, sent: dict[str, Any], line: str, foreground: Foreground
 def _inbox(call: Call) -> dict[str, Any]:
     child = call.child
     rest = call.given.get("rest")
-    named = call.given.get("child", "")
-    found, advance = (mail.read_rest(call.client, rest), []) if rest else mail.read(call.client, named)
-    call.on_written += advance
+    if rest:
+        found = mail.read_rest(call.client, rest)
+    else:
+        found, advance = mail.read(call.client, call.given.get("child", ""))
+        call.on_written += advance
     ids = [message["id"] for message in found["messages"] if "id" in message]
     if call.given.get("ack") and ids:
         call.later.append(lambda: call.node.call(AckRequest(ids, child=child)))
