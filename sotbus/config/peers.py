@@ -51,10 +51,19 @@ an equal.
 COUNTERPARTS = {HUB: (LINKED, GUEST), LINKED: (HUB,), GUEST: (HUB,), PEER: (PEER,)}
 """For each role that this node gives a peer, the roles that the peer may give this node in return."""
 
-SEND, REPLY, LIST, FORWARD, RELAYED = RIGHTS = ("send", "reply", "list", "forward", "relayed")
-"""The rights that ``allow`` can grant a peer: to send, to reply and acknowledge, to list recipients, to have this node
-forward its mail to a third node, and to relay mail from a third node.
+SEND, REPLY, LIST, FORWARD, RELAYED = MAIL_RIGHTS = ("send", "reply", "list", "forward", "relayed")
+"""The rights to send, to reply and acknowledge, to list recipients, to have this node forward mail to a third node,
+and to relay mail from a third node.
 """
+
+OVERSEE = "oversee"
+"""The right to see this box's feed, jobs, last words and dialogs, and to pause and resume its agents.
+
+It has no effect without ``same_user``.
+"""
+
+RIGHTS = (*MAIL_RIGHTS, OVERSEE)
+"""The rights that ``allow`` can grant a peer."""
 
 BOTH_LINKED = "a linked box must trust its hub with --role hub; otherwise neither node is the hub"
 

@@ -120,8 +120,8 @@ def test_a_false_origin_and_relaying_without_the_grant_are_refused(scene):
 @pytest.mark.promise("peer rights")
 def test_a_relayed_message_is_not_forwarded_again(scene):
     entry = next(peer for peer in peers.read(scene.ann.peers_file) if peer.name == EVE)
-    peers_edit.put(scene.ann.peers_file, replace(entry, allow=peers.RIGHTS))
-    scene.bob.trust(scene.ann, allow=peers.RIGHTS)
+    peers_edit.put(scene.ann.peers_file, replace(entry, allow=peers.MAIL_RIGHTS))
+    scene.bob.trust(scene.ann, allow=peers.MAIL_RIGHTS)
     scene.ann.trust(scene.bob)  # which also reloads eve's entry
     worker = scene.bob.agent("worker")
 
