@@ -1,4 +1,4 @@
-"""The notes with which ``sotbus poll``, ``human`` and ``jobs`` tell the person what waits on their other boxes."""
+"""The notes that tell the person what waits on their other boxes, and which of those could not be asked."""
 
 from __future__ import annotations
 
@@ -14,12 +14,30 @@ from sotbus.top.needs import listing
 from sotbus.wire.boxes import JOB, MAIL, UNCHECKED, Needs, NeedsRequest, command_on
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from typing import Any
+
+    from sotbus.client.own_boxes import Answer
     from sotbus.comm.session.client import Client
 
 ASK_S, WAIT_S = 0.5, 0.7
 """Seconds that the node waits for the other boxes, and that the command waits for the node."""
 
 LISTED = 6
+
+
+def report_missing(answers: Iterable[Answer[Any]], prefix: str = "warning: not included") -> bool:
+    """Print each box that gave no answer, with the remedy, and return whether there was any.
+
+    Boxes that are missing for one reason, as behind a hub that is down, share a line.
+    """
+    missing: dict[tuple[str, str], list[str]] = {}
+    for answer in answers:
+        if answer.error is not None:
+            missing.setdefault((str(answer.error), answer.error.hint), []).append(answer.box.box)
+    for (why, hint), boxes in missing.items():
+        output.report(SotbusError(f"{', '.join(boxes)} ({why})", hint=hint), f"{prefix}: ")
+    return bool(missing)
 
 
 def note_needs(client: Client) -> None:

@@ -64,6 +64,9 @@ AGENT = "agent"
 HTTP = "http"
 """The caller kind of an HTTP client, whose sender is already identified."""
 
+OVERSEER = "overseer"
+"""The caller kind of the person on another of their boxes, whose right ``oversee`` has been checked."""
+
 ANSWER_S = 4.5
 """Seconds that the node may take to answer a socket client, which waits for 5 s (sot-comm v1, The wire)."""
 

@@ -33,6 +33,7 @@ from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.moved import MovedService
 from sotbus.node.handlers.name_hints import NameHints
 from sotbus.node.handlers.needs import NeedsService
+from sotbus.node.handlers.oversight import Oversight
 from sotbus.node.handlers.overview import OverviewService
 from sotbus.node.handlers.overview_jobs import JobsBySession
 from sotbus.node.handlers.overview_rows import LocalSessions
@@ -657,6 +658,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         feed=feed,
         hints=hints,
         boxes=boxes,
+        oversight=Oversight(auth=auth, router=router, needs=overview.needs),
         notifications=supervision.notifications,
     )
 

@@ -15,5 +15,11 @@ INBOX_AWAY = "inbox_away"
 NO_WAY_BACK = "no_way_back"
 """No link has the right to carry a reply to the sender's node. Nothing was sent."""
 
+NO_OVERSIGHT = "no_oversight"
+"""The entry for the asking node lacks what the right ``oversee`` needs. Nothing was done."""
+
+SPOKE_AWAY = "spoke_away"
+"""The hub that was asked works, but the spoke that should perform an ``oversee`` request did not answer."""
+
 UNKNOWN_OP = "unknown_op"
 """A daemon of sot-comm lacks the operation. It may have given any code, or none."""

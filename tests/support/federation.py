@@ -193,8 +193,9 @@ class Federation:
         for site in (hub, *spokes):
             site.more_config += f'[topology]\nhub = "{hub.host}"\n'
         for spoke in spokes:
-            hub.trust(spoke, role=role, allow=(*TALK, "forward"), same_user=True, **keys)
-            spoke.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True, **keys)
+            hub.trust(spoke, role=role, allow=(*TALK, "forward", "oversee"), same_user=True, **keys)
+            allow = (*TALK, "relayed", "oversee")
+            spoke.trust(hub, role="hub", allow=allow, same_user=True, default_route=True, **keys)
 
     def join_people(self, *hubs: Site) -> None:
         """Several people's hubs, as ``sotbus link --all-boxes`` joins them."""

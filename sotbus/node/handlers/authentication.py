@@ -40,7 +40,7 @@ from sotbus.machine.processes import (
     read_process,
 )
 from sotbus.node.sessions.directory import own_entry, public_label
-from sotbus.node.values import SAID, TOOL, Sender, anonymous, in_thread
+from sotbus.node.values import OVERSEER, SAID, TOOL, Sender, anonymous, in_thread
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import quoted
@@ -532,8 +532,12 @@ class Authenticator:
     def check_on_host(self, caller: Caller) -> None:
         """Check that the caller is a process of the node's own PID namespace, which may act for the user.
 
+        The person on another box passes too, since their own node has checked them.
+
         *Errors*: as for :meth:`family`; for a caller in a container, Unattested if it is an agent, else NoSession.
         """
+        if caller.kind == OVERSEER:
+            return
         family = self.family(caller)
         if self.callers.processes.is_contained(family.caller):
             refusal = Unattested(ELSEWHERE) if family.harnesses else NoSession(ELSEWHERE)

@@ -140,11 +140,11 @@ class NeedsService:
         cause, why, advice, command = WITHHELD, contact.detail or "it sent no report", "", command_on(box, "top --once")
         if contact.outcome == DOWN:
             cause, why = DOWN, f"unreachable: {why}" if why and "unreachable" not in why else why or "unreachable"
-            advice, command = self._remedy_for_down(contact, box)
+            advice, command = self.remedy_for_down(contact, box)
         text = _line(f"not checked: {why}")
         return Need(kind=UNCHECKED, node=contact.node, box=box, cause=cause, text=text, advice=advice, command=command)
 
-    def _remedy_for_down(self, contact: BoxContact, box: str) -> tuple[str, str]:
+    def remedy_for_down(self, contact: BoxContact, box: str) -> tuple[str, str]:
         """Return the advice and the command for another of the user's boxes that does not answer."""
         links = self._router.links
         is_peer = contact.node in links.peers

@@ -40,6 +40,7 @@ from sotbus.node.values import (
     FEDERATED_S,
     FILE_S,
     HTTP,
+    OVERSEER,
     SESSION,
     Operation,
     Outgoing,
@@ -55,6 +56,7 @@ from sotbus.wire.deadline import Moment
 from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
 from sotbus.wire.fields import Request
 from sotbus.wire.message import OTHER_USER
+from sotbus.wire.oversight import OverseeRequest, OwnBoxesRequest
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -66,6 +68,7 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.held import HeldService
     from sotbus.node.handlers.inbox import InboxService
     from sotbus.node.handlers.moved import MovedService
+    from sotbus.node.handlers.oversight import Oversight
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.handlers.service_names import ServiceNames
     from sotbus.node.log.log import EventLog
@@ -77,6 +80,9 @@ if TYPE_CHECKING:
 R = TypeVar("R", bound="Request[Any]")
 
 AGENTS = frozenset([AGENT])
+
+OVERSEERS = AGENTS | {OVERSEER}
+"""The callers of an operation that the person may also request from another of their boxes."""
 
 BOXES = frozenset([HUB, LINKED, GUEST])
 """The roles of the peer nodes that exchange mail for handles (``@name``) with this node."""
@@ -112,6 +118,7 @@ class Handlers:
     feed: FeedService
     hints: NameHints
     boxes: BoxService
+    oversight: Oversight
     notifications: Notifications
 
 
@@ -330,6 +337,10 @@ class NodeService:
         agents = self.handlers.agents
         return await self.handlers.moved.serve(request, caller, bound_s, agents.send, agents.ack)
 
+    async def oversee(self, request: OverseeRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
+        """Perform an operation for the person on another of their boxes, or pass it on."""
+        return await self.handlers.oversight.serve(request, caller, bound_s, self.perform)
+
     async def node(self, _: ops.NodeRequest, __: Caller, ___: float) -> results.Node:
         """Return this node's name, version, links and problems, for an agent's diagnostics."""
         await trio.lowlevel.checkpoint()
@@ -406,6 +417,8 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.ReloadRequest, CLIENTS, NodeService.reload, math.inf),
         _own(ops.PeersRequest, CLIENTS, NodeService.peers),
         _of_boxes(BoxesRequest, CLIENTS, BoxService.boxes),
+        _own(OwnBoxesRequest, AGENTS, lambda service, *arguments: service.handlers.oversight.list_boxes(*arguments)),
+        _own(OverseeRequest, AGENTS, lambda service, *arguments: service.handlers.oversight.ask(*arguments)),
         _own(NeedsRequest, CLIENTS, NodeService.needs, math.inf),
         _own(ops.OverviewRequest, CLIENTS, NodeService.overview),
         _own(ops.NotifyRequest, CLIENTS, NodeService.notify, math.inf),
@@ -426,7 +439,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_sessions(ops.TurnRequest, SessionService.turn),
         _of_sessions(ops.ToolRequest, SessionService.tool),
         _of_sessions(ops.PruneRequest, SessionService.prune),
-        _advising(NameHints.add_local, "address", _of_sessions(ops.PauseRequest, SessionService.pause)),
+        _advising(NameHints.add_local, "address", _of_sessions(ops.PauseRequest, SessionService.pause, OVERSEERS)),
         _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
         _of_agents(ops.HistoryRequest, AGENTS, AgentService.history),
         _of_agents(history.WholeIdRequest, AGENTS, AgentService.whole_id),
@@ -468,6 +481,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_peers(peer_ops.PeerSpokes, PeerService.spokes),
         _of_peers(peer_ops.PeerSpokeMatches, PeerService.spoke_matches),
         _of_peers(peer_ops.PeerNamesChanged, PeerService.names_changed),
+        _own(OverseeRequest, NODES, NodeService.oversee),
         _of_boxes(PeerBox, NODES, BoxService.box),
         _of_boxes(PeerSpokeBoxes, NODES, BoxService.spoke_boxes),
         _of_peers(peer_ops.PeerAck, PeerService.ack),

@@ -28,6 +28,7 @@ from sotbus.wire.boxes import PeerBox, PeerSpokeBoxes
 from sotbus.wire.history import PeerNameHint, PeerSpokeHints
 from sotbus.wire.message import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
+from sotbus.wire.oversight import OverseeRequest
 from sotbus.wire.peer_operations import (
     GuestFile,
     PeerAck,
@@ -65,6 +66,7 @@ DEADLINES_S = {
     PeerAllRecipients.op: LIST_S,
     PeerSpokes.op: LIST_S,
     PeerSpokeMatches.op: LIST_S,
+    OverseeRequest.op: LIST_S,
     PeerBox.op: LIST_S,
     PeerSpokeBoxes.op: LIST_S,
     PeerAck.op: FOLLOW_UP_S,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.address import NODE, Name, parse
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.settings import LINKED, PEER
-from sotbus.config.peers import MAX_NAME, RELAYED
+from sotbus.config.peers import MAX_NAME, OVERSEE, RELAYED
 from sotbus.errors import BadRequest, Refused
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import USER, clean
@@ -16,6 +16,7 @@ from sotbus.node.values import ANONYMOUS, SAID, TOOL, Sender
 from sotbus.resolve.local import ANY_BOX, HANDLE, INSTANCE, REMOTE, SERVICE
 from sotbus.resolve.nodes import may_select
 from sotbus.text import quoted
+from sotbus.wire import subcodes
 from sotbus.wire.message import NOTICE_SENDER, PERSON
 
 if TYPE_CHECKING:
@@ -34,6 +35,19 @@ def require(peer: Peer, right: str) -> None:
         if right == RELAYED and peer.is_colleague:
             hint = "to join all their boxes, both people must link their hubs with --all-boxes"
         raise Refused(f"it does not grant {peer.name} the right '{right}'", "op_denied", hint=hint)
+
+
+def may_oversee(peer: Peer) -> bool:
+    """Check whether the person on a peer may see all mail, last words and dialogs here, and pause agents."""
+    return peer.same_user and peer.may(OVERSEE) and peer.targets is None
+
+
+def require_oversight(peer: Peer) -> None:
+    """Raise Refused with the code ``op_denied`` unless :func:`may_oversee` is true."""
+    if not may_oversee(peer):
+        error = Refused(f"it does not grant {peer.name} the right '{OVERSEE}'", "op_denied")
+        error.subcode = subcodes.NO_OVERSIGHT
+        raise error
 
 
 def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:

@@ -143,6 +143,25 @@ class OtherSpokes:
         await self._learn_names(hub, deadline)
         return self.known_names()
 
+    async def learn_own(self, deadline: float) -> str:
+        """Ask the user's hub for its other spokes. Return why :meth:`known_names` may lack some, or ``""``.
+
+        A hub that is down is no such reason, since its last list counts.
+        """
+        hub = self._links.hub or ""
+        if self.hub:
+            problem = await self._learn_names(hub, deadline)
+            return problem if self._is_denied else ""
+        if remedy := self.remedy:
+            listed, _ = await self._ask_names(hub, deadline)
+            return remedy if listed and listed.spokes else ""
+        return ""
+
+    def roams(self, node: str) -> bool:
+        """Return whether a peer, or a node behind a hub, is expected to be offline often."""
+        peer = self._links.peers.get(node)
+        return peer.roams if peer else node in self._roaming
+
     def known_names(self) -> list[str]:
         """Return the other spokes in the hub's last list, except those to which this node has a link."""
         return [node for node in sorted(self._known) if not self._select(node)]
@@ -151,9 +170,8 @@ class OtherSpokes:
         """Add to a node's answer whether it roams, and whether it is a colleague's."""
         node = listing.answer.node
         peer = self._links.peers.get(node)
-        roams = peer.roams if peer else node in self._roaming
         is_colleague = self.is_colleague(peer) if peer else bool(listing.colleague)
-        listing.answer.mark(roams=roams, colleague=is_colleague)
+        listing.answer.mark(roams=self.roams(node), colleague=is_colleague)
 
     def is_colleague(self, peer: Peer) -> bool:
         """Check whether a peer is another user's. A hub or a spoke with this user's name is not, even if unmarked."""

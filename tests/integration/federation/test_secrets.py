@@ -261,6 +261,7 @@ CASES = {
     "names_changed": refused("names_changed"),
     "box": refused("box", work="all"),
     "spoke_boxes": refused("spoke_boxes", work="all"),
+    "oversee": refused("oversee", operation="jobs", arguments={}),
     "name_hint": refused("name_hint", name="secret-titl"),
     "spoke_hints": refused("spoke_hints", name="secret-titl"),
 }
