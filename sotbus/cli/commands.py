@@ -1505,6 +1505,16 @@ def _peer_value(name: str) -> Callable[[str], object]:
     return _checked(read)
 
 
+def _rights_to_grant(text: str) -> object:
+    """Read the value of ``keys trust --allow``. The prefix of a list that adds rights becomes its first item."""
+    from sotbus.config.peers import ADD
+
+    rights = _peer_value("allow")(text.removeprefix(ADD) or text)
+    if isinstance(rights, tuple) and text.startswith(ADD):
+        return (ADD, *rights)
+    return rights
+
+
 @_checked
 def _port(text: str) -> int:
     if not (text.isascii() and text.isdecimal() and 0 < int(text) < 1 << 16):
@@ -1669,6 +1679,8 @@ def _keys(parser: Parser) -> None:
             trust.add(f"--{name}", key.about, choices=choices)
         elif isinstance(getattr(peers.Peer, name, None), bool):
             trust.add(f"--{name.replace('_', '-')}", key.about, action=BooleanOptionalAction)
+        elif name == "allow":
+            trust.add("--allow", key.about, metavar="LIST", type=_rights_to_grant)
         elif name != "public_key":
             metavar = {"nickname": "NAME", "hold": "TIME", "via": "PLUGIN"}.get(name, "LIST")
             trust.add(f"--{name}", key.about, metavar=metavar, type=_peer_value(name))

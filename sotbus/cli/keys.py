@@ -18,9 +18,10 @@ from sotbus.comm.lock.managers import identity_of
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER, Topology
 from sotbus.config import all_boxes, documents, editing, key_file, peers, peers_edit, roaming
 from sotbus.config import loader as configuration
-from sotbus.config.peers import Peer
+from sotbus.config.peers import ADD, OVERSEE, Peer
 from sotbus.config.pool_cards import require_removable
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
+from sotbus.link import oversight
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.planning import GRANTS
 from sotbus.machine.mounts import find_mount
@@ -356,6 +357,8 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.answer("roaming     an outage is not reported")
     elif given.roaming is False and here.complete(peer).roams:
         output.err(f"hint: {peer.name} still roams, since it has no ZeroMQ address; --address or --view ends that")
+    if OVERSEE in (given.allow or ()) and peer.is_dialled_over_ssh:
+        output.err(f"warning: whoever administers {peer.host} can now {oversight.EFFECT}")
     if given.targets:
         _warn_of_targets(peer)
     if peer.role == LINKED and here.role() != HUB:
@@ -442,6 +445,11 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
                 f"{peer.name} is one of your own boxes; nothing was changed",
                 hint="your own box roams with --no-view, and is expected to be up with --view",
             )
+    if not here.complete(peer).same_user:
+        if OVERSEE in (given.allow or ()):
+            raise oversight.not_own(peer.name, hint="if it is yours, add --same-user")
+        if given.same_user is False:
+            peer = oversight.revoke(peer)
     _check_against_own_node(here, given.name, peer, by_identity=by_identity)
     _check_key_is_unused(peer, others=[other for other in trusted if other is not old])
     if old is not None:
@@ -471,7 +479,11 @@ def _merge_options(given: Namespace, here: NodeKeyContext, values: dict[str, Any
     if "view" in values:
         fields["states_view"] = True
     fields.update(user=user, host=host)
-    return Peer(**fields)
+    peer = Peer(**fields)
+    if ADD in (given.allow or ()):
+        kept = old.allow if old else None
+        return replace(peer, allow=kept).with_rights(*given.allow)
+    return peer
 
 
 def _peer_user(given: Namespace, here: NodeKeyContext, old: Peer | None) -> str | None:

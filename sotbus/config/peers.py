@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 
 from sotbus.address import UUID, Instance, is_service
 from sotbus.address import parse as parse_address
@@ -64,6 +64,9 @@ It has no effect without ``same_user``.
 
 RIGHTS = (*MAIL_RIGHTS, OVERSEE)
 """The rights that ``allow`` can grant a peer."""
+
+ADD = "+"
+"""The prefix of a list after ``keys trust --allow`` that adds to an entry's rights instead of replacing them."""
 
 BOTH_LINKED = "a linked box must trust its hub with --role hub; otherwise neither node is the hub"
 
@@ -193,7 +196,9 @@ class Peer:
     nickname: str | None = field(
         default=None, metadata=_key(_nickname, "short name for the peer in addresses and mail")
     )
-    allow: tuple[str, ...] | None = field(default=None, metadata=_key(_rights, "rights to grant the peer"))
+    allow: tuple[str, ...] | None = field(
+        default=None, metadata=_key(_rights, "rights to grant the peer; +LIST adds to those that it has")
+    )
     targets: tuple[str, ...] | None = field(
         default=None,
         metadata=_key(_targets, "restrict the peer to these @handles, IDs and registered services"),
@@ -263,6 +268,11 @@ class Peer:
         return not (self.view or is_server)
 
     @property
+    def is_dialled_over_ssh(self) -> bool:
+        """Whether this node reaches the peer by logging in there."""
+        return (self.address or "").startswith("ssh:")
+
+    @property
     def hold_time(self) -> str:
         """The value of ``hold`` that is in effect."""
         return self.hold or HOLD
@@ -275,6 +285,10 @@ class Peer:
     def may(self, right: str) -> bool:
         """Return whether this node grants the peer a right, which is one of ``RIGHTS``."""
         return right in (self.allow or ())
+
+    def with_rights(self, *rights: str) -> Peer:
+        """Return a copy of this entry that also grants these rights."""
+        return replace(self, allow=tuple(right for right in RIGHTS if right in rights or self.may(right)))
 
     def has_same_way(self, other: Peer) -> bool:
         """Return whether a connection that was made and authenticated for this entry also holds for another."""

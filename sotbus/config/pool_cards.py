@@ -11,7 +11,7 @@ from dataclasses import replace
 from sotbus.comm.session.pool import card_path, members
 from sotbus.comm.settings import HUB
 from sotbus.config import peers, peers_edit
-from sotbus.config.peers import Peer
+from sotbus.config.peers import OVERSEE, Peer
 from sotbus.errors import ConfigError, SotbusError
 
 
@@ -61,7 +61,9 @@ def trust_members(config_folder: str, host: str) -> None:
 
 
 def _updated(old: Peer | None, card: Peer) -> Peer:
-    if old is None or not old.is_federated or old.role != card.role:
+    if old is None:
+        return card.with_rights(OVERSEE)  # no card has it, so that an existing entry never gains it
+    if not old.is_federated or old.role != card.role:
         return card
     if old.via:
         return replace(old, view=False)

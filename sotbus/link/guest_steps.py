@@ -11,7 +11,7 @@ from sotbus.comm.lock.mismatch import IF_GONE
 from sotbus.comm.session.autostart import hosts_set_up
 from sotbus.config import loader
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.link import probes
+from sotbus.link import oversight, probes
 from sotbus.link.folder_owner import FolderAccess, late_server, other_locks
 from sotbus.link.local import LocalBox
 from sotbus.link.pairing import Pairing
@@ -62,6 +62,7 @@ def install(plan: SetupPlan, node: NodeControl, hub: str, say: Callable[[str], N
     details = [
         f"run 'sotbus link {hub}', which logs in there with ssh, and makes the two nodes trust each other",
         f"one of them listens on a TCP port from {probes.FIRST_PORT} to {probes.LAST_PORT}, for trusted keys only",
+        oversight.BOTH_WAYS,
     ]
     what = f"have {hub} file this box's mail, because it owns the comm folder and their locks differ:"
     plan.add("link", what, partial(_link, node, hub, say), details, group=group)

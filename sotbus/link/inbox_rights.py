@@ -50,7 +50,7 @@ def _require(box: Facts, other: Facts, *rights: str) -> Peer:
     if not entry.same_user:
         raise not_own(other.name)
     if missing := [right for right in rights if not entry.may(right)]:
-        allow = ",".join([*(entry.allow or ()), *missing])
+        allow = f"+{','.join(missing)}"
         raise BadRequest(
             f"{box.name} would refuse mail for your inbox, because it does not grant {other.name} "
             f"{' and '.join(map(repr, missing))}; nothing was changed",

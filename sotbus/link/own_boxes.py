@@ -152,7 +152,7 @@ class OwnBoxes:
 def _route_from_entry(name: str, peer: Peer) -> Route:
     """Derive the way to a peer from its entry: the destination of a link over ssh, or else ``USER@HOST``."""
     address = peer.address or ""
-    if address.startswith("ssh:"):
+    if peer.is_dialled_over_ssh:
         destination, _, program = address.partition("?command=")
         if not destination.startswith("ssh://"):
             destination = destination.removeprefix("ssh:")

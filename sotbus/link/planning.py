@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
-from sotbus.config.peers import FORWARD, LIST, MAX_NICKNAME, RELAYED, REPLY, SEND, Peer
+from sotbus.config.peers import FORWARD, LIST, MAX_NICKNAME, OVERSEE, RELAYED, REPLY, SEND, Peer
 from sotbus.errors import BadRequest
-from sotbus.link import addresses, grants
+from sotbus.link import addresses, grants, oversight
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.endpoints import FALLBACK
 from sotbus.link.facts import Change, Facts
@@ -29,7 +29,7 @@ GRANTS = {
     GUEST: (SEND, REPLY, LIST, FORWARD),
     PEER: (SEND, REPLY, LIST),
 }
-"""The rights that a node of each role gets by default. ``link`` never grants more."""
+"""The rights that a node of each role gets by default. ``link`` adds only ``oversee``; see :mod:`.oversight`."""
 
 
 @dataclass(frozen=True)
@@ -174,6 +174,7 @@ def plan(
             entry = replace(entry, address=routes[other.name].address)
         if other.in_pool and not box.entry_for(other):  # login hosts come and go, and must not block labels or IDs
             entry = replace(entry, view=False)
+        entry = oversight.decide(entry, GRANTS[role])
         if box is first:
             entry = _customized(entry, options)
         # Neither box's bare names depend on a roaming link, unless the roaming box asks for it with --view.
@@ -202,8 +203,9 @@ def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: O
     *Errors*: BadRequest.
     """
     check_distinct(own, other)
-    entry = _customized(_entry(own, other, PEER, options, same_user=False), options)
+    entry = _entry(own, other, PEER, options, same_user=False)
     entry = replace(entry, address=address or entry.address)
+    entry = _customized(oversight.decide(entry, GRANTS[PEER]), options)
     if options.roaming and entry.is_colleague:
         entry = replace(entry, marked_roaming=True)
     elif options.roaming:  # one of this user's own boxes
@@ -347,6 +349,10 @@ def _entry(
 def _customized(entry: Peer, options: Options) -> Peer:
     if options.allow is not None:
         rights = GRANTS[entry.role]
+        if oversight.is_eligible(entry):
+            rights = (*rights, OVERSEE)
+        elif OVERSEE in options.allow and not entry.same_user:
+            raise oversight.not_own(entry.name, hint=f"choose from {','.join(rights)}")
         if extra := [right for right in options.allow if right not in rights]:
             raise BadRequest(
                 f"--allow can only narrow the rights of {entry.name} ({entry.role}), which do not include "

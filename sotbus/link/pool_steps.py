@@ -12,7 +12,7 @@ from sotbus.comm.folder import remove_quietly
 from sotbus.comm.session.pool import HOST_VARIABLES, LoginPool, matches, members, pool_path, read_pool
 from sotbus.config import loader
 from sotbus.errors import ConfigError
-from sotbus.link import endpoints, folder_owner, pool_stamp, probes, report
+from sotbus.link import endpoints, folder_owner, oversight, pool_stamp, probes, report
 from sotbus.link import pool as hosts
 from sotbus.machine import system
 from sotbus.node.store.database import network_mount
@@ -167,6 +167,7 @@ def _describe(pool: LoginPool, listen: str) -> Iterator[str]:
     if hosts.can_move(listen):
         yield f"if another user takes that port, move to a free one from {probes.FIRST_PORT} to {probes.LAST_PORT}"
     yield "only trusted keys can connect to it, and the other hosts open no port"
+    yield oversight.BOTH_WAYS
 
 
 def _connect(node: NodeControl, listen: str) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
-from sotbus.link import addresses, endpoints, grants
+from sotbus.link import addresses, endpoints, grants, oversight
 from sotbus.link.facts import Change, Facts
 from sotbus.link.list_planning import ListPlan
 
@@ -114,6 +114,7 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     if entry.public_key:
         yield "key", fingerprint(entry.public_key)
     yield "grant", _rights(entry)
+    yield from oversight.describe(entry)
     yield from grants.describe(box, [entry])
     route = "; mail for other nodes is routed through it" if entry.default_route else ""
     selector = entry.name if entry.is_colleague else entry.host

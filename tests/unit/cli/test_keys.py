@@ -345,6 +345,28 @@ def test_trust_sets_and_clears_the_federation_keys(folder):
     assert trusted(folder) == (Peer("bob", "box2", ONE, allow=("send", "reply")),)
 
 
+def test_a_plus_adds_rights_to_those_of_an_entry(folder, capsys):
+    assert run("trust", "ann.box2", ONE, "--same-user", "--allow", "+reply") == 0
+    for _ in range(2):
+        assert run("trust", "ann.box2", "--allow", "+oversee,send") == 0
+        assert trusted(folder)[0].allow == ("send", "reply", "oversee")
+    assert "warning" not in capsys.readouterr().err
+    assert run("trust", "ann.box2", "--allow", "send") == 0
+    assert trusted(folder)[0].allow == ("send",)
+
+
+@pytest.mark.parametrize("rights", ["send,oversee", "+oversee"])
+def test_only_an_own_box_is_granted_the_right_to_oversee(folder, capsys, rights):
+    assert run("trust", "ann.box2", ONE, "--allow", "send") == 0
+    assert run("trust", "ann.box2", "--allow", rights) == 1
+    assert "--same-user" in capsys.readouterr().err
+    assert trusted(folder)[0].allow == ("send",)
+    assert run("trust", "ann.box2", "--allow", rights, "--same-user") == 0
+    assert trusted(folder)[0].allow == ("send", "oversee")
+    assert run("trust", "ann.box2", "--no-same-user") == 0
+    assert trusted(folder)[0].allow == ("send",)
+
+
 def test_a_key_that_begins_with_a_hyphen_is_not_an_option(folder: Path) -> None:
     assert run("trust", "bob.box2", HYPHEN) == 0
     assert trusted(folder)[0].public_key == HYPHEN
@@ -422,6 +444,8 @@ def test_remove_takes_a_peer_off_the_list(folder: Path, capsys: Out) -> None:
         ("trust", "bob.box2", "--remove", "--role", "hub"),
         ("trust", "bob.box2", ONE, "--role", "boss"),
         ("trust", "bob.box2", ONE, "--allow", "send,all"),
+        ("trust", "bob.box2", ONE, "--allow", "+"),
+        ("trust", "bob.box2", ONE, "--allow", "send,+oversee"),
         ("trust", "bob.box2", "--remove", "--no-view"),
         ("trust", "bob.box2", "--nickname", "b"),
         ("show", "--jso"),

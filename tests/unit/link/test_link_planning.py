@@ -37,11 +37,12 @@ def test_the_named_box_becomes_the_hub_and_listens():
         GPU.public_key,
         "hub",
         "tcp://gpu:7710",
-        allow=(*BASIC, "relayed"),
+        allow=(*BASIC, "relayed", "oversee"),
         same_user=True,
         default_route=True,
     )
-    assert hub.entry == Peer("ann", "desk", DESK.public_key, "linked", allow=(*BASIC, "forward"), same_user=True)
+    rights = (*BASIC, "forward", "oversee")
+    assert hub.entry == Peer("ann", "desk", DESK.public_key, "linked", allow=rights, same_user=True)
     assert [(change.hub, change.listen) for change in (spoke, hub)] == [("gpu", ""), ("gpu", "tcp://*:7710")]
 
 
@@ -94,7 +95,8 @@ def test_roaming_keeps_each_box_out_of_the_view_of_the_other():
 def test_peers_get_basic_rights_and_stay_outside_the_view(first, second, options, same_user):
     for change in plan(first, second, **options):
         entry = change.entry
-        assert (entry.role, entry.allow, entry.view, entry.same_user) == ("peer", BASIC, False, same_user)
+        rights = (*BASIC, "oversee") if same_user else BASIC
+        assert (entry.role, entry.allow, entry.view, entry.same_user) == ("peer", rights, False, same_user)
         assert (change.hub, entry.default_route) == ("", False)
 
 
