@@ -176,6 +176,15 @@ class Record:
         After each such read, the remaining mail counts as new, so that the agent is notified again.
         """
 
+        self.words_at = 0.0
+        """The time of the latest turn's last words, or 0 if it has none yet. Read them with :mod:`.agent_text`."""
+        self.open_work = ""
+        """The kinds of work that will continue the agent after its last turn, with spaces; see ``TurnSummary``."""
+        self.reminded = ""
+        """The IDs of the unanswered questions that a hook has reminded the agent of, with spaces."""
+        self.is_reminding = False
+        """True while the turn continues only because of such a reminder. Its last words are then the earlier ones."""
+
         self.sees_person = False
         """True if the session's hooks can tell the person's prompts from wakes. Only then has it a wake budget."""
         self.scheduled = ""
@@ -520,7 +529,7 @@ def describe_process(client: RecordOwner, record: Record) -> None:
     """Copy the calling session's agent program and process identity into ``record``, its stored state.
 
     If an agent now runs in a different process, also reset what the old process's hooks reported: whether it was idle
-    or working, and its running subagents.
+    or working, its running subagents and its open work.
     """
     session = client.session
     process = session.running_in
@@ -528,6 +537,7 @@ def describe_process(client: RecordOwner, record: Record) -> None:
         record.activity, record.tick, record.running = "", 0, {}
         record.woken = False
         record.mode = ""
+        record.open_work = ""
     record.harness, record.pid, record.start = session.harness, process.pid, process.start
     record.native = session.conversation
     record.pidns, record.boot = process.pidns, process.boot

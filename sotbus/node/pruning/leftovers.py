@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.bus.program import self_leaf
 from sotbus.comm.mailbox.owner import owners_folder
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session import old_rows, restrictions
+from sotbus.comm.session import agent_text, old_rows, restrictions
 from sotbus.comm.session import record as records
 from sotbus.comm.session.record import Records
 from sotbus.config.loader import cache_folder
@@ -88,7 +88,7 @@ class Leftovers:
         for path in self._old_records:
             if not self.is_recent(path):
                 yield RECORDS, path
-        for path in restrictions.list_unused(self._client):
+        for path in restrictions.list_unused(self._client) + agent_text.list_unused(self._client):
             if not self.is_recent(path):
                 yield RECORDS, path
         for entry in self._old(self.records.current):
