@@ -18,6 +18,9 @@ NO_WAY_BACK = "no_way_back"
 NO_OVERSIGHT = "no_oversight"
 """The entry for the asking node lacks what the right ``oversee`` needs. Nothing was done."""
 
+DIALS_ASKER = "dials_asker"
+"""As ``no_oversight``, from a node that reaches the asking one over ssh, and so is not meant to grant that right."""
+
 SPOKE_AWAY = "spoke_away"
 """The hub that was asked works, but the spoke that should perform an ``oversee`` request did not answer."""
 

@@ -79,7 +79,8 @@ class Oversight:
         if not peer:
             raise UnknownNode(f"unknown node {bounded(request.node)}")
         if not self._links.sees_private(peer):
-            raise self._not_granted(self._here, peer, "--same-user")
+            hint = _run(command_on("", f"keys trust {peer} --same-user"))
+            raise Refused(f"this box does not count {peer} as your own", "op_denied", hint=hint)
         try:
             return await self._links.call(peer, request, bound_s)
         except SotbusError as error:
@@ -107,8 +108,8 @@ class Oversight:
         """Return the error for the person. Its remedy is built here, and never taken from a peer's text."""
         failing = node if error.raised_by == node else peer
         box = self._needs.box_name(failing)
-        if error.subcode == subcodes.NO_OVERSIGHT:
-            return self._not_granted(failing, self._here if failing == peer else peer)
+        if error.subcode in (subcodes.NO_OVERSIGHT, subcodes.DIALS_ASKER):
+            return self._not_granted(failing, self._here if failing == peer else peer, error.subcode)
         if error.code == "unknown_op":
             hint = f"upgrade sotbus on {box}, and run 'sotbus setup' there"
             return Refused(f"{box} runs an older sotbus", error.code, hint=hint)
@@ -131,15 +132,16 @@ class Oversight:
         failure.nodes = (node,)
         return failure
 
-    def _not_granted(self, owner: str, asker: str, lacking: str = "") -> Refused:
+    def _not_granted(self, owner: str, asker: str, subcode: str) -> Refused:
         """Build the error for the entry that the node ``owner`` has for the node ``asker``."""
-        box, asking_box = self._needs.box_name(owner), self._needs.box_name(asker)
-        text = f"{box} has not granted {asking_box} the right '{OVERSEE}'"
-        if lacking:
-            text = f"{box} does not count {asking_box} as your own box"
-        words = f"keys trust {asker} {lacking or '--oversee'}"
-        error = Refused(text, "op_denied", hint=_run(command_on("" if owner == self._here else box, words)))
-        error.subcode = subcodes.NO_OVERSIGHT
+        box = self._needs.box_name(owner)
+        hint = _run(command_on(box, f"keys trust {asker} --allow +{OVERSEE}"))
+        if subcode == subcodes.DIALS_ASKER:
+            hint = f"a box that is reached over ssh does not get it; run the command on {box}"
+        error = Refused(
+            f"{box} has not granted {self._needs.box_name(asker)} the right '{OVERSEE}'", "op_denied", hint=hint
+        )
+        error.subcode = subcode
         return error
 
 

@@ -44,10 +44,14 @@ def may_oversee(peer: Peer) -> bool:
 
 def require_oversight(peer: Peer) -> None:
     """Raise Refused with the code ``op_denied`` unless :func:`may_oversee` is true."""
-    if not may_oversee(peer):
-        error = Refused(f"it does not grant {peer.name} the right '{OVERSEE}'", "op_denied")
-        error.subcode = subcodes.NO_OVERSIGHT
-        raise error
+    if may_oversee(peer):
+        return
+    if peer.same_user and peer.may(OVERSEE):
+        hint = f"run \"sotbus keys trust {peer.name} --targets ''\" there"
+        raise Refused(f"it limits {peer.name} to some targets", "op_denied", hint=hint)
+    error = Refused(f"it does not grant {peer.name} the right '{OVERSEE}'", "op_denied")
+    error.subcode = subcodes.DIALS_ASKER if peer.is_dialled_over_ssh else subcodes.NO_OVERSIGHT
+    raise error
 
 
 def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:

@@ -5,7 +5,10 @@ from support.federation import TALK
 
 from sotbus.client.node import NodeClient
 from sotbus.client.own_boxes import ask_box, ask_boxes, list_boxes
+from sotbus.config.peers import Peer
 from sotbus.errors import Refused, SotbusError
+from sotbus.node.peers.rights import require_oversight
+from sotbus.wire import subcodes
 from sotbus.wire.operations import NodeRequest, PauseRequest
 
 RESUME_ALL = PauseRequest("resume", "", True)
@@ -60,7 +63,7 @@ def test_each_entry_on_the_way_needs_the_right(lab):
     answers = ask_all(laptop)
     assert answers["desk"] == []
     assert str(answers[name]) == f"{name} has not granted desk the right 'oversee'"
-    assert f"sotbus on {name} keys trust ann.desk" in answers[name].hint
+    assert answers[name].hint == f"run 'sotbus on {name} keys trust ann.desk --allow +oversee'"
 
     desk.trust(laptop, role="linked", allow=(*TALK, "forward"), same_user=True)
     answers = ask_all(laptop)
@@ -92,3 +95,17 @@ def test_a_box_that_is_down_is_named_and_the_others_answer(lab):
     for box in ("desk", name):
         assert str(answers[box]).startswith("desk is unreachable: ")
         assert answers[box].hint
+
+
+@pytest.mark.parametrize(
+    ("keys", "subcode"),
+    [
+        ({"allow": ("oversee",)}, subcodes.NO_OVERSIGHT),
+        ({"allow": TALK, "same_user": True, "address": "ssh:hpc"}, subcodes.DIALS_ASKER),
+        ({"allow": ("oversee",), "same_user": True, "targets": ("@api",)}, ""),
+    ],
+)
+def test_a_refusal_says_what_the_entry_lacks(keys, subcode):
+    with pytest.raises(Refused) as caught:
+        require_oversight(Peer("ann", "hpc", **keys))
+    assert (caught.value.code, caught.value.subcode) == ("op_denied", subcode)
