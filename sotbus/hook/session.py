@@ -106,12 +106,18 @@ def report(event: str, call: HookCall, client: Client) -> None:
             if not was_current:
                 record.end_failure(0.0, has_work=False)
                 record.restrictions = ""
+                record.activity_since = float(client.clock())
+                record.dialog_at = 0.0
                 record.began_at = float(client.clock())
             if is_newest:
                 _note_main_agent(event, call, client, record, tick=tick, was_current=was_current)
             if not is_subagent:
                 _note_person(event, call, record)
             _note_subagents(event, call, record)
+            if (is_subagent or not is_late) and (event == "blocked" or record.dialog_at):
+                from sotbus.hook.dialog import note_dialog
+
+                note_dialog(event, call, client, record)
         _note_replaced_conversation(call, client, record)
         is_renamed = is_newest and _note_given_name(call.text("given_name"), record)
 
@@ -184,8 +190,7 @@ def _note_main_agent(
         record.woken = call.is_wake or call.fields.get("by_person") is False
     _note_turn(event, call, record, float(client.clock()))
     if event in ACTIVITY and call.text("source") != "compact":
-        record.activity = ACTIVITY[event]
-        record.active_at = float(client.clock())
+        record.set_activity(ACTIVITY[event], float(client.clock()))
 
 
 def _note_restrictions(call: HookCall, client: Client, record: Record) -> None:
@@ -340,7 +345,7 @@ def note_activity(client: Client, activity: str) -> None:
     """
     _check_caller(client)
     with OwnRecordEditor(client) as record:
-        record.activity, record.active_at = activity, float(client.clock())
+        record.set_activity(activity, float(client.clock()))
         record.woken = activity == WORKING  # mail has kept the turn from ending
 
 

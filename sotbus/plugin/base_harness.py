@@ -214,6 +214,18 @@ class BaseHarness:
         """
         return ""
 
+    def dialog_request(self, fields: Mapping[str, object]) -> str:
+        """Return what a ``blocked`` event's dialog asks for, in words that follow "asks", such as ``to run: make``.
+
+        Name the command, path or question, and never a file's content. Only the first line is shown to the person.
+        With ``""``, an earlier request stays. This is also called for a ``tool`` event after a dialog, and that ends
+        the request unless the result is a different one.
+
+        :param fields: the result of :meth:`read_input`.
+        """
+        request = fields.get("request")
+        return request if isinstance(request, str) else ""
+
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         """Return a hook's output about mail. It replaces :meth:`answer` for a call whose input has ``shows_text``.
 

@@ -703,6 +703,9 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     def prefix_command(self, fields: Mapping[str, object], comment: str) -> str:
         return str(self._call("prefix_command", str, "", fields, comment))
 
+    def dialog_request(self, fields: Mapping[str, object]) -> str:
+        return str(self._call("dialog_request", str, "", fields))
+
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         return str(self._call("present", str, "", event, text, summary, token))
 

@@ -237,6 +237,11 @@ class Claude(BaseHarness):
 
         return prefix_command(fields, comment)
 
+    def dialog_request(self, fields: Mapping[str, object]) -> str:
+        from sotbus_claude.dialogs import describe_request
+
+        return describe_request(fields)
+
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         return claude_hook_output(event, text, summary)
 

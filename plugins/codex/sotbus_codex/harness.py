@@ -166,6 +166,11 @@ class Codex(BaseHarness):
     def answer(self, event: str, text: str) -> str:
         return claude_hook_output(event, text) if text and event in ("start", "tool", "turn-end") else ""
 
+    def dialog_request(self, fields: Mapping[str, object]) -> str:
+        from sotbus_codex.dialogs import describe_request
+
+        return describe_request(fields)
+
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         return claude_hook_output(event, text, summary)
 

@@ -13,6 +13,7 @@ from typing import Any
 import tomlkit
 
 from sotbus.api import MarketplaceInstaller, Rules, SotbusError, install_hint
+from sotbus_codex.dialogs import QUESTION_TOOL
 from sotbus_codex.migrations import has_common_grace_mark
 from sotbus_codex.rules import allowed_commands
 
@@ -102,6 +103,12 @@ class CodexInstaller(MarketplaceInstaller):
         """Return the file that exists if sotbus, not the user, added a setting to this profile."""
         digest = hashlib.sha256(os.fsencode(os.path.realpath(self.settings_file))).hexdigest()
         return Path(self.folder, f"{name}-added-{digest[:16]}")
+
+    def hook_groups(self, event: str) -> list[dict[str, Any]]:
+        groups = super().hook_groups(event)
+        if event == "subagent-tool":  # last, since Codex remembers a review by the hook's position
+            groups.append({"matcher": QUESTION_TOOL, "hooks": [self.hook("blocked")]})
+        return groups
 
     def mcp_server(self, command: Sequence[str]) -> dict[str, Any]:
         variables = self.MAIL_VARIABLES  # a server gets only these

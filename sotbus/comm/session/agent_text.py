@@ -25,6 +25,9 @@ MAX_TEXT_BYTES = 2000
 LAST_WORDS = "words"
 """The kind of text for the last message of a turn."""
 
+REQUEST = "request"
+"""The kind of text for what a dialog asks for."""
+
 
 def _folder(client: Located) -> str:
     return f"{find_state_folder(client)[0]}/agent-text/{client.box.declared_host}"
@@ -65,6 +68,11 @@ def load_text(client: Located, record: Record, kind: str, at: float) -> str:
 def read_last_words(client: Located, record: Record) -> str:
     """Return the last message of a session's latest turn, or ``""`` if that turn has none or has not ended."""
     return load_text(client, record, LAST_WORDS, record.words_at)
+
+
+def read_request(client: Located, record: Record) -> str:
+    """Return what a session's last dialog asks for, or ``""``. It is outdated unless the session is blocked."""
+    return load_text(client, record, REQUEST, record.dialog_at)
 
 
 def list_unused(client: Located) -> list[str]:

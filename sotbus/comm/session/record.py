@@ -140,6 +140,11 @@ class Record:
         self.activity = ""
         """``IDLE``, ``WORKING`` or ``BLOCKED``; empty for a session without hooks."""
         self.active_at = 0.0
+        self.activity_since = 0.0
+        self.dialog_at = 0.0
+        """The time of the last dialog's request, or 0 once it is over. Read that with :mod:`.agent_text`."""
+        self.dialog_by = ""
+        """The ID of the subagent that opened that dialog, or ``""`` for the main agent."""
         self.woken = False
         """True if the last turn began without the person, as by mail."""
         self.tick = 0
@@ -217,6 +222,13 @@ class Record:
         for name, value in vars(self).items():
             setattr(copied, name, value.copy() if isinstance(value, dict) else value)
         return copied
+
+    def set_activity(self, activity: str, at: float) -> None:
+        """Note that a hook has reported this activity."""
+        if activity != self.activity:
+            self.activity_since = at
+        self.activity = activity
+        self.active_at = at
 
     def end_failure(self, at: float, *, has_work: bool) -> None:
         """End the run of failed turns, if there is one, and ignore the transcript up to this time."""
