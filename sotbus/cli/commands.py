@@ -1198,12 +1198,16 @@ def _leave(parser: Parser) -> None:
 @command(SESSIONS, "pause", "stop mail from waking an agent")
 def _pause(parser: Parser) -> None:
     parser.describe(
-        "Pause an agent on this box. It finishes its current turn. Its mail is still filed, but only yours wakes it. "
-        "The pause lasts until you type into the agent or run 'sotbus resume'.",
-        "  sotbus pause lead\n  sotbus pause --all\n\nexit status: 0 success, 1 no such running session",
+        "Pause an agent on any of your boxes. It finishes its current turn. Its mail is still filed, but only yours "
+        "wakes it. The pause lasts until you type into the agent or run 'sotbus resume'.",
+        "  sotbus pause lead\n"
+        "  sotbus pause --all\n"
+        "  sotbus pause --all --node gpu\n\n"
+        "exit status: 0 success, 1 no such running session, or a box could not be asked (the others are paused)",
     )
     parser.add("name", "the session's name or address", "handle", nargs="?")
-    parser.flag("--all", "pause every agent that is running on this box")
+    parser.flag("--all", "pause every agent that is running on your boxes")
+    parser.add("--node", "only on this box, given by name, nickname or host", metavar="BOX", default="")
 
 
 @command(SESSIONS, "pause", "let mail wake a paused agent again")
@@ -1213,7 +1217,8 @@ def _resume(parser: Parser) -> None:
         "  sotbus resume lead\n  sotbus resume --all\n\nexit status: 0 success, 1 no such running session",
     )
     parser.add("name", "the session's name or address", "handle", nargs="?")
-    parser.flag("--all", "resume every agent that is running on this box")
+    parser.flag("--all", "resume every agent that is running on your boxes")
+    parser.add("--node", "only on this box, given by name, nickname or host", metavar="BOX", default="")
 
 
 @command(SESSIONS, "listing", "show this session's handle, address and files")

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
+from sotbus.cli.other_boxes import report_missing
+from sotbus.client.pausing import change_all, change_one, changed_names
 from sotbus.comm.session.autostart import make_node_client
-from sotbus.errors import UsageError
-from sotbus.wire.operations import PauseRequest
+from sotbus.display import caller
+from sotbus.errors import EX_FAILED, UsageError
+from sotbus.plugin.own_node import own_node_name
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,9 +27,21 @@ def run_resume(given: Namespace) -> int:
 def _change(action: str, given: Namespace) -> int:
     if bool(given.name) == given.all:
         raise UsageError(f"{action}: give either a session's name or --all", hint="run 'sotbus recipients' for names")
-    names = make_node_client(open_client()).call(PauseRequest(action, given.name or "", given.all)).sessions
+    if given.node and "@" in (given.name or "").lstrip("@"):
+        raise UsageError(f"{action}: the address names its box already", hint="omit --node")
+    client = open_client()
+    node = make_node_client(client)
+    selector = given.node
+    if caller.called_as and not selector:  # the person has named this box
+        selector = own_node_name(client)
+    answers = change_all(node, action, selector) if given.all else change_one(node, action, given.name, selector)
+    names = changed_names(answers)
     for name in names:
-        output.out(f"{action}d {name}")
+        output.out(output.shown(f"{action}d {name}"))
+    if report_missing(answers, f"sotbus: not {action}d"):
+        has_failed = action == "pause" or all(answer.error for answer in answers)
+        return EX_FAILED if has_failed else 0
     if not names:
-        output.err("sotbus: no agent is running on this box")
+        where = "your boxes" if len(answers) > 1 else answers[0].box.box
+        output.err(output.shown(f"sotbus: no agent is running on {where}"))
     return 0

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
-from sotbus.errors import SotbusError
+from sotbus.address import Address, parse_target
+from sotbus.errors import Refused, SotbusError
+from sotbus.resolve.errors import Ambiguous, NotFound, UnknownNode
+from sotbus.wire import subcodes
 from sotbus.wire.oversight import OverseeRequest, OwnBox, OwnBoxesRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from sotbus.client.node import NodeClient
     from sotbus.wire.fields import Request, Result
@@ -60,3 +63,51 @@ def ask_boxes(node: NodeClient, boxes: Sequence[OwnBox], request: Request[R]) ->
 
     with ThreadPoolExecutor(AT_ONCE) as pool:
         return list(pool.map(ask, boxes))
+
+
+def ask_about(
+    node: NodeClient, name: str, make_request: Callable[[str], Request[R]], selector: str = ""
+) -> tuple[OwnBox, R]:
+    """Ask the box that runs the session with this name or address, and return that box and its result.
+
+    :param make_request: builds the request, given the name without its ``@NODE``.
+    :param selector: the box for a name that has no ``@NODE``. Without it, the name is resolved as for a send.
+
+    *Errors*: SotbusError.
+    """
+    target = parse_target(name)
+    if isinstance(target, Address):
+        name = str(target.recipient)
+        selector = target.node or selector
+    request = make_request(name)
+    if selector:
+        return _ask_host(node, list_boxes(node, selector)[0], request)
+    try:
+        selector = node.resolve(name.removeprefix("@")).address.partition("@")[2]
+    except Refused as unresolved:
+        if unresolved.code == Ambiguous.code:
+            raise
+        try:  # a send refuses a session that has ended, and a label while another box is down
+            return _ask_host(node, list_boxes(node)[0], request)
+        except SotbusError as error:
+            if error.code == NotFound.code:
+                raise unresolved from None
+            raise
+    return _ask_host(node, list_boxes(node, selector)[0], request)
+
+
+def _ask_host(node: NodeClient, box: OwnBox, request: Request[R]) -> tuple[OwnBox, R]:
+    """Ask a box about a session. If that runs on another host of its shared home, ask there."""
+    try:
+        return box, ask_box(node, box, request)
+    except Refused as error:
+        if error.subcode != subcodes.ELSEWHERE or not error.candidates:
+            raise
+        elsewhere = error
+    try:
+        (box,) = list_boxes(node, elsewhere.candidates[0].partition("@")[2])
+    except Refused as error:
+        if error.code == UnknownNode.code:
+            raise elsewhere from None
+        raise
+    return box, ask_box(node, box, request)

@@ -53,7 +53,7 @@ def describe(entry: Peer) -> Iterator[tuple[str, str]]:
     """Yield the plan's row for one of the user's own boxes."""
     if not entry.same_user:
         return
-    if entry.may(OVERSEE):
+    if entry.may(OVERSEE) and entry.targets is None:
         where = f"{entry.host}, or your boxes that oversee it" if entry.role == HUB else entry.host
         yield OVERSEE, f"from {where}, you can {EFFECT}"
         return

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from textual.app import App
 from textual.binding import Binding
 
+from sotbus.client.pausing import changed_names
 from sotbus.display import caller
 from sotbus.errors import SotbusError
 from sotbus.top import needs, pages, tables
@@ -438,10 +439,8 @@ class Top(App[int]):
             self.run_worker(self._ask_to_pause(action, ""))
         elif selected is not None and selected.kind == "service":
             self._status = [StyledLine(f"{display_name(selected)} is not an agent, so nothing wakes it.")]
-        elif selected is not None and not selected.local:
-            name = next(filter(is_plain_word, (selected.handle, selected.id)), "NAME")
-            how = pages.how_to_run(selected, f"{action} {name}")
-            where = f"{display_name(selected)} is on {shown(selected.box)}; {how} to {action} it."
+        elif selected is not None and selected.colleague:
+            where = f"{display_name(selected)} is on {shown(selected.box)}; ask its owner to {action} it."
             self._status = [StyledLine(where)]
         elif selected is not None:
             self._items.move(0)  # keep it selected when its place in the list changes
@@ -450,9 +449,15 @@ class Top(App[int]):
     async def _ask_to_pause(self, action: str, address: str) -> None:
         try:
             async with self._pausing:
-                names = await self._monitor.pause(action, address)
+                answers = await self._monitor.pause(action, address)
+            names = changed_names(answers)
             done = f"{action}d {pages.short_ids(shown(', '.join(names)))}" if names else f"No agent to {action}."
             self._status = [StyledLine(done, "green")]
+            if missing := [answer for answer in answers if answer.error is not None]:
+                boxes = shown(", ".join(answer.box.box for answer in missing))
+                self._status = [StyledLine(f"not {action}d: {boxes}; 'sotbus {action} --all' says why", "red")]
+                if names:
+                    self._status.append(StyledLine(done, "green"))
         except SotbusError as error:
             self._status = error_lines(error, f"cannot {action}: ")
         self._draw()

@@ -6,12 +6,14 @@ from typing import TYPE_CHECKING, TypeVar
 
 from sotbus.aio import Monitor
 from sotbus.client.inbox import InboxClient
-from sotbus.wire.operations import DismissRequest, FeedRequest, PauseRequest
+from sotbus.client.pausing import change_all, change_one
+from sotbus.wire.operations import DismissRequest, FeedRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.wire.results import Dismissal, PastMessage
+    from sotbus.client.own_boxes import Answer
+    from sotbus.wire.results import Dismissal, PastMessage, Paused
 
 T = TypeVar("T")
 
@@ -23,10 +25,11 @@ class TopClient(Monitor):
         """Return the latest messages of this box, oldest first."""
         return (await self._call(lambda node: node.call(FeedRequest()))).messages
 
-    async def pause(self, action: str, address: str = "") -> list[str]:
-        """Do ``pause`` or ``resume`` to one session, or to all without an address. Return the sessions' names."""
-        request = PauseRequest(action, address, everyone=not address)
-        return (await self._call(lambda node: node.call(request))).sessions
+    async def pause(self, action: str, address: str = "") -> list[Answer[Paused]]:
+        """Do ``pause`` or ``resume`` to one session, or without an address to all agents on the user's boxes."""
+        if address:
+            return await self._call(lambda node: change_one(node, action, address))
+        return await self._call(lambda node: change_all(node, action))
 
     async def dismiss(self, name: str) -> Dismissal:
         """Take an ended agent of this box off the list of what needs the person."""

@@ -50,7 +50,8 @@ class BoxReport(Result):
 
     ``default_route`` is a name from its peers file, or ``""``.
 
-    If the request has asked for ``work``, that replaces the fields about filing.
+    If the request has asked for ``work``, that replaces the fields about filing. ``is_overseen`` then says whether the
+    asking node has the right ``oversee`` there.
     """
 
     node: str
@@ -63,6 +64,7 @@ class BoxReport(Result):
     relies_on_hub: bool = False
     default_route: str = ""
     work: BoxWork | None = None
+    is_overseen: bool = False
 
 
 class BoxContact(Result):

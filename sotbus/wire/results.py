@@ -323,9 +323,13 @@ class Dismissal(Result):
 
 
 class Paused(Result):
-    """The sessions to which a pause or resume applied, each by its name if it has one, else by its ID."""
+    """The sessions to which a pause or resume applied, each by its name if it has one, else by its ID.
+
+    For a request about all agents, ``other_hosts`` are the other hosts that have live ones in the comm folder.
+    """
 
     sessions: list[str]
+    other_hosts: list[str] = []
 
 
 class Registered(Result):

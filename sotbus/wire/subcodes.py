@@ -24,5 +24,8 @@ DIALS_ASKER = "dials_asker"
 SPOKE_AWAY = "spoke_away"
 """The hub that was asked works, but the spoke that should perform an ``oversee`` request did not answer."""
 
+ELSEWHERE = "elsewhere"
+"""The handle's session runs on another host of the comm folder. The error's one candidate is ``HANDLE@HOST``."""
+
 UNKNOWN_OP = "unknown_op"
 """A daemon of sot-comm lacks the operation. It may have given any code, or none."""

@@ -105,10 +105,11 @@ class BoxService:
 
     async def box(self, request: PeerBox, caller: Caller, __: float) -> BoxReport:
         """Report on this box. *Errors*: see :meth:`_admit`; SotbusError if its work cannot be read."""
-        self._admit(caller, request.work)
+        peer = self._admit(caller, request.work)
         report = BoxReport(node=self._router.recipients.node, version=__version__)
         if request.work:
             report["work"] = await self._work.report(trio.current_time() + FOLDER_S, with_rows=request.work == ROWS)
+            report["is_overseen"] = rights.may_oversee(peer)
             _fit([report])
         else:
             await self._complete(report)

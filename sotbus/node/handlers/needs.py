@@ -69,6 +69,7 @@ class NeedsService:
         self._own = own
         self._boxes = boxes
         self._started_at = time.monotonic()
+        self._overseen: set[str] = set()  # as of the boxes' last answers
 
     async def here(self, deadline: float) -> list[Need]:
         """List what needs the person on this box."""
@@ -81,6 +82,7 @@ class NeedsService:
     async def elsewhere(self, wait_s: float, *, with_rows: bool = False) -> OtherBoxes:
         """Ask the other boxes. One that does not tell within ``wait_s`` seconds is listed as unchecked."""
         answers = await self._boxes.ask_all(ROWS if with_rows else NEEDS, wait_s)
+        self._overseen = self._list_overseen(answers)
         needs, boxes, rows = list(self._unlisted(answers)), [], {}
         for contact in self._contacts(answers):
             node, work = contact.node, contact.report.work if contact.report else None
@@ -93,6 +95,18 @@ class NeedsService:
             if work.rows is not None:
                 rows[node] = [row for each in work.rows if (row := self._checked_row(each, node))]
         return OtherBoxes(Needs(needs=in_order(needs), boxes=boxes), rows)
+
+    def _list_overseen(self, answers: Boxes) -> set[str]:
+        """Return the nodes that this one may oversee. For another spoke, the hub must allow that too."""
+
+        def granting(contacts: Iterable[BoxContact]) -> set[str]:
+            return {contact.node for contact in contacts if contact.report and contact.report.is_overseen}
+
+        links = self._router.links
+        nodes = granting(answers.contacts)
+        if links.hub in nodes:
+            nodes |= granting(answers.spokes) - links.peers.keys()
+        return nodes
 
     def box_name(self, node: str) -> str:
         """Return the name under which a node is shown, and which ``sotbus on`` takes.
@@ -178,7 +192,10 @@ class NeedsService:
             target=found.target if is_plain_word(found.target) else "",
             advice=found.advice if is_local else "",
         )
-        need["advice"], need["command"] = remedy(need, can_send=bool(person.mailbox), is_local=is_local)
+        is_overseen = node in self._overseen
+        need["advice"], need["command"] = remedy(
+            need, can_send=bool(person.mailbox), is_local=is_local, is_overseen=is_overseen
+        )
         need["dismiss"] = dismissal(found, "" if is_local else need.box)
         if is_local and found.dismiss_by:
             need["dismiss_by"] = found.dismiss_by

@@ -58,10 +58,11 @@ def dismissal(need: Need, box: str) -> str:
     return ""
 
 
-def remedy(need: Need, *, can_send: bool, is_local: bool) -> tuple[str, str]:
+def remedy(need: Need, *, can_send: bool, is_local: bool, is_overseen: bool = False) -> tuple[str, str]:
     """Return the advice and the command for a need. Either may be empty.
 
     :param can_send: whether the person can send from this box.
+    :param is_overseen: whether the need is on another box that this one may oversee.
     """
     box, target = "" if is_local else need.box, need.target if is_plain_word(need.target) else ""
     if need.kind == MAIL:
@@ -72,6 +73,8 @@ def remedy(need: Need, *, can_send: bool, is_local: bool) -> tuple[str, str]:
         advice = {JOB_UNTOLD: f"'{forget}' dismisses it", JOB_FAILED: "notice unread"}.get(cause, "")
         return advice, command_on(box, f"jobs cancel {target}" if cause == JOB_STUCK else "jobs")
     if need.kind == STALL and target and need.cause in BY_NAME:
+        if need.cause in (BUDGET, PAUSED) and is_overseen and is_plain_word(box):
+            return "", command_on("", f"resume {target}@{box}")
         return "", command_on(box, f"{BY_NAME[need.cause]} {target}")
     if need.kind == STALL and target and need.cause in BY_MAIL and can_send and is_plain_word(need.node):
         return BY_MAIL[need.cause], command_on("", f"human send {target}@{need.node} 'go on'")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.address import Name
+from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, MountHung, SotbusError
 from sotbus.machine.harnesses import is_shared
 from sotbus.node.handlers.authentication import Unattested
@@ -153,7 +154,16 @@ class SessionService:
         instance = await self._router.own_session(request.address, deadline) if request.address else ""
         sessions = await in_thread(partial(self._pauses.change, request.action, instance), bound_s, self._threads)
         self._wakes.schedule.changed(*sessions)
-        return results.Paused(sessions=sorted(map(name_in_commands, sessions)))
+        paused = results.Paused(sessions=sorted(map(name_in_commands, sessions)))
+        if request.everyone and (hosts := await self._list_other_hosts(deadline)):
+            paused["other_hosts"] = hosts
+        return paused
+
+    async def _list_other_hosts(self, deadline: float) -> list[str]:
+        """Return the other hosts that have live agents in this box's comm folder."""
+        snapshot = await self._router.snapshot(deadline, trio.current_time())
+        agents = [entry for _, entry in Entry.items(snapshot.agents) if entry.harness and entry.is_live()]
+        return sorted({entry.host for entry in agents if entry.host and not entry.is_on(self._router.host)})
 
     async def release(self, request: ops.ReleaseRequest, caller: Caller, bound_s: float) -> None:
         """End the caller's session permanently."""

@@ -120,6 +120,16 @@ def route(
     return NotHere(f"no box knows that handle: {handle}")
 
 
+class RunsElsewhere(BadRequest):
+    """A handle's session runs on another host that shares the comm folder. ``candidates`` has its address there."""
+
+    subcode = subcodes.ELSEWHERE
+
+    def __init__(self, handle: str, host: str) -> None:
+        super().__init__(f"{handle} is a session of {host}", hint=f"run the command on {host}")
+        self.candidates = (f"{handle}@{host}",)
+
+
 class Router:
     """The pipeline's resolving stage, which finds a target's destination. Deadlines use trio's clock.
 
@@ -426,7 +436,7 @@ class Router:
     async def own_session(self, named: str, deadline: float) -> str:
         """Return the ID of the session of this node that a user named. No other node is asked.
 
-        *Errors*: those of resolving an address; BadRequest if it names something else.
+        *Errors*: those of resolving an address; RunsElsewhere; BadRequest if it names something else.
         """
         target, snapshot = parse_target(named), await self.snapshot(deadline, trio.current_time())
         kind, name = "", ""
@@ -436,11 +446,15 @@ class Router:
             await self.read_renames(deadline)
             found = self._local(target, snapshot).destination()
             kind, name = found.kind, found.mailbox
-        instance = Entry.find_or_empty(snapshot.agents, name).instance if kind == HANDLE else name
+        instance = name
+        if kind == HANDLE:
+            entry = Entry.find_or_empty(snapshot.agents, name)
+            if entry.host and not entry.is_on(self.host):
+                raise RunsElsewhere(name, bounded(entry.host))
+            instance = entry.instance
         if kind in (HANDLE, INSTANCE) and self.recipients.instances.knows(instance):
             return instance
-        hint = "run 'sotbus recipients' for names; for a session on another box, run the command there"
-        raise BadRequest(f"{bounded(named)} is not a session of this node", hint=hint)
+        raise BadRequest(f"{bounded(named)} is not a session of this node", hint="run 'sotbus recipients' for names")
 
     async def identity(self, named: str, deadline: float) -> str:
         """Convert a sender, as the user named it, to the form that a mute list stores.

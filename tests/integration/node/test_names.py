@@ -49,7 +49,7 @@ def test_every_listed_address_resolves_and_senders_learn_the_state(federation: F
     assert api.run("send", "@web", "x") == (0, "  filed -> @web\n", "note: web is working\n")
 
     for member in (web, twin):
-        member.ok("pause", "web")
+        member.ok("pause", member.address)
     assert "note: web on gpu is paused by its user. " in api.run("send", "web@gpu", "x")[2]
     assert "note: web is paused by its user. " in api.run("send", "web@vm", "x")[2]
     until(lambda: "paused" in api.ok("recipients", "--node", "vm"))

@@ -1,0 +1,53 @@
+"""Pausing and resuming agents on any of the user's boxes, for ``sotbus pause``, ``resume`` and ``top``."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from sotbus.client.own_boxes import Answer, ask_about, ask_boxes, list_boxes
+from sotbus.errors import SotbusError
+from sotbus.resolve.nodes import may_select
+from sotbus.wire.boxes import is_plain_word
+from sotbus.wire.operations import PauseRequest
+from sotbus.wire.oversight import OwnBox
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from sotbus.client.node import NodeClient
+    from sotbus.wire.results import Paused
+
+
+def change_one(node: NodeClient, action: str, name: str, selector: str = "") -> list[Answer[Paused]]:
+    """Do ``pause`` or ``resume`` to the session with this name or address. *Errors*: SotbusError."""
+    return [Answer(*ask_about(node, name, partial(PauseRequest, action), selector))]
+
+
+def change_all(node: NodeClient, action: str, selector: str = "") -> list[Answer[Paused]]:
+    """Do it to every agent on all boxes, or on the one that ``selector`` names. *Errors*: SotbusError.
+
+    A host that has agents in a shared home, and no link, gets an answer with an error: mail still reaches them.
+    """
+    boxes = list_boxes(node, selector)
+    answers = ask_boxes(node, boxes, PauseRequest(action, everyone=True))
+    if selector or any(box.problem for box in boxes):
+        return answers
+    hosts = {host for answer in answers if answer.result for host in answer.result.other_hosts}
+    unlinked = [host for host in hosts if not any(may_select(host, box.node) for box in boxes)]
+    return answers + [_not_linked(host, action) for host in sorted(filter(is_plain_word, unlinked))]
+
+
+def _not_linked(host: str, action: str) -> Answer[Paused]:
+    hint = f"run 'sotbus {action} --all' there"
+    error = SotbusError("its agents share a comm folder with yours, but no link leads to it", hint=hint)
+    return Answer(OwnBox(node=host, box=host), error=error)
+
+
+def changed_names(answers: Iterable[Answer[Paused]]) -> list[str]:
+    """Return the sessions that were paused or resumed. Those of other boxes are written ``NAME@BOX``."""
+    names = []
+    for box, result, _ in answers:
+        if result is not None:
+            names += (name if box.is_here else f"{name}@{box.box}" for name in result.sessions)
+    return names
