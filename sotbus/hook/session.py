@@ -27,6 +27,7 @@ from sotbus.comm.session.record import (
 )
 from sotbus.config.loader import cache_folder
 from sotbus.errors import NotJoined, RegistryUnreadable, SlotTaken, SotbusError
+from sotbus.hook.outcome import forget_turn, note_outcome
 from sotbus.hook.presence import FAULT_TICK, MAIL_TICK, Presence, Tick, gate_path, remove_old
 from sotbus.machine import system
 from sotbus.machine.processes import start_ticks
@@ -108,6 +109,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
                 record.restrictions = ""
                 record.activity_since = float(client.clock())
                 record.dialog_at = 0.0
+                forget_turn(record)
                 record.began_at = float(client.clock())
             if is_newest:
                 _note_main_agent(event, call, client, record, tick=tick, was_current=was_current)
@@ -189,6 +191,7 @@ def _note_main_agent(
     if event == "prompt":
         record.woken = call.is_wake or call.fields.get("by_person") is False
     _note_turn(event, call, record, float(client.clock()))
+    note_outcome(event, call, client, record)
     if event in ACTIVITY and call.text("source") != "compact":
         record.set_activity(ACTIVITY[event], float(client.clock()))
 

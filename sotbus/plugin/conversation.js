@@ -100,6 +100,7 @@ class Conversation {
   /** Whether the model has answered in this turn, and whether it has not since a turn failed. */
   #hasAnswered = false;
   #hasFailed = false;
+  #lastWords;
   #watcher = null;
   #turns = 0;
   #checking = false;
@@ -137,6 +138,7 @@ class Conversation {
   beginTurn() {
     this.busy = true;
     this.#hasAnswered = false;
+    this.#lastWords = "";
     this.#turns++;
     this.#stopWatching();
     return this.report("prompt");
@@ -170,6 +172,11 @@ class Conversation {
     [this.#hasAnswered, this.#hasFailed] = [true, false];
   }
 
+  /** Note the text of the model's latest message. The end of the turn reports it, for the person alone. */
+  said(text = "") {
+    this.#lastWords = text;
+  }
+
   /** After a tool call. A notice of new mail goes to `takeText`. */
   async afterTool(fields) {
     if (this.#checking || !(this.#shown.length || this.#isDue())) return;
@@ -197,13 +204,15 @@ class Conversation {
     this.busy = false;
     const turns = this.#turns;
     [this.#offered, this.#requested] = [[], []]; // mail without proof stays unread
-    const fields = error && {
+    const failure = error && {
       failure: error.kind ?? Conversation.#failureKind(error),
       resets_at: error.retryAfterS > 0 ? Date.now() / 1000 + Number(error.retryAfterS) : undefined,
       answered: this.#hasAnswered,
     };
     if (error) this.#hasFailed = true;
-    const reason = await this.#run(aborted || error ? "turn-abort" : "turn-end", fields);
+    const words = { last_words: this.#lastWords };
+    this.#lastWords = undefined; // an end that is repeated while idle leaves the stored ones alone
+    const reason = await (aborted || error ? this.#run("turn-abort", failure) : this.#run("turn-end", words));
     if (turns !== this.#turns) this.#keep(reason);
     else if (reason.text) this.#wake(reason);
     else this.#watch();

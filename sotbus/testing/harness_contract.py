@@ -67,6 +67,8 @@ class HarnessExamples:
         ``turn_events`` should find in it, oldest first. Leave it empty if the harness has no such member.
     :param failures: inputs of the ``turn-abort`` hook after an error, each with the ``failure`` that ``read_input``
         should find in it.
+    :param turn_ends: inputs of the ``turn-end`` hook, each with the ``last_words`` and the ``open_work`` that
+        ``read_input`` should find in it.
     """
 
     commands: Sequence[Sequence[str]]
@@ -78,6 +80,7 @@ class HarnessExamples:
     live: Sequence[HarnessSession] = ()
     transcripts: Mapping[str, Sequence[str]] = field(default_factory=dict)
     failures: Sequence[tuple[Mapping[str, object], str]] = ()
+    turn_ends: Sequence[tuple[Mapping[str, object], str, Sequence[str]]] = ()
 
 
 class HarnessContract:
@@ -184,8 +187,15 @@ class HarnessContract:
     def test_it_names_the_kind_of_a_failed_turn(self, harness: Harness, examples: HarnessExamples) -> None:
         for hook_input, kind in examples.failures:
             assert kind in ERRORS
-            fields = harness.read_input("turn-abort", {}, hook_input) if hasattr(harness, "read_input") else hook_input
-            assert fields.get("failure") == kind, hook_input
+            assert _read_input(harness, "turn-abort", hook_input).get("failure") == kind, hook_input
+
+    def test_it_gives_the_last_words_and_the_open_work_of_a_turn(
+        self, harness: Harness, examples: HarnessExamples
+    ) -> None:
+        for hook_input, last_words, open_work in examples.turn_ends:
+            fields = _read_input(harness, "turn-end", hook_input)
+            assert fields.get("last_words") == last_words, hook_input
+            assert fields.get("open_work", []) == list(open_work), hook_input
 
     def test_a_hook_prints_the_text_that_it_has(self, harness: Harness) -> None:
         if "turn-end" in member(harness, Harness, "events").values():
@@ -201,6 +211,11 @@ class HarnessContract:
         for event in ("start", "turn-end"):
             printed = member(harness, Harness, "answer")(event, "\x1b[31m\r\n\ud800\u2028 \u2014")
             assert len(printed.encode().splitlines()) <= 1
+
+
+def _read_input(harness: Harness, event: str, hook_input: Mapping[str, object]) -> Mapping[str, object]:
+    """Return a hook's input in sotbus's field names."""
+    return harness.read_input(event, {}, hook_input) if hasattr(harness, "read_input") else hook_input
 
 
 def _turn_events(harness: Harness, path: str) -> list[TurnEvent]:

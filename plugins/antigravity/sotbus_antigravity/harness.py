@@ -63,6 +63,7 @@ class Antigravity(BaseHarness):
             "cwd": folders[0] if folders and isinstance(folders, list) else _agents_folder(),
             "transcript_path": _text(hook_input, "transcriptPath"),
             "running_agents": [] if hook_input.get("fullyIdle") is True else None,
+            "last_words": _text(hook_input, "finalModelOutput"),
             **{name: hook_input[name] for name in SDK_FIELDS if name in hook_input},
         }
 

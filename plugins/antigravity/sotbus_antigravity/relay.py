@@ -174,7 +174,7 @@ def relay(hook: str, pid: str, command: Sequence[str], given: Mapping[str, objec
     notes, answer = Notes(pid), ""
     if 0 <= time.time() - float(notes.get(".timeout") or 0) < PAUSE_S:
         return ""
-    given = {key: value for key, value in given.items() if key not in ("lastUserInput", "finalModelOutput")}
+    given = {key: value for key, value in given.items() if key != "lastUserInput"}
     deadline = time.monotonic() + PATIENCE_S
     with suppress(OSError, subprocess.CalledProcessError):
         try:

@@ -108,6 +108,8 @@ class Claude(BaseHarness):
             "cwd": folder,
             "running_agents": _pluck(hook_input.get("background_tasks"), "id"),  # everything that is still running
             "scheduled": _pluck(hook_input.get("session_crons"), "prompt"),
+            "last_words": hook_input.get("last_assistant_message") or "",
+            "open_work": _list_open_work(hook_input),
             "closed": event == "end" and hook_input.get("reason") in CLOSING,
             "is_wake": WAKE in prompt,
             "by_person": event == "prompt" and not is_own_prompt,
@@ -266,6 +268,16 @@ def _pluck(items: object, key: str) -> list[object] | None:
     if not isinstance(items, list):
         return None
     return [item.get(key) for item in items if isinstance(item, dict)]
+
+
+def _list_open_work(hook_input: Mapping[str, object]) -> list[str]:
+    """Return the kinds of work whose end will start another turn. A recurring wake-up never ends, and is left out."""
+    kinds = []
+    if hook_input.get("background_tasks"):
+        kinds.append("task")
+    if False in (_pluck(hook_input.get("session_crons"), "recurring") or ()):
+        kinds.append("wakeup")
+    return kinds
 
 
 def _read_files(event: str, environ: Mapping[str, str], given: Mapping[str, object]) -> Mapping[str, object] | None:

@@ -83,6 +83,7 @@ class Codex(BaseHarness):
             "is_wake": is_wake,
             "by_person": event == "prompt" and not is_wake,
             "shows_text": bool(transcript),
+            "last_words": hook_input.get("last_assistant_message") or "",
             "escapes": "<>&" if event == "turn-end" else "",  # it writes a Stop hook's reason into an XML element
         }
         if event == "end":

@@ -63,6 +63,10 @@ class Root {
     this.#conversation?.answered();
   }
 
+  said(text) {
+    this.#conversation?.said(text);
+  }
+
   /** After a tool call; resolves to the `text` and `summary` of a notice of new mail, if there is one. */
   async afterTool() {
     await briefly(this.#conversation?.afterTool());
@@ -205,6 +209,8 @@ class Subagent {
   beginRequest() {}
 
   answered() {}
+
+  said() {}
 
   afterTool() {}
 

@@ -111,6 +111,9 @@ async function server1({ client, directory }) {
       const session = await sessions.find(sessionID);
       if (session?.greeting) system.push(session.greeting);
     }),
+    "experimental.text.complete": guarded(async ({ sessionID }, { text }) => {
+      (await sessions.find(sessionID))?.said(text);
+    }),
     "shell.env": guarded(({ sessionID }, { env }) => {
       env[SESSION_VARIABLE] = sessionID ?? "";
     }),

@@ -76,6 +76,7 @@ async function server2(ctx) {
     if (type === "session.execution.succeeded") session.answered();
     if (type === "session.execution.started") session.started();
     else if (type in TURN_ENDS) session.stopped(TURN_ENDS[type].aborted, data.error && turnError2(data.error));
+    else if (type === "session.text.ended") session.said(data.text);
     else if (isUsersTitle) session.renamed(data.title);
     else if (type === "session.deleted") session.leave();
     else if (type === "session.moved") sessions.forget(data.sessionID);

@@ -88,6 +88,7 @@ class MainSession {
   agent_end({ messages }) {
     const last = messages.findLast(({ role }) => role === "assistant");
     this.#error = last?.stopReason === "error" ? { text: last.errorMessage } : undefined;
+    this.conversation.said(last?.content?.flatMap(({ text }) => text ?? []).join("\n"));
   }
 
   agent_settled({ aborted }) {

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.folder import make_folders, read_file, replace_file
+from sotbus.comm.folder import create_file, make_folders, read_file, remove_quietly
 from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.session.record import Records
 from sotbus.comm.session.self_file import row_leaf
@@ -37,8 +37,8 @@ def _path(client: Located, record: Record, kind: str) -> str:
     return f"{_folder(client)}/{row_leaf(record.instance)}.{kind}"
 
 
-def store_text(client: Located, record: Record, kind: str, text: str, at: float) -> bool:
-    """Replace a session's text of one kind, and return whether that succeeded. In a container it may not.
+def store_text(client: Located, record: Record, kind: str, text: str, at: float) -> None:
+    """Replace a session's text of one kind. Best effort: the host does not see a container's text.
 
     :param at: the time that the caller keeps in the record, and passes to :func:`load_text`.
 
@@ -46,12 +46,13 @@ def store_text(client: Located, record: Record, kind: str, text: str, at: float)
     """
     path = _path(client, record, kind)
     kept = text.encode(errors="replace")[:MAX_TEXT_BYTES].decode(errors="ignore")
+    remove_quietly(path)  # ext4 would write a renamed file to the disk; no reader knows the new time before we return
     try:
         make_folders(os.path.dirname(path))
-        replace_file(path, f"{at!r}\n{kept}".encode(), sweeps=False, syncs=False)
+        with open(create_file(path), "wb") as file:
+            file.write(f"{at!r}\n{kept}".encode())
     except OSError:
-        return False
-    return True
+        return
 
 
 def load_text(client: Located, record: Record, kind: str, at: float) -> str:

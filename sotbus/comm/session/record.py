@@ -184,7 +184,7 @@ class Record:
         self.words_at = 0.0
         """The time of the latest turn's last words, or 0 if it has none yet. Read them with :mod:`.agent_text`."""
         self.open_work = ""
-        """The kinds of work that will continue the agent after its last turn, with spaces; see ``TurnSummary``."""
+        """The kinds of work that will continue the agent after its last turn, with spaces, such as ``task``."""
         self.reminded = ""
         """The IDs of the unanswered questions that a hook has reminded the agent of, with spaces."""
         self.is_reminding = False

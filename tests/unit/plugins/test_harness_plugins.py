@@ -103,6 +103,12 @@ class TestClaude(HarnessContract):
                 ({"error": "billing_error"}, "login"),
                 ({"error": ["unknown"]}, "other"),
             ],
+            turn_ends=[
+                ({"last_assistant_message": "done", "background_tasks": [], "session_crons": []}, "done", []),
+                ({"last_assistant_message": None, "background_tasks": [{"id": "b1", "type": "shell"}]}, "", ["task"]),
+                ({"session_crons": [{"prompt": "check", "recurring": True}]}, "", []),
+                ({"session_crons": [{"recurring": True}, {"recurring": False}]}, "", ["wakeup"]),
+            ],
         )
 
 
@@ -231,6 +237,7 @@ class TestCodex(HarnessContract):
                 "codex-0.177.3-errors",
                 "output ended limit limit outage outage login other limit outage output outage ended output ended",
             ),
+            turn_ends=[({"last_assistant_message": "done"}, "done", []), ({"last_assistant_message": None}, "", [])],
         )
 
 

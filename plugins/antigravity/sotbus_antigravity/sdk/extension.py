@@ -53,7 +53,7 @@ def extend(config: Any, session: SdkSession, launcher: str, mcp_command: Sequenc
 
     async def stop(arguments: Any) -> Any:
         aborted = bool(arguments.error_message) or arguments.stop_reason != types.StopReason.UNSPECIFIED
-        if reason := await session.end_turn(aborted=aborted):
+        if reason := await session.end_turn(aborted=aborted, last_words=arguments.response_text):
             return types.StopHookResult(decision=types.StopDecision.CONTINUE, reason=reason)
         return types.StopHookResult(decision=types.StopDecision.ALLOW_STOP)
 

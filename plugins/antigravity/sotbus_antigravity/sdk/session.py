@@ -98,7 +98,7 @@ class SdkSession:
             self._subagents.add(conversation)
             await self._briefly(self._spawn(self._report("subagent-start", conversationId=conversation)))
 
-    async def end_turn(self, *, aborted: bool) -> str:
+    async def end_turn(self, *, aborted: bool, last_words: str = "") -> str:
         """Return why the turn must go on, or ``""``. A reason that comes too late starts another turn.
 
         The SDK does not report model requests, so only a turn that ends normally proves that its mail was shown.
@@ -107,7 +107,8 @@ class SdkSession:
         self._subagents.clear()
         aborted, self._is_cancelled = aborted or self._is_cancelled, False
         shown, self._offer = [self._offer] if self._offer and not aborted else [], ""
-        check = self._spawn(self._report("turn-abort" if aborted else "turn-end", fullyIdle=True, shown=shown))
+        event = "turn-abort" if aborted else "turn-end"
+        check = self._spawn(self._report(event, fullyIdle=True, shown=shown, finalModelOutput=last_words))
         await self._briefly(check)
         if check.done() and not check.cancelled() and (reason := check.result()).text:
             self._offer = reason.offer

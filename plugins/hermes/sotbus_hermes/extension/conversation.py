@@ -46,6 +46,8 @@ class Conversation:
         self.is_busy = self.has_ended = False
         self.failure = ""
         """The kind of error with which the latest model request has failed, or ``""``."""
+        self.last_words = ""
+        """The turn's final response, which its end reports."""
         # Whether the model has answered in this turn, and whether it has not since a turn failed.
         self._has_answered = self._has_failed = False
         self._hooks, self._wake = hooks, wake
@@ -123,7 +125,8 @@ class Conversation:
             fields = {"failure": failure, "answered": self._has_answered} if failure else {}
             self._has_failed |= bool(failure)
             event = "turn-abort" if aborted or interrupted or failure else "turn-end"
-            self.report(event, partial(self._turn_ended, self._turns), **fields)
+            self.report(event, partial(self._turn_ended, self._turns), last_words=self.last_words, **fields)
+            self.last_words = ""
 
     def end(self, **fields: object) -> Event:
         """Leave. With ``reason="clear"`` the process goes on with another conversation, and keeps its handle."""

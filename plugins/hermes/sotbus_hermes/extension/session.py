@@ -25,7 +25,7 @@ from .hook_runner import HookRunner
 HOOKS = (
     *("pre_llm_call", "post_tool_call", "transform_tool_result", "on_session_end", "on_session_finalize"),
     *("pre_approval_request", "post_approval_response", "subagent_start", "subagent_stop"),
-    *("pre_api_request", "post_api_request", "api_request_error"),
+    *("pre_api_request", "post_api_request", "api_request_error", "post_llm_call"),
 )
 
 FAILURES = {
@@ -115,6 +115,10 @@ class HermesSession:
     def post_api_request(self, task_id: str = "", **_: object) -> None:
         if conversation := self._main(task_id):
             conversation.answered()
+
+    def post_llm_call(self, task_id: str = "", assistant_response: str = "", **_: object) -> None:
+        if conversation := self._main(task_id):
+            conversation.last_words = assistant_response
 
     def api_request_error(self, task_id: str = "", reason: object = None, **_: object) -> None:
         if conversation := self._main(task_id):
