@@ -423,6 +423,7 @@ class Bus(Replier):
 
         A service does not begin the request after the wait has ended. After a timeout, :meth:`receipt` says whether it
         ``will not run`` or ``may have begun``. A question to anybody else stays, and its reply arrives as mail.
+        The wait ends early if an agent has finished without replying. The receipt then says ``turn_ended``.
 
         :param id: the message's ID, for :meth:`receipt`. A repeat sends nothing.
         :param key: as for :meth:`send`. A repeat returns the reply to the first call's message, or sends a new one if

@@ -116,6 +116,10 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     printer.print_notes(boxes, remaining)
     output.flush()
 
+    if client.session.harness:
+        from sotbus.comm.session.questions import note_questions
+
+        note_questions(client, page)
     boxes.advance(page)  # only after the flush, so that a failure to print loses no mail
     if remaining and given.subcommand == "poll" and not client.session.subagent:
         note_unfinished_read(client)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.client.questions import describe_fate
+from sotbus.client.questions import describe_fate, has_turn_ended
 from sotbus.client.waiting import Awaited, is_temporary, no_reply_note
 from sotbus.errors import Refused, SotbusError
 from sotbus.wire.fan_out import CopiesRequest
@@ -82,13 +82,15 @@ def send_copies_blocking(
 class Response(NamedTuple):
     """The end of the wait for one recipient: its reply as a stored line, an error, or neither if it was silent.
 
-    ``fate`` says what became of a silent recipient's question; see :func:`describe_fate`.
+    ``fate`` says what became of a silent recipient's question; see :func:`describe_fate`. With ``has_turn_ended``, the
+    wait for it ended early, because it has finished.
     """
 
     copy: CopyResult
     line: str | None = None
     error: SotbusError | None = None
     fate: str = ""
+    has_turn_ended: bool = False
 
 
 async def gather_replies(
@@ -129,7 +131,7 @@ async def gather_replies(
         fate = describe_fate(answer.receipt)
         if note:
             return Response(copy, error=Refused(f"{note}. {fate}" if fate else note, NO_REPLY))
-        return Response(copy, fate=fate)
+        return Response(copy, fate=fate, has_turn_ended=has_turn_ended(answer.receipt))
 
     async def follow(copy: CopyResult) -> None:
         await take(await wait_for_reply(copy))

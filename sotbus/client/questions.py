@@ -1,12 +1,15 @@
-"""The end of a question that got no reply in time, in words. The command line, MCP and Python share it."""
+"""The questions that have got no reply, and their end in words. The command line, hooks, MCP and Python share it."""
 
 from __future__ import annotations
 
 from sotbus.wire import message
+from sotbus.wire.questions import TURN_ENDED, OpenQuestionsRequest
 from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, WILL_NOT_RUN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from sotbus.client.node import NodeClient
+    from sotbus.wire.questions import OpenQuestion
     from sotbus.wire.results import Receipt
 
 NOT_RUN = "error: the request ended before the service began it, and will not run"
@@ -16,9 +19,22 @@ VERDICTS = {
     MAY_HAVE_BEGUN: "It may have begun the request; if not, it will not run it.",
 }
 
+FINISHED = "ended its turn without replying"
+"""The words that follow the name of a recipient for which :func:`has_turn_ended` holds."""
+
 STILL_HELD = "Its box is unreachable, so the question is held. A service will not run it; anybody else gets it later."
 
 UNASKED = "If it is a service, it may have begun the request; that could not be checked."
+
+
+def list_open(node: NodeClient) -> list[OpenQuestion]:
+    """Return the questions that the caller has read and not answered, and whose askers wait. *Errors*: SotbusError."""
+    return node.call(OpenQuestionsRequest()).questions
+
+
+def has_turn_ended(receipt: Receipt | None) -> bool:
+    """Check whether a question's receipt says that its recipient has finished without replying."""
+    return receipt is not None and any(fact.state == TURN_ENDED for fact in receipt.facts)
 
 
 def describe_fate(receipt: Receipt | None) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
-from sotbus.client.questions import build_not_run_reply
+from sotbus.client.questions import build_not_run_reply, has_turn_ended
 from sotbus.errors import Busy, NeedsNode, Refused, SotbusError
 from sotbus.wire import message
 from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
@@ -84,7 +84,7 @@ class Awaited:
         self.is_renewable = is_renewable
         self._hold_s = FIRST_CHECK_S if is_renewable else LONG_POLL_S
         self._yields = yields
-        self._is_asker = is_asker
+        self.is_asker = is_asker
         self._expires_at = time.monotonic() + expires_s
 
     def long_poll(self, wait_s: float) -> FirstReplyRequest:
@@ -94,7 +94,7 @@ class Awaited:
         left_s = self._expires_at - time.monotonic()
         if left_s > 0:
             hold_s = min(hold_s, left_s)
-        return FirstReplyRequest(self.id, hold_s, self._yields, self.sender, self._is_asker)
+        return FirstReplyRequest(self.id, hold_s, self._yields, self.sender, self.is_asker)
 
     def receipt(self, *, withdraw: bool = False) -> MessageRequest:
         return MessageRequest(self.id, self.sender, withdraw)
@@ -161,7 +161,8 @@ async def until_state(
 ) -> Receipt | None:
     """Wait until a message reaches ``state`` and return its receipt, or None after ``wait_s``. Survives node restarts.
 
-    The receipt of a request that will not run is returned too.
+    The receipt of a request that will not run is returned too, and to its asker that of a question whose recipient has
+    ended its turn.
 
     *Errors*: Refused, with the code ``returned`` if the message was held and then returned.
     """
@@ -183,6 +184,8 @@ async def until_state(
                 raise
         else:
             if any(fact.state in wanted for fact in receipt.facts):
+                return receipt
+            if awaited.is_asker and has_turn_ended(receipt):
                 return receipt
             if receipt.state == RETURNED:
                 raise _describe_return(awaited.id, receipt.facts[0])

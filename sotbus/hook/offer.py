@@ -13,6 +13,7 @@ import time
 from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.cursor import cksum
 from sotbus.comm.session.mail import in_order, line_counts, own_mailboxes
+from sotbus.comm.session.questions import add_questions
 from sotbus.comm.session.record import OwnRecordEditor, load_own_record
 from sotbus.config.nicknames import Nicknames
 from sotbus.hook import frame
@@ -84,6 +85,7 @@ def make_offer(
                 for box, seen in pairs
                 if seen.has_lines and seen.cursor is not None
             }
+            add_questions(record, snapshots, client.clock())  # now, since its first tool call may be the answer
         Presence(client.environ, call.key, client.clock).make_due()
         offer.text, offer.token = text, token
     return offer

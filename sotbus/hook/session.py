@@ -107,6 +107,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
             if not was_current:
                 record.end_failure(0.0, has_work=False)
                 record.restrictions = ""
+                record.reminded = " ".join(record.questions)  # it does not know them, but their waits must still end
                 record.activity_since = float(client.clock())
                 record.dialog_at = 0.0
                 forget_turn(record)

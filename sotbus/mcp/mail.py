@@ -15,6 +15,7 @@ from sotbus.bus.blocking import parts
 from sotbus.bus.values import as_data, parse_message
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session.mail import merged, note_unfinished_read, own_mailboxes
+from sotbus.comm.session.questions import note_questions
 from sotbus.comm.session.subagent_mail import child_mailboxes
 from sotbus.config.nicknames import Nicknames
 from sotbus.wire import message
@@ -63,7 +64,8 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
             break
         found.append(data)
         last[box.path] = partial(reader.advance, box.client, box.key, part.seen)
-    more, after = len(several) > len(found), list(last.values())
+    more = len(several) > len(found)
+    after = [partial(note_questions, client, [part.seen for _, part in several[: len(found)]]), *last.values()]
     if more and not (child or client.session.subagent):
         after.append(partial(note_unfinished_read, client))
     return {"messages": found, "more": more}, after

@@ -17,7 +17,6 @@ from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
 from sotbus.client.kept import ReplyWaits
-from sotbus.client.questions import describe_fate
 from sotbus.client.waiting import Awaited, no_reply_note
 from sotbus.comm.session.foreground import Foreground
 from sotbus.comm.session.record import load_own_record
@@ -167,7 +166,7 @@ class McpServer:
         except SotbusError as error:  # not an error result, because the message was sent
             return {**sent, "reply": None, "note": f"{error}; {error.hint}"}
         if answer.line is None:
-            return unanswered(sent, note, describe_fate(answer.receipt))
+            return unanswered(sent, note, answer.receipt)
         return await self._run(partial(answered, call, sent, answer.line, foreground))
 
     async def _run(self, work: Callable[[], T]) -> T:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.bus.blocking import pass_over
 from sotbus.bus.mailer import Mailer
 from sotbus.client.fan_out import no_recipient, send_copies_blocking
+from sotbus.client.questions import FINISHED, describe_fate, has_turn_ended
 from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.record import load_own_record
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.foreground import Foreground
+    from sotbus.wire.results import Receipt
     from sotbus.wire.surface import PublishedOperation
 
 ASK_S = 45
@@ -144,14 +146,16 @@ def _ask(call: Call) -> SendResult:
     return call.send()
 
 
-def unanswered(sent: dict[str, Any], no_way_back: str, fate: str) -> dict[str, Any]:
+def unanswered(sent: dict[str, Any], no_way_back: str, receipt: Receipt | None) -> dict[str, Any]:
     """Build the result of the ``ask`` tool if no reply came.
 
     :param no_way_back: see :func:`no_reply_note`.
-    :param fate: see :func:`describe_fate`.
+    :param receipt: see :class:`Answer`.
     """
     note = no_way_back or "no reply yet; a later reply will arrive in your inbox"
-    if fate:
+    if has_turn_ended(receipt):
+        note = f"the recipient {FINISHED}; do not wait for it. A later reply will arrive in your inbox"
+    elif fate := describe_fate(receipt):
         note = f"{no_way_back or 'No answer from the recipient'}. {fate}"
     return {**sent, "reply": None, "note": note}
 

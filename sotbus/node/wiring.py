@@ -16,7 +16,9 @@ from sotbus.config.loader import config_folder
 from sotbus.errors import SotbusError
 from sotbus.node.expect.asks import OpenAsks, Waits
 from sotbus.node.expect.expectations import Expectations
+from sotbus.node.expect.open_questions import OpenQuestions
 from sotbus.node.expect.recipient import RecipientStates
+from sotbus.node.expect.turn_ends import TurnEnds
 from sotbus.node.failed_turns import FailedTurns
 from sotbus.node.filing.writer import FolderWriter
 from sotbus.node.following import Forwarder
@@ -142,6 +144,9 @@ class Supervision:
     recipient_states: RecipientStates
     expectations: Expectations
     asks: OpenAsks
+    fates: Fates
+    open_questions: OpenQuestions
+    turn_ends: TurnEnds
     passing_on: PassingOn
 
     async def follow_notifiers(self) -> None:
@@ -173,6 +178,7 @@ class Parts:
             self.bus.courier.run,
             self.bus.forwarder.run,
             self.supervision.expectations.run,
+            self.supervision.turn_ends.run,
             self.supervision.stalls.run,
             self.notes.run,
             self.handlers.fan_out.run,
@@ -304,7 +310,7 @@ def _build_returns(state: State, waiters: Waiters, log: EventLog) -> Returns:
         notices=state.notices,
         person=state.sessions.recipients.person,
         log=log,
-        on_returned=waiters.returned,
+        on_returned=waiters.end,
     )
 
 
@@ -408,7 +414,9 @@ def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str]
     task_stalls = _build_task_stalls(state, disk, notifications, log)
     stalls = _build_stall_watch(state, bus, disk, task_stalls, notifications)
     recipient_states = _build_recipient_states(state, bus, stalls, disk)
-    expectations = _build_expectations(state, bus, recipient_states)
+    fates = Fates(state.receipts.index, bus.pipeline.deadlines.sees_record)
+    expectations = _build_expectations(state, bus, recipient_states, fates)
+    open_questions = OpenQuestions(state.receipts, bus.waking.mail, state.sessions.successors)
     asks = OpenAsks(
         waits=bus.waking.waits, receipts=state.receipts, states=recipient_states, remote=bus.pipeline.deliveries.remote
     )
@@ -431,6 +439,9 @@ def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str]
         recipient_states=recipient_states,
         expectations=expectations,
         asks=asks,
+        fates=fates,
+        open_questions=open_questions,
+        turn_ends=_build_turn_ends(state, bus, open_questions),
         passing_on=passing_on,
     )
 
@@ -561,30 +572,49 @@ def _build_session_mailboxes(state: State, waking: Waking) -> SessionMailboxes:
 
 def _build_recipient_states(state: State, bus: Bus, stalls: StallWatch, disk: DiskStalls) -> RecipientStates:
     """Build the part that finds out what the recipient of an unanswered message is doing."""
-    successors = state.sessions.successors
-
-    def awaited_jobs(session: RegisteredSession) -> list[str]:
-        jobs = JobsBySession(state.jobs.table.outstanding(), successors.current)
-        return jobs.awaited_by(session, state.sessions.recipients.node)
-
     return RecipientStates(
         router=bus.router,
         receipts=state.receipts,
         statuses=bus.waking.statuses,
-        successors=successors,
-        awaited=awaited_jobs,
+        successors=state.sessions.successors,
+        awaited=partial(_awaited_jobs, state),
         is_reported=stalls.is_reported,
         can_write=disk.can_write,
     )
 
 
-def _build_expectations(state: State, bus: Bus, recipient_states: RecipientStates) -> Expectations:
+def _awaited_jobs(state: State, session: RegisteredSession) -> list[str]:
+    jobs = JobsBySession(state.jobs.table.outstanding(), state.sessions.successors.current)
+    return jobs.awaited_by(session, state.sessions.recipients.node)
+
+
+def _build_turn_ends(state: State, bus: Bus, questions: OpenQuestions) -> TurnEnds:
+    """Build the watch that ends the waits for agents which have finished without replying."""
+    current = state.sessions.successors.current
+
+    def awaits_work(session: RegisteredSession) -> bool:
+        askers = {expected.asker.partition("/")[0] for expected in list(state.expected.open.values())}
+        return str(session.instance) in map(current, askers) or bool(_awaited_jobs(state, session))
+
+    return TurnEnds(
+        questions=questions,
+        instances=state.sessions.instances,
+        statuses=bus.waking.statuses,
+        records=state.reconciler.all_cached,
+        agents=partial(_read_agents, bus.router),
+        awaits_work=awaits_work,
+        on_ended=bus.waiters.end,
+    )
+
+
+def _build_expectations(state: State, bus: Bus, recipient_states: RecipientStates, fates: Fates) -> Expectations:
     """Build the watch over the messages that were sent with ``--expect``."""
     return Expectations(
         table=state.expected,
         router=bus.router,
         remote=bus.pipeline.deliveries.remote,
         receipts=state.receipts,
+        fates=fates,
         states=recipient_states,
         mail=bus.waking.mail,
         mailboxes_of=_build_session_mailboxes(state, bus.waking).for_session,
@@ -601,9 +631,12 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
     router = bus.router
     clients = state.receipts.index.clients
     auth = _build_authenticator(state, bus)
-    messages = MessageQueries(state.receipts, Fates(state.receipts.index, bus.pipeline.deadlines.sees_record))
-    asked = AskedQuestions(pipeline=bus.pipeline, messages=messages, processes=state.sessions.instances.processes)
+    messages = MessageQueries(state.receipts, supervision.fates)
+    asked = AskedQuestions(
+        pipeline=bus.pipeline, messages=messages, fates=supervision.fates, processes=state.sessions.instances.processes
+    )
     bus.pipeline.will_not_run = asked.will_not_run
+    bus.waiters.has_turn_ended = asked.has_turn_ended
     listed = _build_session_list(state, bus)
     roster = Roster(router=router, clients=clients, sessions=listed)
     overview, boxes = _build_overview(state, bus, supervision.stalls, listed)
@@ -622,6 +655,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         moved=moved,
         hints=hints,
         asked=asked,
+        questions=supervision.open_questions,
     )
     feed = FeedService(auth=auth, router=router, receipts=state.receipts)
     person = state.sessions.recipients.person

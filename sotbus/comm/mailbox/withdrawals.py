@@ -6,6 +6,8 @@ They share no lock, and either may be down. So each side first writes its own in
     the node      marks it as withdrawn, and declares that it will not run unless it is recorded
 
 At least one of them sees the other. The marks are empty files, because several hosts cannot safely append to one.
+
+A question to an agent has marks in the same place. They say why nobody waits for its reply any more.
 """
 
 from __future__ import annotations
@@ -45,6 +47,9 @@ if TYPE_CHECKING:
 
 WITHDRAWN, NOT_RUN = "withdrawn", "not-run"
 """The marks of a request: it must not begin any more; and it has never begun."""
+
+ABANDONED, TURN_ENDED = "abandoned", "turn-ended"
+"""The marks of a question that is not for a service: its asker has stopped waiting; its recipient has finished."""
 
 KEPT_S = 30 * 86400
 """Seconds for which the marks of a request are kept after the service has passed it."""
@@ -87,6 +92,24 @@ class Withdrawals:
     def is_not_run(self, request: Stored) -> bool:
         """Check whether it is settled that a request has never begun, and never will."""
         return self._has_mark(request, NOT_RUN)
+
+    def is_awaited(self, question: Stored) -> bool:
+        """Check whether the asker of a question that is not for a service may still be waiting."""
+        return not (self.has_ended(question) or self._has_mark(question, ABANDONED) or self.has_turn_ended(question))
+
+    def abandon(self, question: Stored) -> None:
+        """Record that the asker has stopped waiting. Unlike a withdrawal, this leaves the question standing."""
+        if self.is_awaited(question):
+            self._add_mark(question, ABANDONED)
+            self._sweep(question)
+
+    def end_turn(self, question: Stored) -> None:
+        """Record that a question's recipient has finished without replying. *Durability*: synced when this returns."""
+        self._add_mark(question, TURN_ENDED)
+        self._sweep(question)
+
+    def has_turn_ended(self, question: Stored) -> bool:
+        return self._has_mark(question, TURN_ENDED)
 
     def settle(self, request: Stored, number: int, *, sees_record: bool = True) -> bool:
         """Withdraw a request, and return whether it has certainly never begun. This is the node's side.

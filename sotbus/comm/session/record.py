@@ -185,6 +185,8 @@ class Record:
         """The time of the latest turn's last words, or 0 if it has none yet. Read them with :mod:`.agent_text`."""
         self.open_work = ""
         """The kinds of work that will continue the agent after its last turn, with spaces, such as ``task``."""
+        self.questions: dict[str, str] = {}
+        """The time stamp at which the agent was shown each of its latest questions, by ID; see :mod:`.questions`."""
         self.reminded = ""
         """The IDs of the unanswered questions that a hook has reminded the agent of, with spaces."""
         self.is_reminding = False

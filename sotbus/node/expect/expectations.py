@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
+from sotbus.client.questions import has_turn_ended
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.status import CLEARED, ENDED, OBSTACLES, PRESENT_S, SETTLE_S
 from sotbus.errors import BadRequest, Refused, SotbusError
@@ -36,6 +37,7 @@ from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.message import HELD_FOR, stamp
+from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD, RETURNED, Receipt, RecipientState
 
 if TYPE_CHECKING:
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
     from sotbus.node.expect.recipient import RecipientStates
     from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.messages.crossings import Crossing
+    from sotbus.node.messages.fates import Fates
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.send.remote import Remote
     from sotbus.node.send.routing import Router
@@ -85,6 +88,7 @@ class _Findings(NamedTuple):
     :param crossing: the question's record, if it went to another node. ``receipt`` is then its receipt from there.
     :param filed: the question's index entry, if it was filed here.
     :param host: the recipient's host, if that is another one which shares this comm folder.
+    :param has_turn_ended: whether the recipient has finished without replying.
     """
 
     snapshot: RegistrySnapshot
@@ -94,6 +98,7 @@ class _Findings(NamedTuple):
     filed: Indexed | None
     host: str
     recipient: RecipientState
+    has_turn_ended: bool
 
 
 class Expectations:
@@ -109,6 +114,7 @@ class Expectations:
         router: Router,
         remote: Remote,
         receipts: Receipts,
+        fates: Fates,
         states: RecipientStates,
         mail: SessionMail,
         mailboxes_of: Callable[[RegisteredSession, Mapping[str, Any]], list[Mailbox]],
@@ -121,6 +127,7 @@ class Expectations:
         self._instances = router.recipients.instances
         self._person = router.recipients.person
         self._receipts = receipts
+        self._fates = fates
         self._node = receipts.node
         self._states = states
         self._mail = mail
@@ -297,6 +304,8 @@ class Expectations:
 
         if not is_warned:
             reason = notice_reason(expected, recipient, now)
+            if findings.has_turn_ended and reason in ("", wording.TIMEOUT):
+                reason = TURN_ENDED
         elif recipient.reported or not self._person.address:  # the person already knows, or cannot be told
             self._table.end_answered(expected.message_id)  # without a notice, as after an answer
             return
@@ -328,7 +337,8 @@ class Expectations:
         if findings.crossing is not None:
             deadline = trio.current_time() + FEDERATED_S
             receipt = await self._remote.receipt(findings.crossing, deadline, with_recipient=True)
-            return findings._replace(receipt=receipt, recipient=receipt.recipient or RecipientState())
+            recipient = receipt.recipient or RecipientState()
+            return findings._replace(receipt=receipt, recipient=recipient, has_turn_ended=has_turn_ended(receipt))
         return findings
 
     def _look_here(self, expected: Expectation, snapshot: RegistrySnapshot) -> _Findings:
@@ -350,6 +360,7 @@ class Expectations:
             filed=filed,
             host="",
             recipient=RecipientState(),
+            has_turn_ended=filed is not None and self._fates.has_turn_ended(filed.message_id),
         )
 
     def _is_here(self, address: str, snapshot: RegistrySnapshot) -> bool:

@@ -17,6 +17,7 @@ from sotbus.resolve.local import HANDLE
 from sotbus.text import duration
 from sotbus.times import local_minute
 from sotbus.wire.message import shown, shown_line
+from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD, RecipientState
 
 if TYPE_CHECKING:
@@ -39,6 +40,8 @@ NO_RECEIPT = "this node cannot get its receipt"
 STILL_HELD = "Do not send it again: it will be delivered or returned, and a later reply still reaches you."
 
 AFTER_JOB = "It will be woken when that ends, and may answer then. Do not send it again; go on, or end your turn."
+
+AFTER_TURN = "Do not wait for it: go on without the answer, ask another session, or tell your user."
 
 LATER = "There will be no further notice, but a later reply still reaches you."
 
@@ -65,7 +68,7 @@ def describe(
     """Return the text and the fields of a notice.
 
     :param receipt: the message's receipt, which may come from another node, or None if no node has one.
-    :param reason: ``TIMEOUT``, or the recipient's obstacle that makes the notice early.
+    :param reason: ``TIMEOUT``, or what makes the notice early: ``TURN_ENDED`` or the recipient's obstacle.
     :param here: this node's name.
     :param needs_person: whether the link to the message's node will not return by itself.
     """
@@ -80,6 +83,9 @@ def describe(
     waited_s = max(0, round(now_s - expected.at))
     reading = _describe_reading(facts, recipient)
     doing, advice = _describe_recipient(expected, recipient, state, is_read=reading.is_read)
+    if reason == TURN_ENDED:
+        doing = "It ended its turn without replying."
+        advice = AFTER_TURN
 
     headline = f"No reply from {_name(expected, recipient)} after {duration(waited_s)} to {_quote(expected)}"
     if HELD in facts and not reading.is_read:

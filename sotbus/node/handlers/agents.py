@@ -28,12 +28,14 @@ from sotbus.wire import results
 from sotbus.wire.history import WholeId
 from sotbus.wire.listing import Filter
 from sotbus.wire.message import ASK
+from sotbus.wire.questions import OpenQuestionList
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from sotbus.node.expect.asks import OpenAsks
     from sotbus.node.expect.expectations import Expectations
+    from sotbus.node.expect.open_questions import OpenQuestions
     from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.handlers.moved import MovedService
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
     from sotbus.node.values import Caller, Dispatch, Indexed, Sender
     from sotbus.wire import operations as ops
     from sotbus.wire.history import WholeIdRequest
+    from sotbus.wire.questions import OpenQuestionsRequest
 
 THREADS = 8
 """Maximum number of threads that write to the node's database for requests on ``agent.sock``."""
@@ -74,7 +77,9 @@ class AgentService:
         moved: MovedService,
         hints: NameHints,
         asked: AskedQuestions,
+        questions: OpenQuestions,
     ) -> None:
+        self._questions = questions
         self._asked = asked
         self._hints = hints
         self._moved = moved
@@ -278,6 +283,15 @@ class AgentService:
         if line is not None:
             self._asked.forget(message_id)
         return results.FirstReply(line=line or "")
+
+    async def open_questions(self, _: OpenQuestionsRequest, caller: Caller, bound_s: float) -> OpenQuestionList:
+        """Return the questions that the caller's session has read and not answered, and whose askers still wait."""
+        sender = await self._auth.sender(caller, bound_s)
+        session = self._recipients.instances.find_live(str(sender.recipient).partition("/")[0])
+        if session is None:
+            return OpenQuestionList(questions=[])
+        found = await in_thread(partial(self._questions.find, session), bound_s, self._searching)
+        return OpenQuestionList(questions=found)
 
     async def _asker(self, caller: Caller, script_name: str | None, bound_s: float, child: str = "") -> Sender:
         """Identify the caller of a request about a sent message: its session, or the script that it names."""

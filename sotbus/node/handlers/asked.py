@@ -10,16 +10,19 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
+from sotbus.client.questions import has_turn_ended
 from sotbus.errors import SotbusError
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.messages import unknown
 from sotbus.node.store.store import FILED, NOT_FILED
 from sotbus.node.values import FEDERATED_S, in_thread
+from sotbus.resolve.local import SERVICE
 from sotbus.wire import results
 from sotbus.wire.deadline import Moment
 
 if TYPE_CHECKING:
     from sotbus.machine.process_watch import CallingProcess, Processes
+    from sotbus.node.messages.fates import Fates
     from sotbus.node.messages.messages import MessageQueries
     from sotbus.node.send.pipeline import Pipeline
     from sotbus.node.values import Dispatch, Outgoing, Sender
@@ -29,6 +32,9 @@ LOOK_S = 0.2
 
 MAX_WATCHED = 10_000
 """Number of open questions whose askers are watched. The oldest is left to its deadline."""
+
+SPACING_S = 0.05
+"""Minimum seconds between two checks for a turn's end. This bounds their cost while many wait for a slow service."""
 
 THREADS = 4
 
@@ -42,7 +48,9 @@ class _Asker(NamedTuple):
 class AskedQuestions:
     """The receipts of sent messages, and the questions whose askers wait. Trio thread only."""
 
-    def __init__(self, pipeline: Pipeline, messages: MessageQueries, processes: Processes) -> None:
+    def __init__(self, pipeline: Pipeline, messages: MessageQueries, fates: Fates, processes: Processes) -> None:
+        self._fates = fates
+        self._spacing = trio.Lock()
         self._pipeline = pipeline
         self._messages = messages
         self._processes = processes
@@ -82,6 +90,24 @@ class AskedQuestions:
         with suppress(SotbusError):
             receipt = await self.receipt(new.sender, earlier.message_id, new.deadline)
             return receipt.state == results.WILL_NOT_RUN
+        return False
+
+    async def has_turn_ended(self, typed_id: str) -> bool:
+        """Check whether a question's recipient, on whichever node, is known to have finished without replying."""
+        async with self._spacing:
+            await trio.sleep(SPACING_S)
+
+        def look_up() -> Crossing | bool:
+            message_id = self._messages.canonical(typed_id)
+            return self._messages.receipts.crossings.own(message_id) or self._fates.has_turn_ended(message_id)
+
+        with suppress(SotbusError):
+            found = await in_thread(look_up, FEDERATED_S, self._threads)
+            if not isinstance(found, Crossing):
+                return found
+            if found.kind != SERVICE:
+                deadline = trio.current_time() + FEDERATED_S
+                return has_turn_ended(await self._pipeline.deliveries.remote.receipt(found, deadline))
         return False
 
     def watch(self, sender: Sender, message_id: str, process: CallingProcess | None) -> None:

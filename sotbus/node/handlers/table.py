@@ -57,6 +57,7 @@ from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
 from sotbus.wire.fields import Request
 from sotbus.wire.message import OTHER_USER
 from sotbus.wire.oversight import OverseeRequest, OwnBoxesRequest
+from sotbus.wire.questions import OpenQuestionsRequest
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -457,6 +458,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(ops.AckRequest, AGENTS | {HTTP}, AgentService.ack),
         _of_agents(ops.RepliesRequest, AGENTS | {HTTP}, AgentService.replies),
         _of_agents(ops.FirstReplyRequest, AGENTS, AgentService.first_reply),
+        _of_agents(OpenQuestionsRequest, AGENTS, AgentService.open_questions),
         _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
         _own(ops.HeldRequest, AGENTS, lambda service, *arguments: service.handlers.held.list_mail(*arguments)),
         _own(ops.CancelHeldRequest, AGENTS, lambda service, *arguments: service.handlers.held.cancel(*arguments)),

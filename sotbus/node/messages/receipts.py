@@ -20,6 +20,7 @@ from sotbus.node.messages.passed import PassedTable, Passing
 from sotbus.node.values import CLAIMED, Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire import message
+from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, RETURNED, WILL_NOT_RUN, Fact
 
 if TYPE_CHECKING:
@@ -34,7 +35,9 @@ if TYPE_CHECKING:
 
 FILED, SHOWN, ACKED, REPLIED = "filed", "shown", "acked", "replied"
 HANDED_OVER, EXPIRED, MUTED, UNKNOWN = "handed over", "expired unread", "muted", "unknown"
-STATES = frozenset({FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, UNKNOWN, WILL_NOT_RUN, MAY_HAVE_BEGUN})
+STATES = frozenset(
+    {FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, UNKNOWN, WILL_NOT_RUN, MAY_HAVE_BEGUN, TURN_ENDED}
+)
 
 MAX_KEPT = 100
 """Maximum number of replies per thread that are kept in the store because their recipient has no mailbox."""
@@ -305,7 +308,7 @@ def message_state(facts: list[Fact]) -> str:
     reads the requests that it skips, so a verdict on one ranks above ``shown``.
     """
     states = [fact.state for fact in facts]
-    for state in (REPLIED, ACKED, WILL_NOT_RUN, MAY_HAVE_BEGUN, SHOWN, RETURNED, HELD, EXPIRED, UNKNOWN):
+    for state in (REPLIED, ACKED, WILL_NOT_RUN, MAY_HAVE_BEGUN, TURN_ENDED, SHOWN, RETURNED, HELD, EXPIRED, UNKNOWN):
         if state in states:
             return state
     return HANDED_OVER if HANDED_OVER in states else FILED

@@ -19,6 +19,7 @@ from sotbus.resolve.errors import NotFound, Unavailable
 from sotbus.resolve.local import LIST_HINT
 from sotbus.wire import subcodes
 from sotbus.wire.listing import Filter
+from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.response import refusal_payload
 from sotbus.wire.results import MAY_HAVE_BEGUN, WILL_NOT_RUN, Listed
 
@@ -31,7 +32,7 @@ WITHHELD = "its owner can see why"
 SHARED = (ENDED, CLEARED, BLOCKED, SUSPENDED, PAUSED)
 """The obstacles that are states too, and so are public."""
 
-FACTS_FOR_SENDER = (ACKED, EXPIRED, MUTED, WILL_NOT_RUN, MAY_HAVE_BEGUN)
+FACTS_FOR_SENDER = (ACKED, EXPIRED, MUTED, WILL_NOT_RUN, MAY_HAVE_BEGUN, TURN_ENDED)
 """The entries of a receipt whose ``by`` is written for the sender. The others name files and sessions."""
 
 

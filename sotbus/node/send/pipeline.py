@@ -100,12 +100,15 @@ class Waiters:
     Each waits on a topic: a mailbox, or the replies to a message. Topics ignore case, as typed message IDs do.
 
     ``may_miss`` is true once a send has had an unknown outcome: its line may be written later, without an event.
+    ``has_turn_ended`` is :meth:`AskedQuestions.has_turn_ended`. Another node's verdict is no event here, so a wait for
+    a reply asks for it, except in its first ``LOOK_EVERY_S``.
     """
 
     def __init__(self) -> None:
         self._events: WeakValueDictionary[tuple[str, str], trio.Event] = WeakValueDictionary()
         self._final: WeakSet[trio.Event] = WeakSet()
         self._closed = self.may_miss = False
+        self.has_turn_ended: Callable[[str], Awaitable[bool]] | None = None
 
     def next(self, kind: str, name: str) -> trio.Event:
         """Return an event that is set when the next message arrives for a mailbox, or the next reply to a message.
@@ -128,8 +131,8 @@ class Waiters:
     def failed(self, _: Outgoing, error: SotbusError) -> None:
         self.may_miss |= error.outcome_unknown
 
-    def returned(self, message_id: str) -> None:
-        """End the waits for replies to a message, because it was returned."""
+    def end(self, message_id: str) -> None:
+        """End the waits for replies to a message, because it was returned or its recipient has finished."""
         if (event := self._events.pop((REPLY, message_id.lower()), None)) is not None:
             self._final.add(event)
             event.set()
@@ -160,6 +163,11 @@ class Waiters:
             end = trio.current_time()
             nursery.cancel_scope.cancel()
 
+        async def watch_recipient() -> None:
+            if self.has_turn_ended is not None and await self.has_turn_ended(topic[1]):
+                self.end(topic[1])
+
+        is_first_look = True
         while True:
             event = self.next(*topic)
             found = await look()
@@ -168,10 +176,13 @@ class Waiters:
             async with trio.open_nursery() as nursery:
                 nursery.cancel_scope.deadline = min(end, trio.current_time() + LOOK_EVERY_S)
                 nursery.start_soon(watch_caller)
+                if topic[0] == REPLY and not is_first_look:
+                    nursery.start_soon(watch_recipient)
                 await event.wait()
                 nursery.cancel_scope.cancel()
             if event in self._final:
                 return found
+            is_first_look = False
 
 
 class Announcer(Protocol):

@@ -1,0 +1,157 @@
+"""The questions that an agent has read and not answered, and whose askers still wait (docs/adr/0028-questions.md).
+
+An agent's record says which questions it has been shown. Everything else comes from the mailboxes and the receipts, so
+it does not matter what happened while no node ran.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from sotbus.comm.mailbox.withdrawals import Withdrawals
+from sotbus.comm.registry.handles import is_handle
+from sotbus.feed.entry import read_origin, read_text
+from sotbus.node.messages.receipts import ACKED, REPLIED, SHOWN
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.wire import message
+from sotbus.wire.deadline import is_for_service, read_deadline
+from sotbus.wire.questions import OpenQuestion
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Mapping
+
+    from sotbus.comm.session.record import Record
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.sessions.successors import Successors
+    from sotbus.node.values import Indexed
+    from sotbus.node.wake.mail import SessionMail
+    from sotbus.resolve.directory import RegisteredSession
+
+MAX_SENT = 100
+"""Number of a session's latest messages among which an answer by ``send`` is looked for."""
+
+
+class _Awaited(NamedTuple):
+    """A question whose asker still waits.
+
+    :param shown_id: the ID under which it was shown. It has another if it was moved from a subagent to its parent.
+    :param stored: its stored object.
+    """
+
+    shown_id: str
+    entry: Indexed
+    stored: Mapping[str, Any]
+    is_acknowledged: bool
+
+
+class OpenQuestions:
+    """The owner of "which questions does this session still have to answer?". Its methods block.
+
+    *Errors*: SotbusError, OSError.
+    """
+
+    def __init__(self, receipts: Receipts, mail: SessionMail, successors: Successors) -> None:
+        self._receipts = receipts
+        self._index = receipts.index
+        self._mail = mail
+        self._successors = successors
+
+    def find(self, session: RegisteredSession) -> list[OpenQuestion]:
+        """Return a running session's open questions, in the order of their reading. An acknowledgement closes one."""
+        record = self._mail.record(session)
+        if record is None:
+            return []
+        awaited = self._find_awaited(session, record, record.questions)
+        return [_describe(question) for question in awaited if not question.is_acknowledged]
+
+    def end_waits(self, session: RegisteredSession, record: Record, shown_ids: Collection[str]) -> list[str]:
+        """Mark those of these questions that are still awaited as ``turn_ended``, and return their IDs.
+
+        *Durability*: synced when this returns.
+        """
+        ended = []
+        for question in self._find_awaited(session, record, shown_ids):
+            self._marks(question.entry).end_turn(question.stored)
+            ended.append(question.entry.message_id)
+        return ended
+
+    def _find_awaited(
+        self, session: RegisteredSession, record: Record, shown_ids: Collection[str]
+    ) -> Iterator[_Awaited]:
+        if not shown_ids:
+            return
+        mailboxes = self._mail.keys(session, None)
+        self._index.update(INSTANCE, SERVICE, SUBAGENT)  # for the replies
+        for shown_id in shown_ids:
+            entry = self._index.find(shown_id, mailboxes)
+            if entry is None or not self._is_for(session, mailboxes, entry):  # a container can write any record
+                continue
+            entry = self._index.first_of(entry)
+            states = {fact.state for fact in self._receipts.of(entry)}
+            if SHOWN not in states or REPLIED in states or self._has_reply_on_its_way(entry):
+                continue
+            stored = message.parse(self._index.line_of(entry) or b"") or {}
+            if not message.is_question(stored) or is_for_service(stored):
+                continue
+            if self._marks(entry).is_awaited(stored) and not self._is_answered_by_send(record, shown_id, stored):
+                yield _Awaited(shown_id, entry, stored, is_acknowledged=ACKED in states)
+
+    def _is_for(self, session: RegisteredSession, mailboxes: Collection[tuple[str, str]], entry: Indexed) -> bool:
+        """Check whether a message is for a session, one of its subagents, or a conversation that it has replaced."""
+        if (entry.kind, entry.mailbox) in mailboxes:
+            return True
+        if entry.kind not in (INSTANCE, SUBAGENT):
+            return False
+        addressed = entry.mailbox.partition("/")[0]
+        return str(session.instance) in (addressed, self._successors.current(addressed))
+
+    def _has_reply_on_its_way(self, question: Indexed) -> bool:
+        """Check for a reply that is held for another node, or that this node has not seen confirmed."""
+        return any(sent.re == question.message_id for sent in self._receipts.crossings.thread(question.thread))
+
+    def _is_answered_by_send(self, record: Record, shown_id: str, question: Mapping[str, Any]) -> bool:
+        """Check whether a session has sent the asker a message that ends its expectation; see :func:`is_answer`.
+
+        Only a reply ends the wait of an ``ask``.
+        """
+        is_ask = read_deadline(question) is not None and not message.expiry(question)
+        if is_ask:
+            return False
+        for line in self._sent_to_asker(record.instance, question, since=record.questions[shown_id]):
+            fields = (message.parse(line) or {}).get("sotbus", {})
+            if not fields.get("quiet") and fields.get("re") not in record.questions:
+                return True
+        return False
+
+    def _sent_to_asker(self, instance: str, question: Mapping[str, Any], since: str) -> Iterator[bytes]:
+        """Yield the lines that a session has sent to a question's sender since a time stamp, here or to other nodes."""
+        origin = read_origin(question)
+        node = read_text(origin, "node")
+        asker = read_text(origin, "id")
+        names = {asker, asker.partition("/")[0], read_text(origin, "label"), read_text(origin, "handle")} - {""}
+        for handle in filter(is_handle, names):
+            self._index.update_mailbox(HANDLE, handle)
+
+        for entry in self._index.sent_by(instance, self._receipts.node, MAX_SENT):
+            may_be_asker = entry.kind == HANDLE or node == self._receipts.node  # several hosts may share the inboxes
+            if may_be_asker and entry.mailbox in names and entry.ts >= since:
+                yield self._index.line_of(entry) or b""
+        for sent in self._receipts.crossings.sent_by(instance, MAX_SENT):
+            may_be_asker = sent.recipient.startswith("@") or sent.node == node or not sent.filed
+            if may_be_asker and sent.recipient.removeprefix("@") in names and message.stamp(sent.at) >= since:
+                yield self._receipts.crossings.line_of(sent)
+
+    def _marks(self, entry: Indexed) -> Withdrawals:
+        return Withdrawals(self._index.clients[entry.kind].folder, entry.mailbox)
+
+
+def _describe(question: _Awaited) -> OpenQuestion:
+    entry = question.entry
+    is_with_subagent = entry.kind == SUBAGENT and question.shown_id == entry.message_id
+    return OpenQuestion(
+        id=question.shown_id,
+        sender=entry.label or str(question.stored.get("from")),
+        asked_at=entry.ts,
+        from_person=message.is_from_person(question.stored["sotbus"]),
+        child=entry.mailbox.partition("/")[2] if is_with_subagent else "",
+    )
