@@ -1,6 +1,7 @@
 """The check for new mail at the end of an agent's turn (sot-comm v1, Waking).
 
-New mail makes the agent continue its turn. The same mail does so only once.
+New mail makes the agent continue its turn. The same mail does so only once. After it, so does a question that the agent
+has not answered; see :mod:`.reminder`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from sotbus.comm.mailbox.reader import Snapshot
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.mail import Mailbox, Mailboxes
+    from sotbus.comm.session.record import Record
     from sotbus.hook.call import HookCall
 
 MARK_WAIT_S = 1.0
@@ -64,15 +66,27 @@ class TurnEnd:
             boxes = own_mailboxes(self._client)
         except NotJoined:
             return ""
-        instance = load_own_record(self._client).instance
-        if "~" in instance:  # another process runs the same conversation, so the usual key is not unique
-            self._key = instance
+        record = load_own_record(self._client)
+        if "~" in record.instance:  # another process runs the same conversation, so the usual key is not unique
+            self._key = record.instance
         handle = boxes[0].owner
         if handle is not None and not self._is_listed(handle):
             return ""
-        output = self._announce(boxes)
+        output = self._announce(boxes) or self._remind(record)
         self._set_stop_at(handle, is_extended=bool(output))  # stop_at prevents a wake while the turn continues
         return output
+
+    def _remind(self, record: Record) -> str:
+        """Return the output that reminds the agent of its open questions. Without a new question, do no I/O."""
+        if not record.list_unreminded():
+            return ""
+        from sotbus.hook.reminder import remind
+
+        try:
+            return remind(self._call, self._client)
+        except (SotbusError, OSError) as error:
+            self._note(f"cannot check for unanswered questions: {error}")
+            return ""
 
     def _is_listed(self, handle: str) -> bool:
         try:

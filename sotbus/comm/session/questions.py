@@ -54,3 +54,7 @@ def _add(record: Record, question_ids: list[str], now_s: float) -> None:
     for question_id in question_ids:
         record.questions.setdefault(question_id, message.stamp(now_s))
     record.questions = dict(list(record.questions.items())[-MAX_NOTED:])
+    if question_ids:
+        # They were unread, so no reminder has named them, even if a hook has offered them before.
+        record.reminded = " ".join(other for other in record.reminded.split() if other not in question_ids)
+        record.is_reminding = False  # the turn's last words may now be an answer

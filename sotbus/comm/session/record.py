@@ -188,9 +188,9 @@ class Record:
         self.questions: dict[str, str] = {}
         """The time stamp at which the agent was shown each of its latest questions, by ID; see :mod:`.questions`."""
         self.reminded = ""
-        """The IDs of the unanswered questions that a hook has reminded the agent of, with spaces."""
+        """The IDs of those that get no further reminder, with spaces."""
         self.is_reminding = False
-        """True while the turn continues only because of such a reminder. Its last words are then the earlier ones."""
+        """True while the turn continues only because of a reminder. Its last words are then the earlier ones."""
 
         self.sees_person = False
         """True if the session's hooks can tell the person's prompts from wakes. Only then has it a wake budget."""
@@ -231,6 +231,11 @@ class Record:
             self.activity_since = at
         self.activity = activity
         self.active_at = at
+
+    def list_unreminded(self) -> list[str]:
+        """Return the IDs of the questions that the end of a turn has yet to check. They may have been answered."""
+        reminded = self.reminded.split()
+        return [question_id for question_id in self.questions if question_id not in reminded]
 
     def end_failure(self, at: float, *, has_work: bool) -> None:
         """End the run of failed turns, if there is one, and ignore the transcript up to this time."""
