@@ -111,7 +111,6 @@ def _follow(
     given: Namespace, reader: BoxReader, is_wanted: Callable[[FeedEntry], bool], printer: FeedPrinter, view: MailView
 ) -> NoReturn:
     """Print the stored messages, and then each new one."""
-    from sotbus.cli.watch import check_reader
     from sotbus.feed.follower import FeedFollower
 
     follower = FeedFollower(reader)
@@ -122,6 +121,6 @@ def _follow(
     pin_code()
     while True:
         time.sleep(LOOK_S)
-        check_reader()
+        output.check_reader()
         printer.print(filter(is_wanted, follower.read_new()))
         output.flush()

@@ -41,6 +41,24 @@ def flush() -> None:
     watchdog.progress()
 
 
+def check_reader() -> None:
+    """Raise BrokenPipeError if standard output is a pipe or a socket whose reader has exited.
+
+    Otherwise a command that follows something would notice that only when it next prints.
+    """
+    import stat
+
+    from sotbus.files import has_no_reader
+
+    try:
+        fd = sys.stdout.fileno()
+        mode = os.fstat(fd).st_mode
+    except (OSError, ValueError, AttributeError):
+        return
+    if (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)) and has_no_reader(fd):
+        raise BrokenPipeError
+
+
 def answer(text: str) -> None:
     """Print and flush a line that reports completed work.
 

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
-import stat
-import sys
 from argparse import Namespace
 from collections import deque
 from collections.abc import Sequence
@@ -24,7 +21,6 @@ from sotbus.comm.mailbox.reader import Snapshot
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import Mailbox
 from sotbus.errors import GateRefused, NotJoined
-from sotbus.files import has_no_reader
 from sotbus.machine.pinned_code import pin_code
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
 from sotbus.runtime.watch import MailWatch
@@ -91,7 +87,7 @@ async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace) -> 
             return []
         return await worker.run(partial(view.list_holders_mailboxes, boxes[0].owner or given.handle))
 
-    await follow(boxes, show, unread=given.unread, idle=check_reader, worker=worker, find_more=find_more)
+    await follow(boxes, show, unread=given.unread, idle=output.check_reader, worker=worker, find_more=find_more)
 
 
 async def report_silence(client: Client, worker: Worker) -> None:
@@ -111,20 +107,6 @@ async def report_silence(client: Client, worker: Worker) -> None:
                 f"note: the file system of {client.folder.root} has not answered for {bound_s:g}s; waiting for it"
             )
             is_silent = True
-
-
-def check_reader() -> None:
-    """Raise BrokenPipeError if standard output is a pipe whose reader has exited.
-
-    Otherwise ``sotbus watch`` would notice that only when it prints the next message.
-    """
-    try:
-        fd = sys.stdout.fileno()
-        piped = stat.S_ISFIFO(os.fstat(fd).st_mode)
-    except (OSError, ValueError, AttributeError):
-        return
-    if piped and has_no_reader(fd):
-        raise BrokenPipeError
 
 
 def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None:
