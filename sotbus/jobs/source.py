@@ -1,6 +1,7 @@
 """The name of a scheduler's job: ``slurm:4711``, or ``slurm:4711@hpc`` on a cluster that is reached over ssh.
 
-Its *kind* names the scheduler that knows the job: ``slurm`` or ``slurm@hpc``.
+Its *kind* names the scheduler that knows the job: ``slurm`` or ``slurm@hpc``. A job of another box has an ID
+of the same shape, ``gpu:7``.
 """
 
 from __future__ import annotations
@@ -9,10 +10,12 @@ import shlex
 from typing import TYPE_CHECKING
 
 from sotbus.errors import BadRequest
+from sotbus.package import bundled_plugins
 from sotbus.text import bounded, quoted
+from sotbus.wire.boxes import is_plain_word
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Container, Iterable, Mapping
 
     from sotbus.plugin.guards import GuardedScheduler
 
@@ -24,6 +27,25 @@ def by_kind(schedulers: Iterable[GuardedScheduler]) -> dict[str, GuardedSchedule
 
 def cluster_of(kind: str) -> str:
     return kind.partition("@")[2]
+
+
+def is_kind(name: str, schedulers: Container[str]) -> bool:
+    """Check whether the text before the colon of an ID is a kind of job. That outranks a box of the same name."""
+    return name == "pid" or name in bundled_plugins("scheduler") or name in schedulers
+
+
+def id_prefix(box: str, node: str, schedulers: Container[str] = ()) -> str:
+    """Return the ``gpu:`` of the IDs of another box's jobs. If ``box`` would be misread, use its node's full name."""
+    is_clear = is_plain_word(box) and not is_kind(box, schedulers)
+    return f"{box}:" if is_clear else f"{node}:"
+
+
+def parse_number(text: str) -> int | None:
+    """Return the number in ``7`` or ``#7``, or None for any other text."""
+    digits = text.removeprefix("#")
+    if digits.isascii() and digits.isdigit() and len(digits) < 16:
+        return int(digits)
+    return None
 
 
 def join(kind: str, job_id: str) -> str:

@@ -20,7 +20,7 @@ from types import UnionType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from sotbus.comm.lock.flock import LockTimeoutError
-from sotbus.errors import ConfigError, PluginError, SotbusError
+from sotbus.errors import BadRequest, ConfigError, PluginError, SotbusError
 from sotbus.plugin import locations
 from sotbus.plugin.base_harness import BaseHarness
 from sotbus.plugin.error_text import error_hint, flatten, one_line
@@ -488,6 +488,14 @@ class GuardedScheduler(_Guard[Scheduler]):
         with self._naming("assume"):
             assume = getattr(self.inner, "assume", None)
             return _checked_status(assume(job_id, began, ended)) if assume else JobStatus(job_id)
+
+    def find_log(self, job: JobStatus, task: str) -> str:
+        with self._naming("find_log"):
+            if self.has("find_log"):
+                return to_valid_unicode(str(cast("Any", self.inner).find_log(job, task)))
+        if task:
+            raise BadRequest(f"{self.name} has no logs for tasks", hint="omit --task")
+        return job.log
 
     def may_have_submitted(self, status: int, errors: str) -> bool:
         ask = getattr(self.inner, "may_have_submitted", lambda *_: False)

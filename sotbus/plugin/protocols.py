@@ -497,6 +497,9 @@ class Scheduler(Protocol):
     ``assume(job_id, began=0.0, ended=0.0)``
         Return the status, with the canonical ID, of a job that nothing is known of yet, or raise BadRequest. No I/O.
         If times are given, this user has submitted the job between them, and :meth:`query` accepts no other job.
+    ``find_log(job, task)``
+        Return the path of a status's log, or ``""`` while it is not known. ``task`` is the index of an array's task, or
+        empty. Raise BadRequest if one is needed, or is not valid. No I/O.
     ``may_have_submitted(status, errors)``
         Return whether a submission that printed no ID may have created a job, given its exit status and the end of
         its standard error. No I/O.

@@ -565,6 +565,20 @@ class JobRequest(Request[results.FoundJob], op="job"):
         return True  # the node may log in to a cluster
 
 
+class JobLogRequest(Request[results.FoundLog], op="job_log"):
+    """A request for the place of a job's log, which the caller then reads itself.
+
+    :param task: the index of a task, if the job is an array.
+    :param is_agent: refuse any log but that of a command which the caller's session has started.
+    :param handle: as for :class:`SuperviseRequest`.
+    """
+
+    id: int
+    task: str = ""
+    is_agent: bool = False
+    handle: str = ""
+
+
 class ForgetJobRequest(Request[results.Job], op="forget_job"):
     """A request to stop tracking a job and to remove it from the list. The job itself is not affected."""
 

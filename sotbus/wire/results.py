@@ -671,7 +671,7 @@ class Node(Result):
 
 
 class Job(Result):
-    """A job that a node tracks (docs/jobs.md).
+    """A job that the node ``node`` tracks (docs/jobs.md).
 
     ``source`` is ``run``, ``pid:PID`` or ``SCHEDULER:ID[@CLUSTER]``; ``state`` is the scheduler's own word.
     ``outcome`` is empty until the job has ended, and then ``succeeded``, ``failed``, ``cancelled`` or ``unknown``;
@@ -703,6 +703,7 @@ class Job(Result):
     detail: str
     owner: str
     to: str
+    node: str = ""
     trouble: str = ""
     trouble_hint: str = ""
     notice: str = ""
@@ -714,6 +715,19 @@ class Job(Result):
     log_age_s: int | None = None
     parent: int = 0
     summary_follows: bool = False
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the job has ended, and so have those that it submitted."""
+        return bool(self.outcome) and not self.summary_follows
+
+
+class FoundLog(Result):
+    """A job, and the ``path`` of its log, which is empty while it is not known. That is on ``cluster``, if any."""
+
+    job: Job
+    path: str
+    cluster: str
 
 
 class Jobs(Result):
@@ -813,7 +827,7 @@ class Need(Result):
     cluster. The node that shows it adds ``node``, ``box``, and the remedy: a shell ``command``, ``advice``, or both.
 
     ``dismiss`` is a command that only removes the entry, which that node builds from the names or job numbers in
-    ``dismiss_by``.
+    ``dismiss_by``. ``has_log`` is true for a failed job whose log is known.
     """
 
     kind: str

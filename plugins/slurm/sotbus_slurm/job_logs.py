@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from sotbus_slurm.log_path import LogFiles, expand_log_files, needs_task_record
+from sotbus.api import BadRequest, JobStatus
+from sotbus_slurm.history import JobHistory
+from sotbus_slurm.ids import SlurmId, format_tasks
+from sotbus_slurm.log_path import LogFiles, expand_for_task, expand_log_files, has_task_symbol, needs_task_record
 from sotbus_slurm.records import SlurmRecord
 from sotbus_slurm.tracking import SlurmJob
 
@@ -29,6 +32,32 @@ def choose_log_files(job: SlurmJob, release: tuple[int, int] | None, prefix: str
     if job.history.failed_tasks and needs_task_record(files):
         return _expand_for_first_failed_task(job, files, release)
     return files
+
+
+def find_task_log(job: JobStatus, task: str) -> str:
+    """Return the output file of a job, or of one task of an array; ``""`` while it is not known.
+
+    *Errors*: BadRequest.
+    """
+    if not job.log:
+        return ""
+    history = JobHistory.load(job)
+    is_array = bool(history.tasks) and SlurmId.parse(job.id).task is None
+    if not is_array:
+        if task:
+            raise BadRequest(f"{job.id} is not an array", hint="omit --task")
+        return "" if has_task_symbol(job.log) else job.log  # its node is not known until it starts
+    if not has_task_symbol(job.log):
+        if task:
+            raise BadRequest(f"only one log of the array {job.id} is known: {job.log}", hint="omit --task")
+        return job.log
+    if not task.isdecimal() or int(task) not in history.tasks:
+        hint = f"choose one of {format_tasks(history.tasks)[:200]} with --task"
+        raise BadRequest(f"{job.id} is an array, with a log for each task ({job.detail})", hint=hint)
+    path = expand_for_task(job.log, int(task))
+    if has_task_symbol(path):
+        raise BadRequest(f"the name of that task's log has its job ID or its node, which are not known: {path}")
+    return path
 
 
 def _read_last_files(job: SlurmJob) -> LogFiles:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from sotbus_slurm.records import SlurmRecord
@@ -66,6 +67,16 @@ def needs_task_record(patterns: LogFiles) -> bool:
     return any(symbol in "jJN" for _, symbol in _SYMBOL.findall(f"{patterns.output} {patterns.errors}"))
 
 
+def has_task_symbol(path: str) -> bool:
+    """Check whether a path is the pattern for the tasks of an array."""
+    return any(symbol in "abjJN" for _, symbol in _SYMBOL.findall(path))
+
+
+def expand_for_task(pattern: str, task: int) -> str:
+    """Fill in the symbols that a task's index gives."""
+    return _fill(pattern, {"a": task, "b": task % 10})
+
+
 def _expand(pattern: str, record: SlurmRecord, task: int | None, release: tuple[int, int] | None) -> str:
     # For a job without --output, squeue prints nothing or this name, even if the job is an array.
     if pattern in ("", f"{record.folder}/slurm-{record.raw_id}.out"):
@@ -84,9 +95,12 @@ def _expand(pattern: str, record: SlurmRecord, task: int | None, release: tuple[
             values["j"] = values["J"] = record.raw_id  # the batch step has no number for %J to add
         if record.nodes and record.batch_host:
             values["N"] = record.batch_host
+    return os.path.join(record.folder, _fill(pattern, values))
 
+
+def _fill(pattern: str, values: Mapping[str, int | str]) -> str:
     def expand(symbol: re.Match[str]) -> str:
         value = values.get(symbol[2], symbol[0])
         return value if isinstance(value, str) else str(value).zfill(min(int(symbol[1] or 0), MAX_PADDING))
 
-    return os.path.join(record.folder, _SYMBOL.sub(expand, pattern))
+    return _SYMBOL.sub(expand, pattern)

@@ -76,6 +76,11 @@ class _Scheduler(ABC):
         found = [command.found for command in survey.commands]
         return statuses, found
 
+    def find_log(self, job: JobStatus, task: str) -> str:
+        from sotbus_slurm.job_logs import find_task_log
+
+        return find_task_log(job, task)
+
     def cancel(self, job: JobStatus) -> None:
         self.cancel_all([job])
 

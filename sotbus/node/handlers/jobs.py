@@ -7,6 +7,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
 import trio
@@ -14,7 +15,7 @@ import trio
 from sotbus.address import Instance, Subagent
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
-from sotbus.errors import BadRequest, SotbusError
+from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.jobs import source
 from sotbus.label import SCRIPT
 from sotbus.node.handlers.authentication import NoSession
@@ -27,6 +28,7 @@ from sotbus.resolve.local import HANDLE, INSTANCE, REMOTE
 from sotbus.text import quoted
 from sotbus.wire import operations as ops
 from sotbus.wire import results
+from sotbus.wire.compact_json import encode_json
 from sotbus.wire.fields import Result
 from sotbus.wire.message import PERSON
 
@@ -42,8 +44,9 @@ if TYPE_CHECKING:
     from sotbus.node.stalls.watch import StallWatch
     from sotbus.node.values import Caller, Sender
 
-PAGE = 100
-"""Number of jobs in one response. Even with the longest texts, they fit in a frame."""
+PAGE = 250
+PAGE_BYTES = 1 << 18
+"""Maximum number of jobs in one response, and their maximum size."""
 
 SUBMITTED_S = 5.0
 """Seconds to wait for a scheduler to describe a job that was just submitted. The job is tracked in any case."""
@@ -104,7 +107,7 @@ class JobService:
         """Track a process or a scheduler's job, or set a new time for a job that is tracked."""
         deadline = trio.current_time() + FEDERATED_S
         number = request.job.removeprefix("#")
-        is_number = number.isascii() and number.isdigit() and len(number) < 16
+        is_number = source.parse_number(request.job) is not None
         if is_number and not request.expect_s:
             hint = "use the form pid:1234 or slurm:4711; a tracked job's number only sets a new time, with --expect"
             raise BadRequest(f"{quoted(request.job)} does not name a job", hint=hint)
@@ -181,7 +184,9 @@ class JobService:
                     entry["recipient_absent"] = True
                 if notice.target in dismissed:
                     entry["dismissed"] = True
-        return results.Jobs(jobs=entries, more=len(jobs) > PAGE)
+        sizes = accumulate(len(encode_json(entry).encode()) for entry in entries)
+        fitting = [entry for entry, size in zip(entries, sizes, strict=True) if size <= PAGE_BYTES]
+        return results.Jobs(jobs=fitting, more=len(jobs) > len(fitting))
 
     async def find(self, request: ops.JobRequest, caller: Caller, bound_s: float) -> results.FoundJob:
         """Return a job with the facts that the caller needs to cancel it."""
@@ -204,6 +209,43 @@ class JobService:
             return found
 
         return await in_thread(work, bound_s, self._threads)
+
+    async def find_log(self, request: ops.JobLogRequest, caller: Caller, bound_s: float) -> results.FoundLog:
+        """Return the place of a job's log. The node never opens it."""
+
+        def get() -> TrackedJob:
+            self._auth.check_on_host(caller)
+            return self._table.get(request.id)
+
+        job = await in_thread(get, bound_s, self._threads)
+        if request.is_agent:
+            _, owner, _ = await self._identify(caller, request.handle, bound_s)
+            self._check_agents_log(job, owner)
+        if job.kind == PID:
+            why = f"job {job.id} is a tracked process, whose output sotbus does not have"
+            raise BadRequest(why, hint="a command that is started with 'sotbus run' has a log")
+        if job.kind == RUN and request.task:
+            raise BadRequest(f"job {job.id} is not an array", hint="omit --task")
+        if job.kind == RUN:
+            path = self._local.folder.log(job.id)
+        else:
+            path = self._scheduled.require(job.kind).find_log(job.status, request.task)
+        cluster = source.cluster_of(job.kind)
+        return results.FoundLog(job=self._entry(job), path=path.removeprefix(f"{cluster}:"), cluster=cluster)
+
+    def _check_agents_log(self, job: TrackedJob, owner: str) -> None:
+        """Check that an agent may have a job's log read outside its sandbox. *Errors*: Refused.
+
+        A batch job's log could be any file: its submitter chooses the path, a link can replace it, and anybody's job
+        can be tracked. So the agent must open that itself, within its own permissions.
+        """
+        target_for = self._notices.target_for
+        if not owner or target_for(owner) != target_for(job.owner):
+            why = f"an agent reads only its own logs, and job {job.id} belongs to {job.owner_name or 'no session'}"
+            raise Refused(why, "op_denied", hint="ask its owner, or your user")
+        if job.kind not in (RUN, PID):
+            path = describe(job).log or "'sotbus jobs' names the file once it is known"
+            raise Refused(f"an agent must read a batch job's log with its own tools: {path}", "op_denied")
 
     async def forget(self, request: ops.ForgetJobRequest, caller: Caller, bound_s: float) -> results.Job:
         """Stop tracking a job, and remove it from the list. The job itself is not affected."""
@@ -233,26 +275,29 @@ class JobService:
         self, kind: str, request: ops.SuperviseRequest | ops.TrackRequest, caller: Caller, bound_s: float
     ) -> TrackedJob:
         """Build a job for the caller, after checking that there is room for it and that ``to`` exists."""
-        deadline, to, handle, expect_s = trio.current_time() + bound_s, request.to, request.handle, request.expect_s
+        deadline, to, expect_s = trio.current_time() + bound_s, request.to, request.expect_s
         if not 0 <= expect_s <= MAX_EXPECT_S:
             raise BadRequest(f"the expected time is {expect_s}s; it must be positive, and at most a year")
         if source.cluster_of(kind):  # the node would log in with the user's keys
             await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         if kind:
             self._table.check_room()
-        try:
-            sender = await self._auth.sender(caller, bound_s)
-        except NoSession:
-            sender = self._auth.script(caller, SCRIPT)
-            owner, owner_name = f"{handles.check(handle)}@{sender.node}" if handle else "", handle
-        else:
-            owner = sender.answers_to or self._owner(sender)
-            owner_name = str(sender.recipient) if sender.proof == PERSON else sender.name
+        sender, owner, owner_name = await self._identify(caller, request.handle, bound_s)
         recipient = await self._recipient(sender, to, deadline) if to else owner
         job = TrackedJob(0, kind, request.name, owner, owner_name, recipient, None, JobStatus(""), time.time())
         if expect_s:
             return replace(job, hears_more=bool(recipient), due=job.started + expect_s, expect_s=expect_s)
         return replace(job, hears_more=self._hears_more(job))
+
+    async def _identify(self, caller: Caller, handle: str, bound_s: float) -> tuple[Sender, str, str]:
+        """Return a caller as a sender, and the ``owner`` and ``owner_name`` of its jobs."""
+        try:
+            sender = await self._auth.sender(caller, bound_s)
+        except NoSession:
+            sender = self._auth.script(caller, SCRIPT)
+            return sender, f"{handles.check(handle)}@{sender.node}" if handle else "", handle
+        name = str(sender.recipient) if sender.proof == PERSON else sender.name
+        return sender, sender.answers_to or self._owner(sender), name
 
     def _hears_more(self, job: TrackedJob) -> bool:
         """Check whether a job's recipient is an agent or the person. On another node, go by the job's owner."""
@@ -311,6 +356,7 @@ class JobService:
 
     def _entry(self, job: TrackedJob) -> results.Job:
         entry = describe(self._table.as_known(job))
+        entry["node"] = self._router.recipients.node
         searched = job.search.unasked if job.search and job.search.has_grounds else ()
         for kind in searched if job.ended or job.kind in (RUN, PID) else [job.kind]:
             entry["trouble"] = self._scheduled.trouble(kind)

@@ -391,8 +391,10 @@ def _of_feed(request: type[R], method: Handler[FeedService, R]) -> Operation[Nod
     return _own(request, AGENTS, lambda service, *arguments: method(service.handlers.feed, *arguments))
 
 
-def _of_jobs(request: type[R], method: Handler[JobService, R]) -> Operation[NodeService, R]:
-    return _own(request, AGENTS, lambda service, *arguments: method(service.handlers.jobs, *arguments))
+def _of_jobs(
+    request: type[R], method: Handler[JobService, R], callers: frozenset[str] = AGENTS
+) -> Operation[NodeService, R]:
+    return _own(request, callers, lambda service, *arguments: method(service.handlers.jobs, *arguments))
 
 
 def _of_boxes(request: type[R], callers: frozenset[str], method: Handler[BoxService, R]) -> Operation[NodeService, R]:
@@ -465,7 +467,8 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _advising(NameHints.add_to, "to", _of_jobs(ops.SuperviseRequest, JobService.supervise)),
         _of_jobs(ops.CheckJobRequest, JobService.check),
         _advising(NameHints.add_to, "to", _of_jobs(ops.TrackRequest, JobService.track)),
-        _of_jobs(ops.JobsRequest, JobService.list_jobs),
+        _of_jobs(ops.JobsRequest, JobService.list_jobs, OVERSEERS),
+        _of_jobs(ops.JobLogRequest, JobService.find_log),
         _of_jobs(ops.JobRequest, JobService.find),
         _of_jobs(ops.ForgetJobRequest, JobService.forget),
     )

@@ -28,6 +28,7 @@ ONLY_ON_THE_HOST = [
     ("cancel_held", {"everything": True}),
     ("jobs", {}),
     ("job", {"id": 1}),
+    ("job_log", {"id": 1}),
     ("forget_job", {"id": 1}),
     ("check_job", {"scheduler": "slurm@hpc"}),
     ("pause", {"action": "pause", "everyone": True}),
