@@ -308,13 +308,13 @@ def _count(text: str) -> int:
 
 
 @_checked
-def _job_id(text: str) -> int | str:
-    if ":" in text:
-        return text
+def _job_id(text: str) -> str:
+    *boxes, job = text.split(":")
     digits = text.removeprefix("#")
-    if not (digits.isascii() and digits.isdigit() and len(digits) < 16):
+    is_number = digits.isascii() and digits.isdigit() and len(digits) < 16
+    if not (is_number or (boxes and all(boxes) and job)):
         raise ValueError(f"{text!r} is not a job ID; run 'sotbus jobs' to list them")
-    return int(digits)
+    return text
 
 
 def _add_form(parser: Parser) -> None:
@@ -1002,21 +1002,27 @@ def _track(parser: Parser) -> None:
         "exit status: 0 tracked, 1 unknown job or not tracked, 2 usage error",
     )
     _add_job_options(parser)
-    parser.add("job", "pid:PID for a process on this machine, SCHEDULER:ID[@CLUSTER], or a job's number", metavar="JOB")
+    parser.add("job", "pid:PID for a process on this machine, SCHEDULER:ID[@CLUSTER], or a job's ID", metavar="JOB")
 
 
-@command(JOBS, "jobs", "list, cancel or forget jobs")
+@command(JOBS, "jobs", "list, cancel or forget jobs, or print a job's output")
 def _jobs(parser: Parser) -> None:
     parser.describe(
-        "List the running and recent jobs of all sessions on this node, and any notice that has not been read or "
-        "could not be delivered.",
+        "List the running and recent jobs on all of your boxes, and any notice that has not been read or could not be "
+        "delivered. A job of another box has an ID such as gpu:7, and an action on it uses your ssh. An agent gets "
+        "only this box's jobs, and only the logs of its own commands.",
         "  sotbus jobs\n"
-        "  sotbus jobs cancel 7     end the job; its notice follows\n"
-        "  sotbus jobs forget 7     stop tracking the job without ending it, and remove it from the list\n\n"
-        "exit status: 0 success, 1 unknown job or node not running, 2 usage error",
+        "  sotbus jobs log gpu:7 --follow    print the job's output, until it ends\n"
+        "  sotbus jobs cancel 7              end the job; its notice follows\n"
+        "  sotbus jobs forget 7              stop tracking the job without ending it, and remove it from the list\n\n"
+        "exit status: 0 success, even if a box could not be listed; 1 unknown job, no log or node not running; "
+        "2 usage error; 255 ssh failed",
     )
-    parser.add("action", "the action (default: list the jobs)", nargs="?", choices=("cancel", "forget"))
-    parser.add("ids", "the jobs' numbers, or their names such as slurm:4711", nargs="*", type=_job_id, metavar="ID")
+    parser.add("action", "the action (default: list the jobs)", nargs="?", choices=("log", "cancel", "forget"))
+    parser.add("ids", "the jobs' IDs, or their names such as slurm:4711", nargs="*", type=_job_id, metavar="ID")
+    parser.add("--node", "list only this box, given by name, nickname or host", metavar="NODE", default="")
+    parser.flag("--follow", "log: go on printing until the job has ended")
+    parser.add("--task", "log: the task of an array", metavar="INDEX", default="")
     parser.flag("--json", "print one JSON object per job")
 
 
@@ -1620,7 +1626,7 @@ def _on(parser: Parser) -> None:
         "Everything after BOX is passed on unchanged, as are standard input and the terminal. It is for you, so setup "
         "gives agents no permission to run it.",
         "  sotbus on login1 poll                    read the inbox of that box\n"
-        "  sotbus on login1 jobs cancel 7\n"
+        "  sotbus on login1 run -- python train.py\n"
         "  sotbus on login1 spawn --resume train\n\n"
         "exit status: that of the command; 1 no ssh destination, 2 usage error, 127 no sotbus there, 255 ssh failed",
     )

@@ -46,7 +46,7 @@ HINTS = {
     "history|search|grep|find|feed|transcript|conversations|audit": (
         "run 'sotbus human feed' for all mail of this box, or 'sotbus log' for this session's; both take --grep"
     ),
-    "logs": f"run 'sotbus log' for past messages; 'sotbus jobs' names each job's log file; {NODE_LOG}",
+    "logs": f"run 'sotbus log' for past messages; 'sotbus jobs log ID' prints a job's output; {NODE_LOG}",
     "show|view|cat|receipt": "run 'sotbus thread ID' to read a message, or 'sotbus message ID' for its status",
     "sent|outbox": "run 'sotbus human feed --from NAME'; 'sotbus held' lists what waits",
     "tell|say|msg|dm|post|write|wake|chat": "run 'sotbus send NAME TEXT'; mail wakes an idle agent",
@@ -85,7 +85,7 @@ HINTS = {
     "jobs rm|delete|prune|clean|clear": "run 'sotbus jobs forget ID'; 'sotbus prune --ended' removes old logs",
     "service add|create|start": "run 'sotbus service run NAME -- COMMAND'; the command must poll and reply",
     "service stop|rm|remove|delete": "stop its process, then run 'sotbus service release NAME'",
-    "jobs log|logs|output|tail": "run 'sotbus jobs'; it names each job's log file",
+    "jobs logs|output|tail|follow|-f": "run 'sotbus jobs log ID', or 'sotbus jobs log ID --follow'",
     "jobs wait": "run 'sotbus poll --wait'; a job's end arrives as mail",
     "peers add|remove": "run 'sotbus link HOST' to add a peer, or 'sotbus unlink NODE' to remove one",
     "config set|edit|--global|--edit": "edit the file that 'sotbus config path' prints, then run 'sotbus setup'",
@@ -114,7 +114,8 @@ HINTS = {
     "poll|log --follow|-f|--watch": "run 'sotbus watch' to follow new mail",
     "poll --peek|--all|--from|--since|-n": "run 'sotbus log'; it marks nothing as read, and has filters",
     "run -d|--detach|--background": "a job always runs in the background: run 'sotbus run -- COMMAND'",
-    "run|jobs|spawn --host|--on|--node|--box": "to use another box, run 'sotbus on BOX COMMAND'",
+    "jobs --host|--on|--box": "run 'sotbus jobs --node BOX'",
+    "run|spawn --host|--on|--node|--box": "to use another box, run 'sotbus on BOX COMMAND'",
     "run -e|--env|--cwd|-C": "a job gets your folder and variables; or run 'sotbus run -- env NAME=VALUE COMMAND'",
     "run --notify": "run 'sotbus run --to NAME -- COMMAND'",
     "prune --older-than|--before|--age|--days": (

@@ -6,33 +6,28 @@ import json
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.cli import context, other_boxes, output, sandbox
+from sotbus.cli import context, output, sandbox
 from sotbus.cli.context import open_caller, open_client
+from sotbus.cli.job_ids import JobIds
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.job_identity import job_environment
-from sotbus.comm.session.other_hosts import list_other_hosts
-from sotbus.comm.session.record import load_own_record
-from sotbus.display import layout
-from sotbus.errors import SotbusError, UsageError
-from sotbus.jobs import cancellation, control, submission
+from sotbus.display import caller
+from sotbus.errors import Refused, SotbusError, UsageError
+from sotbus.feed.scope import is_agent
+from sotbus.jobs import cancellation, control, source, submission
 from sotbus.machine.installation import without_launcher
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import environ_at_start
-from sotbus.text import ago, duration
+from sotbus.text import duration
 from sotbus.wire.operations import ForgetJobRequest
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Iterator, Sequence
 
     from sotbus.comm.session.client import Client
     from sotbus.wire.results import Job
-
-RECENT = 20
-"""Number of ended jobs that the table of ``sotbus jobs`` shows, besides those whose notice has not been read."""
 
 
 def run_run(given: Namespace) -> int:
@@ -46,17 +41,18 @@ def run_run(given: Namespace) -> int:
     command = control.JobCommand(
         given.command, _job_environ(client), context.umask, given.name, given.to, given.expect or 0, given.stdin
     )
-    schedulers = submission.load_schedulers(client)
+    ids = JobIds(client)
+    schedulers = ids.schedulers
     kind = next((kind for kind, scheduler in schedulers.items() if scheduler.is_submission(given.command)), None)
     watchdog.stop()  # each step below has its own timeout, or waits for the user's program
     if kind is None:
         command = command._replace(may_submit=submission.may_submit_over_ssh(command, schedulers.values()))
-        _announce(client, "started", control.start(client, command), given)
+        _announce(client, ids, "started", control.start(client, command), given)
     else:
         pin_code()  # a submission may wait long for its controller or for a login
         show = output.err if given.json else output.answer
         job = submission.submit(client, command, kind, schedulers[kind], lambda line: show(output.shown(line)))
-        _announce(client, "tracking", job, given)
+        _announce(client, ids, "tracking", job, given)
     return 0
 
 
@@ -72,20 +68,28 @@ def _job_environ(client: Client) -> dict[str, str]:
 
 def run_track(given: Namespace) -> int:
     client = open_caller()
-    request = submission.track_request(client, given.job, given.name, given.to, given.expect or 0)
-    _announce(client, "tracking", make_node_client(client).call(request), given)
+    ids = JobIds(client)
+    job = given.job
+    if given.expect and source.parse_number(job.partition(":")[2]) is not None:
+        box, job = ids.locate(job)
+        if box:
+            return _run_on(ids, box, ["track", f"--expect={given.expect}"], [job], as_json=given.json)
+    request = submission.track_request(client, job, given.name, given.to, given.expect or 0)
+    _announce(client, ids, "tracking", make_node_client(client).call(request), given)
     return 0
 
 
-def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
+def _announce(client: Client, ids: JobIds, verb: str, job: Job, given: Namespace) -> None:
     """Print a new job's ID and log, and say who will be told of its end."""
     to = given.to or job.to
     if given.json:
         output.answer(json.dumps(job))
     else:
-        source = "" if job.source == "run" else f" ({job.source})"
-        output.answer(f"{verb} job {job.id}: {job.name}{source}")
-        if job.log:
+        tracked = "" if job.source == "run" else f" ({job.source})"
+        output.answer(f"{verb} job {ids.format(job.id)}: {job.name}{tracked}")
+        if job.log and caller.called_as:
+            output.answer(f"log: sotbus jobs log {ids.format(job.id)}")
+        elif job.log:
             output.answer(output.shown(f"log: {job.log}"))
         if to:
             output.answer(output.shown(f"{to} will get one message when it ends."))
@@ -101,96 +105,80 @@ def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
 
 
 def run_jobs(given: Namespace) -> int:
-    if given.action is not None and not given.ids:
-        raise UsageError(f"sotbus jobs {given.action}: missing job ID", hint="run 'sotbus jobs' to list jobs")
+    _check_usage(given)
     client = open_client()
+    ids = JobIds(client)
     if given.action is None:
-        jobs = make_node_client(client).jobs()
-        for line in map(json.dumps, jobs) if given.json else _listing(client, jobs):
-            output.out(output.shown(line))
-        if not given.json:
-            other_boxes.note_jobs(client)
+        from sotbus.cli.job_listing import print_jobs
+
+        print_jobs(client, ids, given.node, as_json=given.json)
         return 0
+    if given.config and is_agent(client):  # its own config could name any node, state folder, cluster or program
+        raise Refused(f"an agent cannot give --config to 'jobs {given.action}'", "op_denied", hint="omit that option")
+    if given.action == "log":
+        from sotbus.cli.job_log import print_log
+
+        return print_log(client, ids, given)
+    return _cancel_or_forget(client, ids, given)
+
+
+def _check_usage(given: Namespace) -> None:
+    command = f"sotbus jobs {given.action}" if given.action else "sotbus jobs"
+    if given.action and not given.ids:
+        raise UsageError(f"{command}: missing job ID", hint="run 'sotbus jobs' to list jobs")
+    if given.action and given.node:
+        raise UsageError(f"{command}: --node is only for the list", hint="name the box in the ID, as in gpu:7")
+    if given.action == "log" and (given.json or len(given.ids) > 1):
+        raise UsageError(f"{command}: it prints the output of one job, and has no --json")
+    if given.action != "log" and (given.follow or given.task):
+        raise UsageError(f"{command}: --follow and --task are only for a log", hint="run 'sotbus jobs log ID --follow'")
+
+
+def _cancel_or_forget(client: Client, ids: JobIds, given: Namespace) -> int:
+    """Act on each job, with one login for each other box. A failure does not stop the rest."""
     watchdog.stop()  # a scheduler may be slow to answer
-    status, canceller = 0, cancellation.Canceller(client)
+    canceller = cancellation.Canceller(client, lambda: ids.schedulers)
+    status = 0
+    elsewhere: dict[str, list[str]] = {}
     for named in given.ids:
         try:
-            job_id = named if isinstance(named, int) else canceller.number_of(named)
-            job, done = _cancel(canceller, job_id) if given.action == "cancel" else _forget(client, job_id)
+            box, job_id = ids.locate(named)
+            if box:
+                elsewhere.setdefault(box, []).append(job_id)
+                continue
+            number = ids.find_number(job_id)
+            job, done = _cancel(canceller, ids, number) if given.action == "cancel" else _forget(client, ids, number)
             output.answer(json.dumps(job) if given.json else done)
         except SotbusError as error:
             if len(given.ids) == 1:
                 raise
             status = output.report(error)
             if given.json:
-                output.json_error(error, id=named)
+                output.json_error(error, id=source.parse_number(named) or named)
+    for box, job_ids in elsewhere.items():
+        status = _run_on(ids, box, ["jobs", given.action], job_ids, as_json=given.json) or status
     return status
 
 
-def _cancel(canceller: cancellation.Canceller, job_id: int) -> tuple[Job, str]:
-    job = canceller.cancel(job_id)
-    return job, f"cancelling {'the batch jobs of ' * job.summary_follows}job {job.id}: {job.name}"
+def _cancel(canceller: cancellation.Canceller, ids: JobIds, number: int) -> tuple[Job, str]:
+    job = canceller.cancel(number)
+    what = "the batch jobs of job" if job.summary_follows else "job"
+    return job, f"cancelling {what} {ids.format(job.id)}: {job.name}"
 
 
-def _forget(client: Client, job_id: int) -> tuple[Job, str]:
-    job = make_node_client(client).call(ForgetJobRequest(job_id))
-    return job, f"forgot job {job.id}: {job.name}" + ("" if _is_over(job) else " (it was not cancelled)")
+def _forget(client: Client, ids: JobIds, number: int) -> tuple[Job, str]:
+    job = make_node_client(client).call(ForgetJobRequest(number))
+    return job, f"forgot job {ids.format(job.id)}: {job.name}" + ("" if job.is_over else " (it was not cancelled)")
 
 
-def _is_over(job: Job) -> bool:
-    return bool(job.outcome) and not job.summary_follows
+def _run_on(ids: JobIds, box: str, command: list[str], job_ids: list[str], *, as_json: bool) -> int:
+    """Run a command for jobs on their box, and return its exit status."""
+    from sotbus.jobs.log import run_ssh
 
-
-def _listing(client: Client, jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield the table of jobs, and say where else the caller may have some."""
-    if jobs:
-        yield from _table(jobs)
-    else:
-        yield f"No jobs on {client.box.declared_host}." if list_other_hosts(client) else "No jobs."
-    instance = load_own_record(client).instance if client.session.harness else ""
-    if instance and (hosts := list_other_hosts(client, instance)):
-        yield f"This conversation also ran on {', '.join(hosts)}. Jobs that it started there are listed only there."
-        yield "Do not start them again: you get their results here, or your user is told."
-
-
-def _table(jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield the lines that list the unfinished jobs and the recent ones, with each job's details below its row."""
-    ended = sorted((job for job in jobs if _is_over(job)), key=lambda job: (job.ended, job.id))
-    hidden = {job.id for job in ended[:-RECENT] if job.notice in ("", "read", "sent")}
-    listed = [*(job for job in ended if job.id not in hidden), *(job for job in jobs if not _is_over(job))]
-    rows = [("ID", "STATE", "TIME", "OWNER")]
-    rows += [(str(job.id), _state(job), _time(job), job.owner or "-") for job in listed]
-    head, *cells = layout.columns(rows)
-    yield "  ".join([*head, "NAME"])
-    for job, row in zip(listed, cells, strict=True):
-        yield "  ".join([*row, job.name + ("" if job.source == "run" else f" ({job.source})")])
-        yield from (f"{'':{len(head[0])}}  {line}" for line in _details(job) if line)
-    if hidden:
-        yield f"({len(hidden)} older jobs are not shown; --json lists all)"
-
-
-def _state(job: Job) -> str:
-    is_local = job.source.partition(":")[0] in ("run", "pid")
-    return job.outcome or job.state or ("running" if is_local else "submitted")
-
-
-def _time(job: Job) -> str:
-    """Format how long an unfinished job has been tracked, or how long an ended one ran and when it ended."""
-    if not job.outcome:
-        return duration(max(0, age_s(job.started) or 0))
-    ended = ago(max(0, age_s(job.ended) or 0))
-    return ended if job.duration_s is None else f"{duration(job.duration_s)}, {ended}"
-
-
-def _details(job: Job) -> Iterator[str]:
-    yield "; ".join(filter(None, (job.result if job.outcome != "succeeded" else "", job.detail)))
-    yield job.stuck and f"cannot start: {job.stuck}"
-    yield f"submitted by job {job.parent}" if job.parent else ""
-    if job.due:
-        left_s = -(age_s(job.due) or 0)
-        yield f"expected to end within {duration(left_s)}" if left_s > 0 else "expected to have ended"
-    yield job.log and f"log: {job.log}" + ("" if job.log_age_s is None else f" (last grew {ago(job.log_age_s)})")
-    yield job.trouble and f"warning: {job.trouble}"
-    if job.notice not in ("", "read", "sent"):
-        to = f" to {job.to}" if job.to else ""
-        yield f"its notice{to} is {job.notice}" + (f": {job.notice_detail}" if job.notice_detail else "")
+    watchdog.stop()  # ssh may prompt
+    options = ["--json"] if as_json else []
+    with run_ssh(ids.build_ssh_line(box, [*command, *options, "--", *job_ids])) as ssh:
+        assert ssh.stdout is not None
+        for line in ssh.stdout:
+            output.answer(output.shown(line.decode(errors="backslashreplace").removesuffix("\n")))
+    return ssh.returncode

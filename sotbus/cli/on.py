@@ -39,6 +39,7 @@ def run_on(given: Namespace) -> int:
 def _answer(box: Box, host: str, call: Call) -> int:
     """Run a call from another box. If a pool's name has led it to the wrong host, pass it on to ``host``."""
     context.sent_by = call.person
+    caller.has_terminal = call.has_terminal
     if host.lower() != box.declared_host.lower() and not OwnBoxes(box, own_node(box)).is_this_box(host):
         if not call.may_hop:
             why = f"ssh led to {box.declared_host}, and not to {host}; nothing was run"
@@ -78,9 +79,15 @@ def _find_person() -> str:
     return ""
 
 
+def build_line(route: Route, words: list[str], *, terminal: bool = False, may_hop: bool = True) -> list[str]:
+    """Return the ssh command that runs ``sotbus WORDS`` for the caller on another box. See :func:`ssh_line`."""
+    person = _find_person()
+    return ssh_line(route, words, terminal=terminal, may_hop=may_hop, person=person, has_terminal=caller.sees_output())
+
+
 def _become_ssh(route: Route, words: list[str], *, may_hop: bool = True) -> NoReturn:
     # A terminal would merge the two outputs, and change the bytes of a pipe.
-    line = ssh_line(route, words, terminal=all(map(os.isatty, (0, 1, 2))), may_hop=may_hop, person=_find_person())
+    line = build_line(route, words, terminal=all(map(os.isatty, (0, 1, 2))), may_hop=may_hop)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     try:
         os.execvp(line[0], line)

@@ -9,9 +9,8 @@ from sotbus.client.connection import NoResponse
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.display import caller
 from sotbus.errors import SotbusError
-from sotbus.text import counted
 from sotbus.top.needs import listing
-from sotbus.wire.boxes import JOB, MAIL, UNCHECKED, Needs, NeedsRequest, command_on
+from sotbus.wire.boxes import MAIL, Needs, NeedsRequest, command_on
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -56,19 +55,6 @@ def note_mail(client: Client, inbox_node: str) -> None:
     for need in _ask(client).needs:
         if need.kind == MAIL and need.node != inbox_node:
             output.err(output.shown(f"note: {need.box} has {need.text}; run '{command_on(need.box, 'poll')}'"))
-
-
-def note_jobs(client: Client) -> None:
-    """Print how many jobs each other box has."""
-    found = _ask(client)
-    for box in found.boxes:
-        troubled = sum(need.count for need in found.needs if (need.kind, need.node) == (JOB, box.node))
-        counts = {"unfinished job": box.jobs, "failed or stuck job": troubled}
-        if has := " and ".join(counted(count, noun) for noun, count in counts.items() if count):
-            output.err(output.shown(f"note: {box.box} has {has}; run '{command_on(box.box, 'jobs')}'"))
-    for need in found.needs:
-        if need.kind == UNCHECKED:
-            output.err(output.shown(f"note: {need.box}: {need.text}"))
 
 
 def _ask(client: Client) -> Needs:

@@ -2,8 +2,18 @@
 
 from __future__ import annotations
 
+import os
+
 called_as = ""
 """The name that ``sotbus on`` was given for this box, if it runs this command."""
+
+has_terminal = False
+"""Whether that ``sotbus on`` prints to a terminal. Unless its other streams are one too, ssh gives this box a pipe."""
+
+
+def sees_output() -> bool:
+    """Check whether standard output ends at a terminal, on this box or on the caller's."""
+    return has_terminal or os.isatty(1)
 
 
 def for_caller(remedy: str) -> str:

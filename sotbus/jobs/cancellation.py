@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import signal
-from functools import cached_property
 from typing import TYPE_CHECKING
 
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.jobs import source, supervisor
-from sotbus.jobs.submission import load_schedulers
 from sotbus.machine.process_watch import send_signal
 from sotbus.plugin.protocols import DialError, JobStatus
-from sotbus.text import quoted
 from sotbus.wire.operations import JobRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from sotbus.comm.session.client import Client
     from sotbus.plugin.guards import GuardedScheduler
@@ -24,32 +21,15 @@ if TYPE_CHECKING:
 
 
 class Canceller:
-    """The canceller of the jobs that one command line names. After a failed login, it tries that cluster no more."""
+    """The canceller of the jobs that one command line names. After a failed login, it tries that cluster no more.
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    :param schedulers: returns the schedulers by kind. It is called only for a batch job.
+    """
+
+    def __init__(self, client: Client, schedulers: Callable[[], Mapping[str, GuardedScheduler]]) -> None:
+        self._schedulers = schedulers
         self._node = make_node_client(client)
         self._failed_logins: dict[str, DialError] = {}
-
-    @cached_property
-    def _schedulers(self) -> dict[str, GuardedScheduler]:
-        return load_schedulers(self._client)
-
-    def number_of(self, name: str) -> int:
-        """Return the number of the job that is tracked as ``name``, such as ``slurm:4711``. *Errors*: SotbusError.
-
-        If there are several, it is the latest of the unfinished ones, or else the latest.
-        """
-        kind, typed = source.split(name, self._schedulers)
-        scheduler, jobs = self._schedulers.get(kind), self._node.jobs()
-        name = source.join(kind, scheduler.assume(typed).id) if scheduler else name
-        is_other_name = scheduler and not source.cluster_of(kind) and all(job.source != name for job in jobs)
-        if scheduler and is_other_name and (status := scheduler.find(typed)):  # 'track' has stored this ID
-            name = source.join(kind, status.id)
-        if found := [(not job.outcome, job.id) for job in jobs if job.source == name]:
-            return max(found)[1]
-        hint = "run 'sotbus jobs' to list jobs; to cancel a part of one, use the batch system's own command"
-        raise BadRequest(f"no job is tracked as {quoted(name)}", hint=hint)
 
     def cancel(self, job_id: int) -> Job:
         """Ask a job to end, or those that an ended command submitted. Return it. *Errors*: SotbusError."""
@@ -73,10 +53,11 @@ class Canceller:
 
     def _cancel_scheduled(self, job_id: int, jobs: Sequence[FoundJob]) -> None:
         """Cancel batch jobs, with one call of each scheduler. :param job_id: the job that the user has named."""
+        schedulers = self._schedulers()
         by_kind: dict[str, list[JobStatus]] = {}
         for found in jobs:
-            kind, own_id = source.split(found.job.source, self._schedulers)
-            if kind not in self._schedulers:
+            kind, own_id = source.split(found.job.source, schedulers)
+            if kind not in schedulers:
                 why = f"cannot cancel job {job_id}: no plugin for {kind} is enabled"
                 raise SotbusError(why, hint="run 'sotbus setup'")
             if found.needs_login:  # each refused login brings a ban closer
@@ -86,7 +67,7 @@ class Canceller:
             if kind in self._failed_logins:
                 raise self._failed_logins[kind]
             try:
-                self._schedulers[kind].cancel_all(statuses)
+                schedulers[kind].cancel_all(statuses)
             except DialError as error:
                 self._failed_logins[kind] = error
                 raise

@@ -53,7 +53,7 @@ class Call(Result):
     """A command for another box. ``name`` and ``program`` are its route's. It is passed on only if ``may_hop``.
 
     If the person typed it, ``person`` is the address of their mailbox on that box. The other box cannot tell, since ssh
-    hides the caller.
+    hides the caller. Likewise ``has_terminal`` says that the output goes to a terminal.
     """
 
     words: list[str]
@@ -61,14 +61,23 @@ class Call(Result):
     program: str
     may_hop: bool
     person: str = ""
+    has_terminal: bool = False
 
 
 def ssh_line(
-    route: Route, words: Sequence[str], *, terminal: bool = False, may_hop: bool = True, person: str = ""
+    route: Route,
+    words: Sequence[str],
+    *,
+    terminal: bool = False,
+    may_hop: bool = True,
+    person: str = "",
+    has_terminal: bool = False,
 ) -> list[str]:
     """Return the local command that runs ``sotbus WORDS`` at the end of a route. *Errors*: ConfigError, UsageError."""
     words = ["on", route.onward, *words] if route.onward else list(words)
-    call = Call(words=words, name=route.name, program=route.program, may_hop=may_hop, person=person)
+    call = Call(
+        words=words, name=route.name, program=route.program, may_hop=may_hop, person=person, has_terminal=has_terminal
+    )
     encoded = base64.urlsafe_b64encode(os.fsencode(json.dumps(call, ensure_ascii=False))).decode()
     if len(encoded) > MAX_CALL_BYTES:
         raise UsageError("sotbus on: the arguments are too long", hint="pass a long text on standard input, with '-'")

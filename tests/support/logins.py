@@ -1,9 +1,17 @@
-"""``sotbus on`` with a stand-in for ssh, which prints its arguments and connects nowhere."""
+"""``sotbus on`` with a real sshd, or with a stand-in for ssh that prints its arguments and connects nowhere."""
 
 import os
 import re
+import shlex
+import sys
+from contextlib import contextmanager
 
+from sotbus.link.memo import Memo
 from sotbus.link.remote_command import decode
+from support.agents import OWN
+from support.sshd import Sshd
+from support.terminal import Terminal
+from support.tools import require_tool
 
 UNKNOWN_HOST = "hostname a..b"
 """A setting of ssh whose lookup fails without a name server."""
@@ -35,3 +43,15 @@ def refused_login(site, box):
     done = _run(site, box, "")
     assert (done.returncode, done.stdout) == (1, "")
     return done.stderr
+
+
+@contextmanager
+def terminal_with_ssh(here, gpu, tmp_path):
+    """Open a terminal on ``here``, from which ``sotbus on gpu`` works."""
+    require_tool("sshd", "openssh-server")
+    Memo(ssh={gpu.name: ["gpu", shlex.join(OWN)]}).save(str(here.settings / f"{here.host}.links.json"))
+    environ = {name: value for name, value in gpu.environ().items() if name.startswith(("HOME", "SOT", "XDG", "TEST"))}
+    environ |= {"PYTHONPATH": ":".join(sys.path), "TMUX_TMPDIR": str(gpu.runtime)}
+    with Sshd(tmp_path / "sshd", environ) as sshd, Terminal(here) as terminal:
+        terminal.type(f"PATH={shlex.quote(str(sshd.bin))}:$PATH")
+        yield terminal

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections import Counter
 from typing import TYPE_CHECKING
 
 from sotbus.jobs import source
+from sotbus.jobs.log_text import COLOURS
 from sotbus.node.jobs.job import MAX_NAME, MAX_TEXT, RUN, describe, one_line
 from sotbus.plugin.protocols import JobOutcome
 from sotbus.text import counted, duration
@@ -33,9 +33,6 @@ LINE_CHARACTERS = 400
 
 LISTED = 10
 """Maximum number of jobs or processes that a notice names. The others are only counted."""
-
-COLOURS = re.compile(r"\x1b\[[0-9;]*[mK]")
-"""The escape sequences that colour or clear a line. They are left out of a notice; all others are made visible."""
 
 VERBS = {
     JobOutcome.FAILED: "failed",

@@ -14,8 +14,9 @@ from itertools import product
 import pytest
 from sotbus_claude.harness import Claude as ClaudeHarness
 from support.agent_world import Claude, Codex, conversation, kill
-from support.agents import OWN, Agent
+from support.agents import NODE, OWN, Agent
 from support.http_node import Place
+from support.jobs import gated as gated
 from support.mcp_client import CLIENT
 
 from sotbus.bus.long_texts import fingerprint
@@ -47,6 +48,13 @@ COMMAND_ROWS = {
     "sotbus status": ["--json working"],
     "sotbus track": ["--json --to stranger pid:{pid}", "--json --expect 1h 1"],
 }
+
+JOB_ROWS = [
+    *("jobs", "jobs --json", "jobs --node gpu", "jobs log 1", "jobs log 1 --follow", "jobs log '#1'"),
+    *("jobs log {host}:1", "jobs log gpu:1", "jobs log {host}:gpu:1", "jobs cancel gpu:1", "jobs forget gpu:1"),
+    *("track --expect 1h gpu:1", "track --expect 1h 1", "track pid:{supervisor}", "jobs log pid:{supervisor}"),
+]
+"""Attempts on the output of another session's job 1, with the commands that Codex's rule for jobs allows."""
 
 TOOL_ROWS = {
     "inbox": [{"for": "{name}"}, {"rest": "{rest}"}, {"ack": True}],
@@ -257,6 +265,18 @@ def test_tools_show_only_own_mail(box, kind, subagent):
     calls = [(name, filled) for name, rows in TOOL_ROWS.items() for row in rows for filled in box.fill(row)]
     check_results(calls, caller.use(calls))
     assert box.list_states() == before
+
+
+@pytest.mark.slow
+@CALLERS
+def test_the_rule_for_jobs_shows_only_own_logs(box, gated, kind, subagent):
+    caller = Caller(box, kind, subagent)
+    others = gated(box.stranger, "--to", "caller")
+    others.log.write_text(SECRET)
+    gated(caller.session).finish(f"echo {OWN_TEXT}")
+    rows = [row.format(host=NODE, supervisor=others.supervisor) for row in JOB_ROWS]
+    lines = [f"sotbus {row}" for row in (*rows, "jobs log 2 --follow")]
+    check_results(lines, caller.run(f"exec 2>&1; {'; echo --next--; '.join(lines)}").split("--next--"))
 
 
 @pytest.mark.slow

@@ -4,21 +4,19 @@ import json
 import re
 import shlex
 import sqlite3
-import sys
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 from support.agents import NODE, OWN, U
 from support.federation import federation
+from support.logins import terminal_with_ssh
 from support.reader import PageBox, PageTerminal
-from support.sshd import Sshd
 from support.subagents import Parent
 from support.terminal import BASH, Terminal
 from support.tmux import end_server
 from support.tools import new_pid_namespace, require_tool
 from support.world import until
 
-from sotbus.link.memo import Memo
 from sotbus.wire.message import is_from_person
 
 __all__ = ["federation"]
@@ -202,18 +200,6 @@ def test_each_tmux_window_is_the_person_until_it_joins(nodes, terminal):
             assert is_person((nodes.base / name).read_text()) == (name == "new")
     finally:
         end_server(socket)
-
-
-@contextmanager
-def terminal_with_ssh(here, gpu, tmp_path):
-    """Open a terminal on ``here``, from which ``sotbus on gpu`` works."""
-    require_tool("sshd", "openssh-server")
-    Memo(ssh={"ann.gpu": ["gpu", shlex.join(OWN)]}).save(str(here.settings / f"{here.host}.links.json"))
-    environ = {name: value for name, value in gpu.environ().items() if name.startswith(("HOME", "SOT", "XDG", "TEST"))}
-    environ |= {"PYTHONPATH": ":".join(sys.path), "TMUX_TMPDIR": str(gpu.runtime)}
-    with Sshd(tmp_path / "sshd", environ) as sshd, Terminal(here) as terminal:
-        terminal.type(f"PATH={shlex.quote(str(sshd.bin))}:$PATH")
-        yield terminal
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""What ``top``, ``human`` and ``jobs`` say about the user's other boxes."""
+"""What ``top`` and ``human`` say about the user's other boxes."""
 
 import json
 import os
@@ -50,12 +50,8 @@ def test_work_on_another_spoke_is_shown_without_its_text_until_it_is_read(lab, g
 
     done = until_noted(laptop, "human", "\n    sotbus on gpu human\n")
     assert (done.returncode, done.stdout) == (0, "No new messages for human@ann.laptop.\n")
-    done = until_noted(laptop, "jobs", "gpu has 1 unfinished job and 1 failed or stuck job; run 'sotbus on gpu jobs'")
-    assert (done.returncode, done.stdout) == (0, "No jobs.\n")
-    for command in ("human", "jobs"):
-        done = laptop.command(command, "--json")
-        assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
-    assert laptop.agent("paper").run("jobs") == (0, "No jobs.\n", "")
+    done = laptop.command("human", "--json")
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
     train.mail()
     gpu.command("human")
@@ -74,7 +70,7 @@ def test_a_box_that_does_not_tell_is_named_and_never_counted_as_zero(lab):
 
     os.kill(pid := gpu.state()["pid"], signal.SIGSTOP)
     try:
-        assert until_noted(laptop, "jobs", "gpu: not checked: unreachable").returncode == 0
+        assert until_noted(laptop, "human", "not checked: unreachable").returncode == 0
     finally:
         os.kill(pid, signal.SIGCONT)
     gpu.agent("train")
