@@ -733,7 +733,7 @@ def _build_overview(
         router=router, stalls=stalls, jobs=state.jobs.table, notices=state.notices, sessions=listed, inbox=inbox
     )
     boxes = BoxService(router=router, work=work)
-    needs = NeedsService(router=router, own=work, boxes=boxes)
+    needs = NeedsService(router=router, own=work, boxes=boxes, schedulers=state.jobs.scheduled.schedulers)
     overview = OverviewService(router=router, sessions=listed, receipts=state.receipts, needs=needs)
 
     def show_failure(new: Outgoing, error: SotbusError) -> None:

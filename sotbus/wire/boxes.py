@@ -118,11 +118,10 @@ class BoxesRequest(Request[Boxes], op="sotbus.boxes", for_agents=False):
 
 
 class BoxSummary(Result):
-    """Another box of the user. ``jobs`` counts its unfinished jobs, and is None if it has not told."""
+    """Another box of the user, and whether it is known to have an inbox of its own."""
 
     node: str
     box: str
-    jobs: int | None
     has_inbox: bool = False
 
 

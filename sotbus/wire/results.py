@@ -842,6 +842,7 @@ class Need(Result):
     command: str = ""
     dismiss: str = ""
     dismiss_by: list[str] = []
+    has_log: bool = False
 
 
 class Overview(Result):

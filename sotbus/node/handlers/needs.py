@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.address import NODE
 from sotbus.errors import SotbusError
+from sotbus.jobs import source
 from sotbus.label import clean
 from sotbus.node.handlers.overview_jobs import LISTED
-from sotbus.node.handlers.remedies import dismissal, remedy
+from sotbus.node.handlers.remedies import dismissal, job_remedy, remedy
 from sotbus.node.jobs.job import MAX_NAME, one_line
 from sotbus.node.peers.listing import address_on
 from sotbus.node.peers.status import diagnose
@@ -33,7 +34,7 @@ from sotbus.wire.boxes import (
 from sotbus.wire.results import REFUSED, Need, Session, SessionJob
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Container, Iterable, Iterator
 
     from sotbus.node.handlers.boxes import BoxService
     from sotbus.node.handlers.own_work import OwnWork
@@ -62,9 +63,13 @@ class OtherBoxes(NamedTuple):
 
 
 class NeedsService:
-    """The collector of what needs the person, with a remedy for each. Trio thread only."""
+    """The collector of what needs the person, with a remedy for each. Trio thread only.
 
-    def __init__(self, router: Router, own: OwnWork, boxes: BoxService) -> None:
+    :param schedulers: the kinds of this node's schedulers, for which a box in a job's ID must not be mistaken.
+    """
+
+    def __init__(self, router: Router, own: OwnWork, boxes: BoxService, schedulers: Container[str]) -> None:
+        self._schedulers = schedulers
         self._router = router
         self._own = own
         self._boxes = boxes
@@ -86,7 +91,7 @@ class NeedsService:
         needs, boxes, rows = list(self._unlisted(answers)), [], {}
         for contact in self._contacts(answers):
             node, work = contact.node, contact.report.work if contact.report else None
-            boxes.append(BoxSummary(node=node, box=self.box_name(node), jobs=_number(work.jobs) if work else None))
+            boxes.append(BoxSummary(node=node, box=self.box_name(node)))
             if work is None:
                 needs.append(self._unchecked(contact))
                 continue
@@ -192,11 +197,14 @@ class NeedsService:
             target=found.target if is_plain_word(found.target) else "",
             advice=found.advice if is_local else "",
         )
-        is_overseen = node in self._overseen
-        need["advice"], need["command"] = remedy(
-            need, can_send=bool(person.mailbox), is_local=is_local, is_overseen=is_overseen
-        )
-        need["dismiss"] = dismissal(found, "" if is_local else need.box)
+        prefix = "" if is_local else source.id_prefix(need.box, node, self._schedulers)
+        if need.kind == JOB:
+            need["advice"], need["command"] = job_remedy(found, prefix)
+        else:
+            need["advice"], need["command"] = remedy(
+                need, can_send=bool(person.mailbox), is_local=is_local, is_overseen=node in self._overseen
+            )
+        need["dismiss"] = dismissal(found, "" if is_local else need.box, prefix)
         if is_local and found.dismiss_by:
             need["dismiss_by"] = found.dismiss_by
         return need

@@ -127,6 +127,7 @@ class OwnWork:
                 how = ": ".join(filter(None, ("was lost" if entry.outcome == "unknown" else "failed", entry.result)))
                 will_be_read = job.hears_more and state in (PENDING, UNREAD)
                 need = _job(job, JOB_FAILED if will_be_read else JOB_UNTOLD, how)
+                need["has_log"] = bool(entry.log)
                 # Forgetting a command would also lose the results of the batch jobs that it has left running.
                 need["dismiss_by"] = [] if self._jobs.left_by(job.id) else [need.target]
                 yield need

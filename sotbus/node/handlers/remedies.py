@@ -46,20 +46,35 @@ MAX_DISMISSED = 50
 """The most names or job numbers in one command."""
 
 
-def dismissal(need: Need, box: str) -> str:
-    """Return the command that only removes a need of this box (``""`` for the local one), or ``""`` if none does."""
+def dismissal(need: Need, box: str, prefix: str) -> str:
+    """Return the command that only removes a need of this box (``""`` for the local one), or ``""`` if none does.
+
+    :param prefix: the text before the number in the IDs of that box's jobs.
+    """
     if need.cause == UNJOINED and is_plain_word(need.target):
         return command_on(box, f"despawn {need.target}")
     words = need.dismiss_by[:MAX_DISMISSED]
     if words and need.kind == JOB and all(re.fullmatch("[0-9]{1,15}", word) for word in words):
-        return command_on(box, f"jobs forget {' '.join(words)}")
+        return f"sotbus jobs forget {' '.join(prefix + word for word in words)}"
     if words and need.kind == STALL and all(map(is_plain_word, words)):
         return command_on(box, f"human dismiss {' '.join(words)}")
     return ""
 
 
+def job_remedy(need: Need, prefix: str) -> tuple[str, str]:
+    """Return the advice and the command for a job's need. See :func:`dismissal` for ``prefix``."""
+    listing = f"sotbus jobs --node {prefix.removesuffix(':')}" if prefix else "sotbus jobs"
+    if not re.fullmatch("[0-9]{1,15}", need.target):
+        return "", listing
+    job = prefix + need.target
+    if need.cause == JOB_STUCK:
+        return "", f"sotbus jobs cancel {job}"
+    advice = {JOB_UNTOLD: f"'sotbus jobs forget {job}' dismisses it", JOB_FAILED: "notice unread"}.get(need.cause, "")
+    return advice, f"sotbus jobs log {job}" if need.has_log else listing
+
+
 def remedy(need: Need, *, can_send: bool, is_local: bool, is_overseen: bool = False) -> tuple[str, str]:
-    """Return the advice and the command for a need. Either may be empty.
+    """Return the advice and the command for a need that is not a job's. Either may be empty.
 
     :param can_send: whether the person can send from this box.
     :param is_overseen: whether the need is on another box that this one may oversee.
@@ -67,11 +82,6 @@ def remedy(need: Need, *, can_send: bool, is_local: bool, is_overseen: bool = Fa
     box, target = "" if is_local else need.box, need.target if is_plain_word(need.target) else ""
     if need.kind == MAIL:
         return "", command_on(box, "human")  # unlike poll, it works in a joined terminal too
-    if need.kind == JOB:
-        cause = need.cause if re.fullmatch("[0-9]+", target) else ""
-        forget = command_on(box, f"jobs forget {target}")
-        advice = {JOB_UNTOLD: f"'{forget}' dismisses it", JOB_FAILED: "notice unread"}.get(cause, "")
-        return advice, command_on(box, f"jobs cancel {target}" if cause == JOB_STUCK else "jobs")
     if need.kind == STALL and target and need.cause in BY_NAME:
         if need.cause in (BUDGET, PAUSED) and is_overseen and is_plain_word(box):
             return "", command_on("", f"resume {target}@{box}")

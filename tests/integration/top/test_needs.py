@@ -41,7 +41,7 @@ def test_work_on_another_spoke_is_shown_without_its_text_until_it_is_read(lab, g
 
     found = overview(laptop)
     assert [(need["box"], need["text"], need["command"]) for need in found["needs"]] == [
-        ("gpu", 'job 1 "fit" failed: exit status 3', "sotbus on gpu jobs"),
+        ("gpu", 'job 1 "fit" failed: exit status 3', "sotbus jobs log gpu:1"),
         ("gpu", "1 unread message in your inbox", "sotbus on gpu human"),
     ]
     (row,) = (row for row in found["sessions"] if row.get("handle") == "train")

@@ -5,10 +5,11 @@ import pytest
 from sotbus.comm.session import budget
 from sotbus.comm.session.status import OBSTACLES
 from sotbus.display import caller
-from sotbus.node.handlers.remedies import dismissal
+from sotbus.jobs.source import id_prefix
+from sotbus.node.handlers.remedies import dismissal, job_remedy
 from sotbus.node.jobs.wording import left_running
 from sotbus.top.needs import listing, pasteable_text, summary
-from sotbus.wire.boxes import JOB_FAILED
+from sotbus.wire.boxes import JOB_FAILED, JOB_STUCK
 from sotbus.wire.results import Message, Need, Overview
 
 TEXT = "run '{0} spawn --resume train', or cancel: {0} jobs cancel 7. sotbus jobs are tracked"
@@ -77,12 +78,26 @@ def test_no_command_is_built_from_other_words(frame, words):
         ({"kind": "stall", "dismiss_by": ["--json"]}, ""),
         ({"kind": "stall", "cause": "died", "target": "api", "dismiss": "id"}, ""),
         ({"kind": "job", "dismiss_by": ["7; id"]}, ""),
-        ({"kind": "job", "cause": JOB_FAILED, "dismiss_by": ["7"]}, "sotbus on gpu jobs forget 7"),
+        ({"kind": "job", "cause": JOB_FAILED, "dismiss_by": ["7", "8"]}, "sotbus jobs forget gpu:7 gpu:8"),
         ({"kind": "job", "cause": JOB_FAILED, "target": "7", "dismiss_by": []}, ""),
     ],
 )
 def test_a_dismissal_is_built_only_from_plain_words(fields, command):
-    assert dismissal(Need(fields), "gpu") == command
+    assert dismissal(Need(fields), "gpu", "gpu:") == command
+
+
+@pytest.mark.parametrize(
+    ("fields", "box", "command"),
+    [
+        ({"cause": JOB_FAILED, "target": "7", "has_log": True}, "gpu", "sotbus jobs log gpu:7"),
+        ({"cause": JOB_FAILED, "target": "7"}, "gpu", "sotbus jobs --node gpu"),
+        ({"cause": JOB_STUCK, "target": "7"}, "gpu", "sotbus jobs cancel gpu:7"),
+        ({"cause": JOB_STUCK, "target": "7; id"}, "gpu", "sotbus jobs --node gpu"),
+        *(({"cause": JOB_STUCK, "target": "7"}, box, "sotbus jobs cancel ann.x:7") for box in ("slurm", "pid", "pbs")),
+    ],
+)
+def test_a_jobs_command_has_an_id_that_means_that_job(fields, box, command):
+    assert job_remedy(Need(fields), id_prefix(box, "ann.x", ["pbs"]))[1] == command
 
 
 def test_each_command_has_its_own_line_and_the_screen_shows_whole_entries():
