@@ -11,7 +11,7 @@ from sotbus.cli.conversations import format_line, print_body, whole_text
 from sotbus.cli.send import Results, choose_sender, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
-from sotbus.client.questions import describe_fate
+from sotbus.client.questions import FINISHED, describe_fate, has_turn_ended
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError, TooLarge
@@ -20,6 +20,7 @@ from sotbus.text import duration
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.message import parse, shown_text
 from sotbus.wire.operations import MUTUAL_ASK
+from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD
 
 TYPE_CHECKING = False
@@ -150,6 +151,10 @@ def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: 
         raise
     if answer.line is not None or answer.needs_repeat:
         return answer.line
+    if has_turn_ended(answer.receipt):
+        ended = Unanswered(f"{given.targets[0]} {FINISHED}.", TURN_ENDED, answer.receipt)
+        ended.hint = "" if client.as_person else advise_after_silence(given)
+        raise ended
     fate = describe_fate(answer.receipt)
     if note:
         raise Unanswered(f"{note}. {fate}" if fate else note, "no_reply", answer.receipt)
@@ -162,6 +167,12 @@ def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: 
     else:
         why = f"no reply yet; run 'sotbus message {sent.id}' to check its status"
     raise Unanswered(why, "timeout", answer.receipt)
+
+
+def advise_after_silence(given: Namespace) -> str:
+    """Return the hint for an asker whose question stands, although the wait has ended."""
+    later = "a later reply will arrive as mail" if given.sender is None else waiting.LATER_IN_FEED
+    return f"do not ask again; {later}"
 
 
 def reply_status(line: str) -> int:

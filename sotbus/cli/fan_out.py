@@ -20,12 +20,14 @@ from sotbus.cli.send import (
 )
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.fan_out import gather_replies, no_recipient, send_copies_blocking
-from sotbus.client.waiting import LATER_IN_FEED, no_reply_note
+from sotbus.client.questions import FINISHED
+from sotbus.client.waiting import no_reply_note
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.foreground import Foreground
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.wire.fan_out import UNASKED, SendManyRequest
+from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD, RETURNED
 
 TYPE_CHECKING = False
@@ -168,6 +170,8 @@ class Answers:
             self._report.add_failure(copy)
         elif response.error is not None:
             self._print_no_reply(copy.sent, response.error)
+        elif response.has_turn_ended:
+            self._print_no_reply(copy.sent, Refused(f"{FINISHED}.", TURN_ENDED))
         elif response.line is None:
             self._silent.append((copy.sent, response.fate))
         else:
@@ -179,8 +183,7 @@ class Answers:
             why = f"no reply to {sent.id}. {fate}" if fate else f"no reply yet to {sent.id}"
             self._print_no_reply(sent, Refused(why, "timeout"))
         if any(not fate for _, fate in self._silent) and not self._given.json:
-            later = "a later reply will arrive as mail" if self._given.sender is None else LATER_IN_FEED
-            output.err(f"hint: do not ask again; {later}")
+            output.err(f"hint: {ask.advise_after_silence(self._given)}")
 
     def _print_reply(self, sent: SendResult, line: str) -> None:
         if self._given.body:

@@ -34,7 +34,9 @@ def list_open(node: NodeClient) -> list[OpenQuestion]:
 
 def has_turn_ended(receipt: Receipt | None) -> bool:
     """Check whether a question's receipt says that its recipient has finished without replying."""
-    return receipt is not None and any(fact.state == TURN_ENDED for fact in receipt.facts)
+    if receipt is None or receipt.state == "replied":
+        return False
+    return any(fact.state == TURN_ENDED for fact in receipt.facts)
 
 
 def describe_fate(receipt: Receipt | None) -> str:

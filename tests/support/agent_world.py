@@ -167,10 +167,11 @@ def kill(agent):
 
 
 class Desk:
-    """A node, a sender, and the sessions of one test."""
+    """A node, a sender, and the sessions of one test. ``environ`` has more variables for the node."""
 
-    def __init__(self, nodes):
+    def __init__(self, nodes, environ=None):
         self.nodes = nodes
+        self.environ = environ or {}
         self.agents = []
         self.programs = nodes.base / "programs"
         self.programs.mkdir()
@@ -181,7 +182,7 @@ class Desk:
         self.sender.join("sender")
 
     def serve(self):
-        self.node = self.nodes.serve(env={"PATH": str(self.programs)})
+        self.node = self.nodes.serve(env={"PATH": str(self.programs), **self.environ})
 
     def agent(self, harness, folder="project"):
         self.agents.append(Agent(self.nodes, harness, folder))

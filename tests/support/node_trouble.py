@@ -13,6 +13,12 @@ def begin() -> None:
         from sotbus.node.sockets import listener
 
         listener.LOOK_S = float(os.environ["TEST_LOOK_S"])
+    if "TEST_QUIET_S" in os.environ:
+        from sotbus.node.expect import turn_ends
+        from sotbus.node.send import pipeline
+
+        turn_ends.QUIET_S = pipeline.LOOK_EVERY_S = float(os.environ["TEST_QUIET_S"])
+        turn_ends.TICK_S = turn_ends.IDLE_TICK_S = turn_ends.QUIET_S / 4
     if "TEST_HANGS" in os.environ:
         hang_while_there(os.environ["TEST_HANGS"])
     if "TEST_NO_THREADS" in os.environ:

@@ -42,7 +42,7 @@ def use_test_machine() -> None:
 
 if __name__ == "__main__":
     use_test_machine()
-    if {"TEST_HANGS", "TEST_NO_THREADS", "TEST_LOOK_S"} & os.environ.keys():
+    if {"TEST_HANGS", "TEST_NO_THREADS", "TEST_LOOK_S", "TEST_QUIET_S"} & os.environ.keys():
         import node_trouble
 
         node_trouble.begin()

@@ -464,7 +464,8 @@ class Expectations:
             to = f"{to}@{self._node}"
         sessions = self._instances.with_id(expected.asker.partition("/")[0])
         is_agent = any(session.harness for session in sessions)
-        is_early = is_agent and now < expected.due and bool(self._person.address)
+        has_obstacle = reason != TURN_ENDED  # that is an early timeout, of which the person is not told
+        is_early = is_agent and has_obstacle and now < expected.due and bool(self._person.address)
         text, fields = wording.describe(expected, receipt, reason, now, self._node, needs_person=needs_person)
         self._table.end_unanswered(expected.message_id, to, text, fields, is_early=is_early)
 

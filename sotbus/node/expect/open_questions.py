@@ -36,12 +36,13 @@ class _Awaited(NamedTuple):
 
     :param shown_id: the ID under which it was shown. It has another if it was moved from a subagent to its parent.
     :param stored: its stored object.
+    :param has_response: the agent has responded in a way that may not end the wait, such as an acknowledgement.
     """
 
     shown_id: str
     entry: Indexed
     stored: Mapping[str, Any]
-    is_acknowledged: bool
+    has_response: bool
 
 
 class OpenQuestions:
@@ -61,28 +62,26 @@ class OpenQuestions:
         record = self._mail.record(session)
         if record is None:
             return []
-        awaited = self._find_awaited(session, record, record.questions)
-        return [_describe(question) for question in awaited if not question.is_acknowledged]
+        awaited = self._find_awaited(session, record)
+        return [_describe(question) for question in awaited if not question.has_response]
 
-    def end_waits(self, session: RegisteredSession, record: Record, shown_ids: Collection[str]) -> list[str]:
-        """Mark those of these questions that are still awaited as ``turn_ended``, and return their IDs.
+    def end_waits(self, session: RegisteredSession, record: Record) -> list[str]:
+        """Mark a session's questions that are still awaited as ``turn_ended``, and return their IDs.
 
         *Durability*: synced when this returns.
         """
         ended = []
-        for question in self._find_awaited(session, record, shown_ids):
+        for question in self._find_awaited(session, record):
             self._marks(question.entry).end_turn(question.stored)
             ended.append(question.entry.message_id)
         return ended
 
-    def _find_awaited(
-        self, session: RegisteredSession, record: Record, shown_ids: Collection[str]
-    ) -> Iterator[_Awaited]:
-        if not shown_ids:
+    def _find_awaited(self, session: RegisteredSession, record: Record) -> Iterator[_Awaited]:
+        if not record.questions:
             return
         mailboxes = self._mail.keys(session, None)
         self._index.update(INSTANCE, SERVICE, SUBAGENT)  # for the replies
-        for shown_id in shown_ids:
+        for shown_id in record.questions:
             entry = self._index.find(shown_id, mailboxes)
             if entry is None or not self._is_for(session, mailboxes, entry):  # a container can write any record
                 continue
@@ -93,8 +92,14 @@ class OpenQuestions:
             stored = message.parse(self._index.line_of(entry) or b"") or {}
             if not message.is_question(stored) or is_for_service(stored):
                 continue
-            if self._marks(entry).is_awaited(stored) and not self._is_answered_by_send(record, shown_id, stored):
-                yield _Awaited(shown_id, entry, stored, is_acknowledged=ACKED in states)
+            if not self._marks(entry).is_awaited(stored):
+                continue
+            # A plain send ends an expectation, but not an ``ask``. A question with an expiry may be from either.
+            may_be_ask = read_deadline(stored) is not None
+            may_be_expected = not may_be_ask or bool(message.expiry(stored))
+            has_sent = may_be_expected and self._is_answered_by_send(record, shown_id, stored)
+            if may_be_ask or not has_sent:
+                yield _Awaited(shown_id, entry, stored, has_response=has_sent or ACKED in states)
 
     def _is_for(self, session: RegisteredSession, mailboxes: Collection[tuple[str, str]], entry: Indexed) -> bool:
         """Check whether a message is for a session, one of its subagents, or a conversation that it has replaced."""
@@ -110,13 +115,7 @@ class OpenQuestions:
         return any(sent.re == question.message_id for sent in self._receipts.crossings.thread(question.thread))
 
     def _is_answered_by_send(self, record: Record, shown_id: str, question: Mapping[str, Any]) -> bool:
-        """Check whether a session has sent the asker a message that ends its expectation; see :func:`is_answer`.
-
-        Only a reply ends the wait of an ``ask``.
-        """
-        is_ask = read_deadline(question) is not None and not message.expiry(question)
-        if is_ask:
-            return False
+        """Check whether a session has sent the asker a message that ends its expectation; see :func:`is_answer`."""
         for line in self._sent_to_asker(record.instance, question, since=record.questions[shown_id]):
             fields = (message.parse(line) or {}).get("sotbus", {})
             if not fields.get("quiet") and fields.get("re") not in record.questions:

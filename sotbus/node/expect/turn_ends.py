@@ -35,10 +35,15 @@ TICK_S, IDLE_TICK_S = 1.0, 2.0
 
 
 class _Quiet(NamedTuple):
-    """A time in which an agent has had nothing open, from ``since`` on trio's clock. A new ``active_at`` ends it."""
+    """A time in which an agent has had nothing open, from ``since`` on trio's clock.
 
-    active_at: float
+    :param seen: its record's ``active_at`` and questions. A change of either ends the quiet time.
+    :param is_settled: the waits for its questions have been ended.
+    """
+
+    seen: tuple[float, tuple[str, ...]]
     since: float
+    is_settled: bool = False
 
 
 class TurnEnds:
@@ -67,42 +72,43 @@ class TurnEnds:
         self._awaits_work = awaits_work
         self._on_ended = on_ended
         self._quiet: dict[tuple[str, int], _Quiet] = {}
-        self._settled: set[str] = set()
         self._thread = trio.CapacityLimiter(1)
 
     async def run(self) -> None:
         """End the waits for finished agents, until cancelled."""
         while True:
-            await tick(TICK_S if self._quiet else IDLE_TICK_S)
-            records = [record for record in self._records() if record.questions]
-            self._settled &= {shown_id for record in records for shown_id in record.questions}
+            is_timing = any(not quiet.is_settled for quiet in self._quiet.values())
+            await tick(TICK_S if is_timing else IDLE_TICK_S)
             quiet_before = self._quiet
             self._quiet = {}
-            for record in records:
+            for record in self._records():
+                key = (record.instance, record.pid)
                 with Step(f"session {record.instance}", SotbusError, OSError):  # its quiet time begins again
-                    await self._look_at(record, quiet_before.get((record.instance, record.pid)))
+                    if record.questions and (quiet := await self._look_at(record, quiet_before.get(key))):
+                        self._quiet[key] = quiet
 
-    async def _look_at(self, record: Record, quiet: _Quiet | None) -> None:
-        """Begin or continue an agent's quiet time, and at its end settle the questions in its record."""
-        unsettled = [shown_id for shown_id in record.questions if shown_id not in self._settled]
-        if not unsettled:
-            return
+    async def _look_at(self, record: Record, quiet: _Quiet | None) -> _Quiet | None:
+        """Begin or continue an agent's quiet time, and at its end settle its questions. Return None if it is busy.
+
+        They are looked at again after each turn, since one that a hook has only offered may be read later.
+        """
+        seen = (record.active_at, tuple(record.questions))
+        if quiet is None or quiet.seen != seen:
+            quiet = _Quiet(seen, trio.current_time())
+        if quiet.is_settled:
+            return quiet
         session = self._find_session(record)
         if session is None or not self._seems_finished(session, record):
-            return
-        if quiet is None or quiet.active_at != record.active_at:
-            quiet = _Quiet(record.active_at, trio.current_time())
+            return None
         if trio.current_time() < quiet.since + QUIET_S:
-            self._quiet[record.instance, record.pid] = quiet
-            return
+            return quiet
 
         is_finished = partial(self._is_finished, session, record, await self._agents())
         if not await run_in_thread(is_finished, self._thread):
-            return
-        ended = await run_in_thread(partial(self._questions.end_waits, session, record, unsettled), self._thread)
-        self._settled.update(unsettled)
-        for message_id in ended:
+            return None
+        for message_id in await run_in_thread(partial(self._questions.end_waits, session, record), self._thread):
             self._on_ended(message_id)
+        return quiet._replace(is_settled=True)
 
     def _find_session(self, record: Record) -> RegisteredSession | None:
         """Return the session of a record, unless another process has resumed its conversation and has its own."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.address import AtHandle, parse
+from sotbus.client.questions import has_turn_ended
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.handlers.authentication import NoSession, Unattested
 from sotbus.node.handlers.moved import NOT_RECEIVED
@@ -233,7 +234,11 @@ class AgentService:
         if request.sender is None:
             sender = await self._auth.with_mailboxes(sender, caller, bound_s)
         message_id = await self._canonical(request.id, bound_s)
-        return await self._asked.receipt(sender, message_id, trio.current_time() + bound_s, withdraw=request.withdraw)
+        deadline = trio.current_time() + bound_s
+        receipt = await self._asked.receipt(sender, message_id, deadline, withdraw=request.withdraw)
+        if has_turn_ended(receipt):  # its asker stops waiting, and does not withdraw it
+            self._asked.forget(message_id)
+        return receipt
 
     async def replies(self, request: ops.RepliesRequest, caller: Caller, bound_s: float) -> results.Replies:
         """Return the replies to one of the caller's messages, oldest first. With ``wait_s``, wait for one."""

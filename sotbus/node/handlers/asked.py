@@ -14,6 +14,7 @@ from sotbus.client.questions import has_turn_ended
 from sotbus.errors import SotbusError
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.messages import unknown
+from sotbus.node.messages.receipts import REPLIED
 from sotbus.node.store.store import FILED, NOT_FILED
 from sotbus.node.values import FEDERATED_S, in_thread
 from sotbus.resolve.local import SERVICE
@@ -99,7 +100,9 @@ class AskedQuestions:
 
         def look_up() -> Crossing | bool:
             message_id = self._messages.canonical(typed_id)
-            return self._messages.receipts.crossings.own(message_id) or self._fates.has_turn_ended(message_id)
+            if crossing := self._messages.receipts.crossings.own(message_id):
+                return crossing
+            return self._fates.has_turn_ended(message_id) and not self._has_reply(message_id)
 
         with suppress(SotbusError):
             found = await in_thread(look_up, FEDERATED_S, self._threads)
@@ -109,6 +112,12 @@ class AskedQuestions:
                 deadline = trio.current_time() + FEDERATED_S
                 return has_turn_ended(await self._pipeline.deliveries.remote.receipt(found, deadline))
         return False
+
+    def _has_reply(self, message_id: str) -> bool:
+        """Check whether a question in this node's mailboxes has been answered. This blocks."""
+        question = self._messages.find(message_id)
+        responses = self._messages.receipts.responses(question, fresh=True) if question else []
+        return any(fact.state == REPLIED for fact in responses)
 
     def watch(self, sender: Sender, message_id: str, process: CallingProcess | None) -> None:
         """Withdraw a question if the process that waits for its reply dies."""
