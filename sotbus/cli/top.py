@@ -12,6 +12,7 @@ from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.connection import RESPONSE_WAIT_S
+from sotbus.client.show import overview_with_words
 from sotbus.comm.registry import handles
 from sotbus.comm.session.autostart import ensure_node, make_node_client
 from sotbus.errors import EX_FAILED, SotbusError
@@ -31,9 +32,9 @@ def run_top(given: Namespace) -> int:
     name = handles.check(given.name or next(handles.tiers("/top", client.box.declared_host)))
     ensure_node(client, RESPONSE_WAIT_S)
     if given.json:
-        output.out(output.shown(json.dumps(make_node_client(client).overview())))
+        output.out(output.shown(json.dumps(overview_with_words(make_node_client(client)))))
     elif given.once or not (os.isatty(0) and os.isatty(1)) or os.environ.get("TERM") == "dumb":
-        overview = make_node_client(client).overview()
+        overview = overview_with_words(make_node_client(client))
         listed = needs.listing(overview.needs, output.terminal_width(1))
         output.out("\n".join([needs.title(overview), *listed, "", *report(overview)]))
     else:

@@ -45,6 +45,8 @@ from sotbus.node.handlers.recipient_note import RecipientNotes
 from sotbus.node.handlers.recipients import Roster
 from sotbus.node.handlers.service_names import ServiceNames
 from sotbus.node.handlers.sessions import SessionService
+from sotbus.node.handlers.show import ShowService
+from sotbus.node.handlers.show_questions import SessionQuestions
 from sotbus.node.handlers.table import Handlers
 from sotbus.node.held.courier import Courier
 from sotbus.node.held.returns import Returns
@@ -693,6 +695,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         hints=hints,
         boxes=boxes,
         oversight=Oversight(auth=auth, router=router, needs=overview.needs),
+        show=_build_show_service(state, bus, supervision, auth, listed, hints),
         notifications=supervision.notifications,
     )
 
@@ -742,6 +745,29 @@ def _build_overview(
 
     bus.pipeline.subscribe(filed=overview.filed, failed=show_failure)
     return overview, boxes
+
+
+def _build_show_service(
+    state: State, bus: Bus, supervision: Supervision, auth: Authenticator, listed: LocalSessions, hints: NameHints
+) -> ShowService:
+    questions = SessionQuestions(
+        owed=supervision.open_questions,
+        expected=state.expected,
+        waits=bus.waking.waits,
+        receipts=state.receipts,
+        names=state.sessions.recipients.names,
+        successors=state.sessions.successors,
+    )
+    return ShowService(
+        auth=auth,
+        router=bus.router,
+        rows=listed,
+        statuses=bus.waking.statuses,
+        reconciler=state.reconciler,
+        successors=state.sessions.successors,
+        hints=hints,
+        questions=questions,
+    )
 
 
 def _build_session_service(state: State, bus: Bus, auth: Authenticator, notes: RecipientNotes) -> SessionService:

@@ -7,19 +7,24 @@ from typing import TYPE_CHECKING, TypeVar
 from sotbus.aio import Monitor
 from sotbus.client.inbox import InboxClient
 from sotbus.client.pausing import change_all, change_one
+from sotbus.client.show import overview_with_words
 from sotbus.wire.operations import DismissRequest, FeedRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.client.own_boxes import Answer
-    from sotbus.wire.results import Dismissal, PastMessage, Paused
+    from sotbus.wire.results import Dismissal, Overview, PastMessage, Paused
 
 T = TypeVar("T")
 
 
 class TopClient(Monitor):
     """A monitor that also reads the feed, pauses sessions and uses the person's inbox. *Errors*: SotbusError."""
+
+    async def overview(self) -> Overview:
+        """Return the overview with the agents' last words and requests, which are only for the person."""
+        return await self._call(overview_with_words)
 
     async def feed(self) -> list[PastMessage]:
         """Return the latest messages of this box, oldest first."""

@@ -57,7 +57,8 @@ def details(session: Session, width: int) -> list[StyledLine]:
         StyledLine(shown(f"address: {session.address}  {session.label if session.label != session.handle else ''}"))
     ]
     is_counted = session.local or "unread" in session
-    summary = session.summary if is_counted else f"Its summary and unread mail (?) are only visible on {session.box}."
+    hidden = f"Its summary and unread mail (?) are only visible on {session.box}."
+    summary = tables.summary(session) if is_counted else hidden
     for text in filter(None, (summary, remedy(session) and f"hint: {remedy(session)}")):
         lines += wrapped([StyledLine(shown(text))], width)[:2]
     return lines

@@ -109,7 +109,7 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
             session.box,
             program_name(session),
             session.state,
-            session.summary,
+            summary(session),
         )
         text = " ".join((*texts, "unread" if session.unread else "", jobs_line(session))).casefold()
         return all(word in text or session.address.casefold().startswith(word) for word in words)
@@ -130,8 +130,17 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
     )
 
 
+def summary(session: Session) -> str:
+    """Return a session's own summary, or else the first line of its last words, marked as such."""
+    if session.summary or not session.last_words:
+        return session.summary
+    return f"said: {session.last_words}"
+
+
 def reason(session: Session) -> str:
     """Return the reason why a session has not read its mail, or why it would not; ``""`` if there is none."""
+    if session.request:
+        return f"asks {session.request}"
     if session.status is not None and (not session.why or session.state == PARKED):
         return f"it {session.status.text}"
     return session.why
@@ -175,7 +184,7 @@ class Table:
         oldest = "" if session.oldest_s is None else age(session.oldest_s)
         names = (display_name(session), shown(session.box), program_name(session))
         row = StyledLine(
-            self._row(names, shown(session.state), unread, oldest, shown(session.summary)),
+            self._row(names, shown(session.state), unread, oldest, shown(summary(session))),
             STATE_STYLES.get(session.state, ""),
         )
         notes = (StyledLine(shown(reason(session)), "yellow"), StyledLine(jobs_line(session), "cyan"))

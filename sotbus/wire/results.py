@@ -780,6 +780,8 @@ class Session(Result):
 
     ``job_count`` is the number of unfinished jobs that a session started or will get the notice of, and
     ``awaited_count`` the number of the latter. ``jobs`` describes the first few.
+
+    ``last_words`` and a dialog's ``request`` are untrusted, and only for the person; see :mod:`sotbus.wire.show`.
     """
 
     kind: str
@@ -802,6 +804,8 @@ class Session(Result):
     jobs: list[SessionJob] = []
     job_count: int = 0
     awaited_count: int = 0
+    last_words: str = ""
+    request: str = ""
 
 
 class Event(Result):

@@ -72,7 +72,7 @@ class NameHints:
         agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
 
         def work() -> Bearers:
-            found = self._find_bearers(request.name, agents)[:MAX_BEARERS]
+            found = self.find_bearers(request.name, agents)[:MAX_BEARERS]
             hint = self._describe_former(request.name, agents, box="")
             return Bearers(sessions=[bearer for bearer, _ in found], hint=hint)
 
@@ -178,7 +178,7 @@ class NameHints:
 
         return await in_thread(work, deadline - trio.current_time(), self._threads)
 
-    def _find_bearers(self, name: str, agents: Mapping[str, Any]) -> list[tuple[Bearer, RegisteredSession]]:
+    def find_bearers(self, name: str, agents: Mapping[str, Any]) -> list[tuple[Bearer, RegisteredSession]]:
         """Return the sessions with a name, the latest first. This blocks."""
         self._endings.update()  # or a session that began since the last round would seem to have lost its name
         left_at = dict(self._store.read("SELECT instance, until FROM former_handles WHERE handle = ?", (name,)))
@@ -210,7 +210,7 @@ class NameHints:
 
         :param box: this box's name if the advice is for another one, and otherwise ``""``.
         """
-        found = self._find_bearers(name, agents)
+        found = self.find_bearers(name, agents)
         if not found or found[0][0].until == NO_END:
             return ""
         bearer, session = found[0]

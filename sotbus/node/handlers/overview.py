@@ -260,7 +260,7 @@ class OverviewService:
                 rows.append(row)
         page = _page(rows[skip:], OVERVIEW_PAGE_BYTES - len(json.dumps(needs)))
         events = [*_problems(status, listed, spokes.hub), *self.events.recent()]
-        _escape_surrogates(*page, *events)
+        escape_surrogates(*page, *events)
         return Overview(
             node=status.node,
             pid=status.pid,
@@ -292,7 +292,7 @@ def _page(rows: list[Session], most_bytes: int) -> list[Session]:
     return rows
 
 
-def _escape_surrogates(*results: Result) -> None:
+def escape_surrogates(*results: Result) -> None:
     """Replace lone surrogates in the results' string fields with backslash escapes, in place.
 
     The registry and file paths can contain such invalid Unicode, which cannot be encoded in a response.

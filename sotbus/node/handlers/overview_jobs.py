@@ -48,7 +48,7 @@ class JobsBySession:
         self.add_to(row, node)
         return [f"#{job.id} {job.name}" for job in row.jobs if job.awaited]
 
-    def add_to(self, row: Session, node: str) -> None:
+    def add_to(self, row: Session, node: str, most: int = LISTED) -> None:
         """Add a local row's jobs to it: first those that it awaits, and otherwise the oldest first."""
         names = (row.id, row.address, *((f"@{row.handle}", f"{row.handle}@{node}") if row.handle else ()))
         awaited, started = (
@@ -56,7 +56,7 @@ class JobsBySession:
             for by_name in (self._awaited, self._started)
         )
         if jobs := awaited | started:
-            first = sorted(jobs, key=lambda number: (number not in awaited, number))[:LISTED]
+            first = sorted(jobs, key=lambda number: (number not in awaited, number))[:most]
             row["jobs"] = [_summary(jobs[number], number in awaited) for number in first]
             row.update(job_count=len(jobs), awaited_count=len(awaited))
 

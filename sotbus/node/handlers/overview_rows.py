@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import time
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
 from sotbus.comm.mailbox import served, shown_replies
+from sotbus.comm.mailbox.reader import UnlockedMailbox
+from sotbus.comm.mailbox.withdrawals import Withdrawals
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session import service_mark
@@ -45,8 +47,9 @@ from sotbus.node.wake.history import NO_WAKER
 from sotbus.node.wake.mail import Backlog, read_backlog
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.text import ago
+from sotbus.wire.deadline import is_for_service
 from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP, project_name
-from sotbus.wire.message import stamp, to_valid_unicode
+from sotbus.wire.message import counts, parse, stamp, to_valid_unicode
 from sotbus.wire.results import Session
 
 if TYPE_CHECKING:
@@ -80,6 +83,9 @@ BUSY_HINTS = {
     BLOCKED: "answer it in its own terminal",
 }
 
+MAX_REQUESTS = 1000
+"""The most unread messages of a service that each listing checks for withdrawals. With more, all of them count."""
+
 ASK_S = 0.5
 """Seconds that one listing may spend asking the wakers about sessions. The next one continues with the others."""
 
@@ -93,6 +99,7 @@ class UnreadCounts:
 
     def __init__(self) -> None:
         self.handle_lines = 0
+        self._open_withdrawals = lru_cache(Withdrawals)  # each has a clock, which is costly to set
         self._before: dict[str, tuple[tuple[Version, ...], Backlog | None]] = {}
         self._now: dict[str, tuple[tuple[Version, ...], Backlog | None]] = {}
 
@@ -124,6 +131,20 @@ class UnreadCounts:
         self._now[path] = versions, found
         return found
 
+    def of_service(self, box: Mailbox) -> Backlog | None:
+        """Do as :meth:`of`, but leave out the questions that will never run, since nobody waits for them."""
+        found = self.of(box)
+        if found is None or not 0 < found.unread <= MAX_REQUESTS:
+            return found
+        withdrawals = self._open_withdrawals(box.client.folder, box.key)
+        try:
+            with UnlockedMailbox(box.client.folder, box.key) as mailbox:
+                unread = [parse(line) or {} for line in mailbox.unread().new_lines() if counts(line, box.key)]
+            waiting = [value for value in unread if not (is_for_service(value) and withdrawals.has_ended(value))]
+        except OSError as error:
+            raise SotbusError(f"cannot read the mailbox {box.path}: {error.strerror}") from error
+        return found._replace(unread=len(waiting), oldest=str(waiting[0].get("ts", "")) if waiting else "")
+
 
 def _version(path: str) -> Version:
     try:
@@ -146,7 +167,7 @@ class Local(NamedTuple):
 class LocalSessions:
     """The builder of the rows that ``sotbus top`` shows for this node's sessions and services.
 
-    Only one worker thread may use it at a time, except for :meth:`with_states`. :meth:`mail_queued` and the async
+    Use it in a worker of the limiter ``thread``, except for :meth:`with_states`. :meth:`mail_queued` and the async
     methods are for the trio thread.
     """
 
@@ -171,7 +192,7 @@ class LocalSessions:
         self._statuses = statuses
         self._parked: list[RegisteredSession] = []
         self._parked_at: object = None
-        self._thread = trio.CapacityLimiter(1)
+        self.thread = trio.CapacityLimiter(1)
 
     def mail_queued(self) -> None:
         """Note that a closed conversation has new mail, so that the next :meth:`rows` call rechecks all closed ones."""
@@ -186,7 +207,7 @@ class LocalSessions:
         """Build the :meth:`rows` from a fresh look at the registry. *Errors*: SotbusError."""
         snapshot = await router.snapshot(deadline, since=trio.current_time())
         work = partial(self.rows, snapshot.agents, router.host, router.is_live)
-        return await in_thread(work, deadline - trio.current_time(), self._thread)
+        return await in_thread(work, deadline - trio.current_time(), self.thread)
 
     def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
         """Build rows for live sessions, parked ones for which work waits, services, and other live handles."""
@@ -196,23 +217,23 @@ class LocalSessions:
         found, dead = [], []
         for one in self._instances.running():
             if self._instances.is_live(one):
-                found.append(self._session(one, agents))
+                found.append(self.session_row(one, agents))
             else:
                 dead.append(one)
         found += self._parked_with_mail(dead, agents, directory, {one.row.id for one in found})
-        jobs = JobsBySession(self._jobs.outstanding(), self._successors.current)
+        jobs = self.list_jobs()
         found += self._parked_with_work(
             (jobs.names | self._cut_short()) - {one.row.id for one in found}, agents, directory
         )
-        found += map(self._registered, recipients.services.listed())
+        found += map(self.service_row, recipients.services.listed())
         taken = {box.owner for one in found for box in one.boxes}
         for name, entry in Entry.items(agents):
             if name not in taken and (entry.is_service or is_live(name, entry)) and is_handle(name):
                 handle = directory.handles.get(name)
                 if handle is not None and (handle.live or entry.is_service):
-                    status = self._handle_status(name, entry)
+                    status = self.handle_status(name, entry)
                     if status.doing != ENDED:
-                        found.append(self._handle(name, entry, status, host))
+                        found.append(self.handle_row(name, entry, status, host))
         for local in found:
             jobs.add_to(local.row, recipients.node)
         return found
@@ -243,7 +264,7 @@ class LocalSessions:
                 add_status(row, status, name_in_commands(session))
             else:
                 entry = Entry.find_or_empty(agents, name if row.kind == HANDLE else "")
-                status = self._handle_status(name, entry)
+                status = self.handle_status(name, entry)
                 harness = entry.harness
                 folder = ""
                 add_status(row, status, name)
@@ -262,7 +283,7 @@ class LocalSessions:
         found: dict[str, tuple[RegisteredSession, Local]] = {}
         for session in candidates:
             if not (session.ended or session.is_named_bus) and str(session.instance) not in live:
-                local = self._session(session, agents)
+                local = self.session_row(session, agents)
                 if local.row.unread and self._keeps_row(session, directory):
                     ended = "is not running" if self._has_died(session) else "was closed"
                     why = f"the conversation {ended}; it gets its mail once it is resumed"
@@ -301,12 +322,17 @@ class LocalSessions:
         for name in sorted(names):
             for session in self._instances.with_id(name):
                 if self._keeps_row(session, directory):
-                    found[name] = self._session(session, agents)
+                    found[name] = self.session_row(session, agents)
                     found[name].row["label"] = self._recipients.names.of_session(session, agents)
         return list(found.values())
 
-    def _session(self, session: RegisteredSession, agents: Mapping[str, Any]) -> Local:
-        facts = self._statuses.facts(session, agents, is_fresh=False)
+    def list_jobs(self) -> JobsBySession:
+        """Take a snapshot of the unfinished jobs."""
+        return JobsBySession(self._jobs.outstanding(), self._successors.current)
+
+    def session_row(self, session: RegisteredSession, agents: Mapping[str, Any], facts: Facts | None = None) -> Local:
+        """Build a session's row, without its jobs. The ``facts`` are by default those that the node has cached."""
+        facts = facts or self._statuses.facts(session, agents, is_fresh=False)
         name, entry, status = str(session.instance), own_entry(session, agents), judge(facts, time.time())
         row = self._row(INSTANCE, f"{name}@{self._recipients.node}", status.state)
         add_status(row, status, name_in_commands(session))
@@ -327,7 +353,8 @@ class LocalSessions:
             row["why"], row["hint"] = _why_unread(facts, status, name_in_commands(session))
         return local
 
-    def _registered(self, service: ServiceStatus) -> Local:
+    def service_row(self, service: ServiceStatus) -> Local:
+        """Build the row of a registered service, or of the person's inbox."""
         status = judge_service(ServiceRun(is_up=service.up), time.time())
         row = self._row(SERVICE, f"{service.name}@{self._recipients.node}", status.state)
         add_status(row, status, service.name)
@@ -336,14 +363,15 @@ class LocalSessions:
             row.update(state=INBOX, why="this is your inbox; 'sotbus poll' shows its mail")
         return self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())])
 
-    def _handle_status(self, name: str, entry: Entry) -> Status:
+    def handle_status(self, name: str, entry: Entry) -> Status:
         """Return the status of a handle's holder for which this node has no running session."""
         now = time.time()
         if (service := service_mark.read_run(entry, self._instances.processes, now)) is not None:
             return judge_service(service, now)
         return judge_spawn(self._mail.clients[HANDLE], name, entry) or Status(declared_state(entry))
 
-    def _handle(self, name: str, entry: Entry, status: Status, here: str) -> Local:
+    def handle_row(self, name: str, entry: Entry, status: Status, here: str) -> Local:
+        """Build the row of a handle for which this node has no running session."""
         row = self._row(HANDLE, f"@{name}", status.state)
         host = entry.host[:MAX_TEXT]
         add_status(row, status, name)
@@ -370,8 +398,9 @@ class LocalSessions:
 
         If nothing is unread, remove the row's ``why`` field, which explains why mail has not been read.
         """
+        count = self.unread.of_service if row.state in SERVICE_STATES else self.unread.of
         try:
-            waiting = [found for found in map(self.unread.of, boxes) if found and found.unread]
+            waiting = [found for found in map(count, boxes) if found and found.unread]
         except SotbusError as error:
             row.update(why=str(error), hint=error.hint or "run 'sotbus doctor'")
             return Local(row, boxes)

@@ -59,6 +59,7 @@ from sotbus.wire.message import OTHER_USER
 from sotbus.wire.oversight import OverseeRequest, OwnBoxesRequest
 from sotbus.wire.questions import OpenQuestionsRequest
 from sotbus.wire.response import refusal_payload
+from sotbus.wire.show import ShowRequest, WordsRequest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -72,6 +73,7 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.oversight import Oversight
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.handlers.service_names import ServiceNames
+    from sotbus.node.handlers.show import ShowService
     from sotbus.node.log.log import EventLog
     from sotbus.node.notify.notifications import Notifications
     from sotbus.node.send.pipeline import Pipeline
@@ -120,6 +122,7 @@ class Handlers:
     hints: NameHints
     boxes: BoxService
     oversight: Oversight
+    show: ShowService
     notifications: Notifications
 
 
@@ -422,6 +425,8 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_boxes(BoxesRequest, CLIENTS, BoxService.boxes),
         _own(OwnBoxesRequest, AGENTS, lambda service, *arguments: service.handlers.oversight.list_boxes(*arguments)),
         _own(OverseeRequest, AGENTS, lambda service, *arguments: service.handlers.oversight.ask(*arguments)),
+        _own(ShowRequest, OVERSEERS, lambda service, *arguments: service.handlers.show.show(*arguments)),
+        _own(WordsRequest, OVERSEERS, lambda service, *arguments: service.handlers.show.words(*arguments)),
         _own(NeedsRequest, CLIENTS, NodeService.needs, math.inf),
         _own(ops.OverviewRequest, CLIENTS, NodeService.overview),
         _own(ops.NotifyRequest, CLIENTS, NodeService.notify, math.inf),

@@ -137,6 +137,7 @@ def approval_dialog(box, kind):
     agent.begin_turn()
     agent.respond(kind.shell_step(DANGEROUS))
     expect_state(box, agent, "blocked")
+    assert box.json("show", agent.handle)["request"] == f"to run: {DANGEROUS}"
     text = box.send(agent.address)
     expect_no_turn(box)
     agent.terminal.answer("Allow once", "Enter")

@@ -134,7 +134,7 @@ class HermesSession:
             if tool_name.startswith("mcp__sotbus__") or (is_command and SHARED not in os.environ):
                 return {"action": "block", "message": REFUSAL}
         elif tool_name == "clarify" and not caller.agent_id:
-            caller.conversation.report("blocked")
+            caller.conversation.report("blocked", request=f"a question: {(args or {}).get('question', '')}")
         return None
 
     def post_tool_call(self, tool_name: str = "", task_id: str = "", **_: object) -> None:
@@ -153,9 +153,9 @@ class HermesSession:
             return json.dumps(json.loads(result) | {"sotbus": text}, ensure_ascii=False)
         return f"{result}\n\n{text}"
 
-    def pre_approval_request(self, turn_id: str = "", surface: str = "", **_: object) -> None:
+    def pre_approval_request(self, turn_id: str = "", surface: str = "", command: str = "", **_: object) -> None:
         if self._current and turn_id == self._turn_id and surface != "smart":  # there a model decides
-            self._current.report("blocked")
+            self._current.report("blocked", request=f"to run: {command}")
 
     def post_approval_response(self, turn_id: str = "", surface: str = "", **_: object) -> None:
         if self._current and turn_id == self._turn_id and surface != "smart":
