@@ -49,10 +49,10 @@ def _word_reminder(question_ids: Sequence[str], *, is_shell_only: bool) -> str:
     else:
         subject = f"questions {', '.join(question_ids)}"
         command = "sotbus reply ID 'TEXT'"
-    tool = "" if is_shell_only else " or the sotbus tool 'reply'"
+    tool = "" if is_shell_only else "the sotbus tool 'reply', or "
     return (
         f"You have not replied to the sotbus {subject}, and an asker cannot see your screen. "
-        f"If you have the answer, send it with {command}{tool}. "
+        f"If you have the answer, send it with {tool}{command}. "
         "If you are waiting for a job, a subagent or anything else, send nothing now: end your turn, and reply when "
         "you have the answer. If no answer is needed, just end your turn. You will not be reminded again."
     )

@@ -153,6 +153,17 @@ def test_the_hooks_that_show_mail_import_nothing_slow(desk, cold):
     assert (offering | settling) & SLOW == set()
 
 
+def test_only_a_new_question_makes_the_end_of_a_turn_ask_the_node(desk, cold):
+    cold.fields["last_assistant_message"] = "done"
+    assert desk.sender.run("send", "--expect", "1h", conversation(1), TEXT)[0] == 0
+    assert cold.run("poll")[1] & SLOW == set()
+    reminder, reminding = cold.run(*TURN_END)
+    assert "sotbus reply" in reminder
+    assert reminding & SLOW == set()
+    for _ in ("the reminder's end", "a later turn"):
+        assert cold.run(*TURN_END)[1] & {*SLOW, "socket", "sotbus.hook.reminder"} == set()
+
+
 def test_the_watcher_imports_nothing_slow():
     program = "import sys, sotbus.hook.watcher; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-S", "-c", program], env={"PYTHONPATH": PYTHONPATH}, text=True)

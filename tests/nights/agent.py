@@ -1,7 +1,8 @@
 """A simulated Claude Code. It runs the real hooks and commands, and keeps a session file and a transcript.
 
 Orders arrive as JSON lines on standard input. It reads mail only when sotbus tells it to. A message's text is a token,
-followed by the seconds that the answer takes if it wants one.
+followed by the seconds that the answer takes. After ``never`` it keeps a background task, and answers only when ordered
+to. After ``screen`` it answers on its screen alone.
 """
 
 import json
@@ -27,6 +28,8 @@ SIGNALS = (signal.SIGHUP, signal.SIGTERM)
 OWN_PROMPT = "<task-notification>"
 """The beginning of a turn that neither the person nor mail has started."""
 
+REMINDER = "You have not replied"
+
 
 class ModelError(Exception):
     pass
@@ -37,6 +40,7 @@ class Agent:
         self.name, self.conversation, self.profile = name, conversation, Path.home() / ".claude"
         self.watchers, self.wakes, self.orders, self.tasks = {}, [], [], []
         self.known = {entry.re for entry in journal.read() if entry.who == name}  # answered before a resume
+        self.background_tasks = []
 
     @property
     def transcript(self):
@@ -84,6 +88,7 @@ class Agent:
         if how == "exit":
             self.quit()
         self.conversation, self.tasks = str(uuid.uuid4()), []
+        self.background_tasks = []
         self.start("clear")
 
     def end_at_signal(self, *_):
@@ -109,7 +114,7 @@ class Agent:
                     name, *arguments = self.tasks.pop(0)
                     getattr(self, name)(*arguments)
                     self.respond(self.hook("tool"))
-                if not (text := self.hook("turn-end")):
+                if not (text := self.hook("turn-end", background_tasks=self.background_tasks)):
                     break
                 self.respond(text)
         except ModelError as failure:
@@ -120,7 +125,7 @@ class Agent:
         self.note("idle")
 
     def respond(self, text):
-        """Give the model a hook's text, which holds mail or asks for a poll."""
+        """Give the model a hook's text, which holds mail, asks for a poll, or reminds it of a question."""
         self.write("attachment", text=text)
         if error := (journal.NIGHT / f"agents/{self.name}.error").read_text():
             raise ModelError(error)
@@ -129,6 +134,8 @@ class Agent:
         if frames := FRAME.findall(text):
             for message_id, body in frames:
                 self.take(message_id, re.sub("(?m)^  ", "", body))
+        elif text.startswith(REMINDER):
+            self.note("reminded", text=text)
         elif text:
             assert "do not poll" not in text, text
             self.poll("poll")
@@ -140,6 +147,8 @@ class Agent:
 
     def take(self, message_id, text):
         self.note("saw", text=text, id=message_id)
+        if re.search(r"(?m)^m\d+ never$", text):
+            self.background_tasks.append({"id": message_id})
         if (asked := re.search(r"(?m)^(m\d+) (\d+)$", text)) and asked[1] not in self.known:
             self.known.add(asked[1])
             self.tasks.append(["reply", message_id, asked[1], int(asked[2])])
@@ -151,6 +160,7 @@ class Agent:
 
     def reply(self, message_id, token, work_s):
         time.sleep(work_s)
+        self.background_tasks = [task for task in self.background_tasks if task["id"] != message_id]
         self.send({"token": f"r{token[1:]}", "re": token, "action": "reply"}, "reply", message_id, f"r{token[1:]}")
 
     def subagent(self, work_s, fields, *words):

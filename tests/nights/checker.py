@@ -23,6 +23,8 @@ CROSSED = "mail sent in the seconds before a question was read counted as its an
 
 ALL_WELL = "Nothing needs you"
 
+FINISHED = "ended its turn without replying"
+
 REPORTS = {
     "has died": (["died"], MINUTE),
     "is no longer running": (GONE, MINUTE),
@@ -147,6 +149,8 @@ class Checker(Timeline):
             return
         seen = self._copies("saw", to, sent.token)
         self._check_once(seen, sent.token)
+        if len(seen) == 1 and seen[0].id:
+            self._check_once(self.find("reminded", to, seen[0].id), f"the reminder of {sent.token}")
         is_awaited = sent.who == "human" or bool(question in self._sent and question.expect_s)
         is_for_conversation = question or int(sent.at) in self.when(to, *GONE)
         # A question still carries the old conversation's ID if a full disk has kept the new one from registering.
@@ -431,8 +435,11 @@ class Checker(Timeline):
         clears = {int(entry.at) for entry in self.find("clear", sent.to)}
         hindered = (self.when(sent.to, *OBSTACLES) | clears) & self.between(sent.at, notice.at)
         awake_at = after_total(self.connected(box) & self.between(deadline), 0)
+        has_finished = FINISHED in notice.text
+        is_on_screen = any(entry.text.endswith(" screen") for entry in self._copies("saw", sent.to, sent.token))
         for problem, is_so in {
-            "it is early without a cause": notice.at < deadline - 10 and not hindered,
+            "it is early without a cause": notice.at < deadline - 10 and not hindered and not has_finished,
+            "it had not finished": has_finished and (read_at > notice.at or not (is_on_screen or hindered)),
             "it was not read": "It has read" in notice.text and read_at > notice.at,
             "it was not running": re.search("It is (running|idle|still working|waiting)", notice.text)
             and self.between(deadline - 30, notice.at) <= self.when(sent.to, *GONE),

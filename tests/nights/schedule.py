@@ -108,7 +108,7 @@ def generate(seed):
 
 
 def _details(chance, name, other):
-    answer = chance.choice((0, 40, 200, "never"))
+    answer = chance.choice((0, 40, 200, "never", "screen"))
     choices = {
         "send": ((other, other, "human"), [answer]),
         "expect": ([other], [answer], (120, 480, 900)),

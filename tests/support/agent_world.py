@@ -148,6 +148,13 @@ class Codex(Session):
         self.hook("end", reason="other")
 
 
+def last_words(nodes, name):
+    """The last words of a session, as the person sees them."""
+    done = nodes.command("show", "--json", name)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout).get("last_words", "")
+
+
 def children(agent):
     with suppress(psutil.NoSuchProcess):
         return [child.pid for child in psutil.Process(agent.process.pid).children()]

@@ -16,6 +16,7 @@ import pytest
 from sotbus_antigravity import harness as antigravity
 from sotbus_antigravity.sdk.runner import Runner
 from sotbus_antigravity.sdk.session import SdkSession
+from support.agent_world import last_words
 from support.agents import OWN, U, V
 from support.extensions import ScriptedHooks, install, set_patience
 from support.scripts import python_script
@@ -140,7 +141,11 @@ def send(nodes):
     nodes.serve()
     pin = {"SOT_COMM_SELF_FILE": str(nodes.base / "person")}
     assert nodes.command("join", "--name", "person", env=pin).returncode == 0
-    return lambda target, text="hello": nodes.command("send", target, text, env=pin).stdout.partition(" ")[0]
+
+    def send(target, text="hello", *options):
+        return nodes.command("send", *options, target, text, env=pin).stdout.partition(" ")[0]
+
+    return send
 
 
 def instances(nodes):
@@ -352,6 +357,20 @@ def test_an_sdk_session_joins_is_woken_is_held_and_parks(nodes, send, monkeypatc
     asyncio.run(run())
     assert not instances(nodes)
     assert send(U) == "queued"
+
+
+def test_an_sdk_session_is_reminded_of_a_question_and_keeps_its_last_words(nodes, send, monkeypatch):
+    monkeypatch.setattr("sotbus_antigravity.sdk.session.PATIENCE_S", WAIT_S)
+
+    async def run():
+        async with sdk_session(nodes) as session, asyncio.timeout(WAIT_S):
+            assert await asyncio.to_thread(send, U, "ready?", "--expect", "1h") == "delivered"
+            assert "ready?" in await session.next_wake()
+            assert "sotbus reply" in await session.end_turn(aborted=False, last_words="Yes.")
+            assert not await session.end_turn(aborted=False, last_words="Nothing to add.")
+
+    asyncio.run(run())
+    assert last_words(nodes, U) == "Yes."
 
 
 def test_only_a_turn_that_ends_normally_proves_its_mail_in_the_sdk(nodes, tmp_path, monkeypatch):

@@ -17,6 +17,7 @@ from sotbus_hermes.extension.conversation import SHELL_WAKE_PROMPT
 from sotbus_hermes.extension.hook_runner import PATIENCE_S
 from sotbus_hermes.harness import make
 from support import hermes_host
+from support.agent_world import last_words
 from support.agents import OWN
 from support.extensions import ScriptedHooks, set_patience, too_long_for_a_wake
 from support.tools import require_module
@@ -165,6 +166,32 @@ def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     hermes.replay("delegation and turn end")
     (prompt,) = hermes.expect_prompt()
     assert prompt.startswith("[sot-comm] you have mail")
+
+
+@pytest.mark.slow
+def test_an_unanswered_question_starts_one_more_turn_which_keeps_the_last_words(nodes, person, start):
+    hermes = start()
+    begin = RECORDED["prompt"][-1]["arguments"]
+
+    def call(hook, **arguments):
+        return hermes.call("replay", [{"hook": hook, "arguments": begin | arguments}])
+
+    def finish(text):
+        call("post_llm_call", assistant_response=text)
+        call("on_session_end", completed=True)
+
+    hermes.replay("start")
+    expect(nodes, instance=ID)
+    question = json.loads(person.run("send", "--json", "--expect", "1h", ID, "ready?")[1])["id"]
+    (mail,) = call("pre_llm_call", user_message=hermes.expect_prompt()[0])
+    call("pre_api_request", request_messages=[{"content": mail["context"]}])
+    call("post_api_request")
+    finish("Yes.")
+    (prompt,) = until(lambda: hermes.call("queued")[1:])
+    assert question in json.dumps([prompt, call("pre_llm_call", user_message=prompt)])
+    finish("Nothing to add.")
+    expect(nodes, state="idle")
+    assert (last_words(nodes, ID), len(hermes.call("queued"))) == ("Yes.", 2)
 
 
 @pytest.mark.quick

@@ -219,6 +219,21 @@ def test_mail_comes_as_a_synthetic_message_and_is_proved_by_a_tool_call(scripted
     assert [value for _, value in hooks.reported("by_person")] == [True, False]
 
 
+@pytest.mark.parametrize("scripted", [(0, {}), (-1, {})], indirect=True, ids=["1", "2"])
+def test_the_end_of_a_turn_reports_its_last_text(scripted):
+    agent, hooks = scripted
+    agent.replay("prompt")
+    session = {"sessionID": agent.native}
+    for text in ("Looking.", "Done."):
+        if agent.version == 1:
+            entry = {"hook": "experimental.text.complete", "values": [session, {"text": text}]}
+        else:
+            entry = {"event": {"type": "session.text.ended", "data": session | {"text": text}}}
+        agent.host.call("replay", [entry])
+    agent.replay("end")
+    until(lambda: hooks.reported("last_words") == [("turn-end", ""), ("turn-end", "Done.")])
+
+
 @pytest.mark.parametrize("scripted", [(-1, {"OLD": "1"})], indirect=True, ids=["2"])
 def test_a_version_without_synthetic_messages_asks_for_no_text_and_has_no_budget(scripted):
     _, hooks = scripted

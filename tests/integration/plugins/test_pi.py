@@ -5,6 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 from sotbus_pi.harness import TASK, Pi
+from support.agent_world import last_words
 from support.extensions import ScriptedHooks, host, install, recordings, too_long_for_a_wake
 from support.node_world import nodes
 from support.setup_home import setup_home
@@ -134,6 +135,30 @@ def test_mail_during_a_turn_gives_a_notice_and_then_another_turn(launch):
     assert not pi.texts(wakes=True)
     pi.play("finish")
     assert "New sot-comm mail" in pi.expect_wake(FIRST)
+
+
+@pytest.mark.slow
+def test_an_unanswered_question_starts_one_more_turn_which_keeps_the_last_words(nodes, launch):
+    pi = launch()
+
+    def finish(text):
+        ended, settled = pi.recording["finish"]
+        content = [{"type": "thinking", "thinking": "hidden"}, {"type": "text", "text": text}]
+        messages = [{"role": "assistant", "stopReason": "stop", "content": content}]
+        pi.host.call("emit", ended | {"event": {"type": "agent_end", "messages": messages}})
+        pi.host.call("emit", settled)
+
+    pi.start()
+    pi.play("prompt")
+    pi.expect_state("working")
+    question = json.loads(pi.person("send", "--json", "--expect", "1h", FIRST, "ready?"))["id"]
+    assert "ready?" in pi.host.sotbus("poll", PI_SESSION_ID=FIRST)
+    finish("Yes.")
+    assert question in pi.expect_wake(FIRST)
+    pi.play("prompt")
+    finish("Nothing to add.")
+    pi.expect_state("idle")
+    assert (last_words(nodes, FIRST), len(pi.texts(wakes=True))) == ("Yes.", 1)
 
 
 @pytest.mark.slow
