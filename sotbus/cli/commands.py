@@ -234,6 +234,7 @@ FEED_OPTIONS = {
     "--since": "since",
     "--thread": "thread",
     "--follow": "follow",
+    "--unfold": "unfold",
 }
 """The options of ``human`` that only ``feed`` takes, each with its attribute."""
 
@@ -358,11 +359,11 @@ def _add_message(parser: Parser, target: str, about: str, complete: str = "") ->
     )
 
 
-def _add_audience(parser: Parser, scope: str = "") -> None:
+def _add_audience(parser: Parser, scope: str = "", node_scope: str = "with --all or --topic") -> None:
     """Declare the options of a message to many, except ``--all``."""
     about = f"{scope}send a copy to each running session or service with this topic, instead of to a target"
     parser.add("--topic", about, metavar="TOPIC")
-    parser.add("--node", "with --all or --topic: only on this node, given by name, nickname or host", metavar="NODE")
+    parser.add("--node", f"{node_scope}: only on this node, given by name, nickname or host", metavar="NODE")
     parser.flag("--colleagues", "with --all or --topic: also on other people's boxes")
 
 
@@ -615,10 +616,14 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
 
 
 def _check_only_for_many(given: Namespace) -> None:
-    has_option = given.topic is not None or given.node is not None or given.colleagues
-    if has_option and given.module != FAN_OUT:
-        hint = "run 'sotbus human send --topic TOPIC TEXT'; 'sotbus on BOX human feed' shows another box's mail"
-        raise UsageError("sotbus human: --topic, --node and --colleagues work only with send", hint=hint)
+    if given.module == FAN_OUT:
+        return
+    if given.topic is not None or given.colleagues:
+        hint = "run 'sotbus human send --topic TOPIC TEXT'"
+        raise UsageError("sotbus human: --topic and --colleagues work only with send", hint=hint)
+    if given.node is not None and given.action != "feed":
+        hint = "run 'sotbus human feed --node NODE' or 'sotbus human send --all --node NODE TEXT'"
+        raise UsageError("sotbus human: --node works only with feed, --all or --topic", hint=hint)
 
 
 def _read_feed(parser: Parser, words: list[str]) -> Namespace:
@@ -629,6 +634,8 @@ def _read_feed(parser: Parser, words: list[str]) -> Namespace:
         raise UsageError(f"sotbus human feed: unexpected argument {given.text[0]!r}", hint=hint)
     if given.all and given.n:
         raise UsageError("sotbus human feed: give -n or --all, not both")
+    if given.node == "":
+        raise UsageError("sotbus human feed: --node needs the name of a box", hint="run 'sotbus peers' to list them")
     return given
 
 
@@ -884,8 +891,8 @@ def _poll(parser: Parser) -> None:
 def _human(parser: Parser) -> None:
     parser.describe(
         "Show the new mail in your inbox, which agents reach as 'human', and mark it as read. You can also answer it, "
-        "or write to an agent, whose reply then arrives in the inbox. 'feed' shows all mail that this box has filed or "
-        "sent away, also of ended sessions, and marks nothing as read. At a terminal that has not joined, 'send', "
+        "or write to an agent, whose reply then arrives in the inbox. 'feed' shows the mail of all your boxes, "
+        "also of ended sessions, and marks nothing as read. At a terminal that has not joined, 'send', "
         "'poll' and 'reply' act as you too; this command also does in a script or a joined terminal. It is for you, so "
         "setup gives agents no permission to run it.",
         "  sotbus human                            read what is new\n"
@@ -897,8 +904,8 @@ def _human(parser: Parser) -> None:
         "  sotbus human feed --since 8h            see who said what to whom\n"
         "  sotbus human feed api-vm --grep 8080    search what api-vm has sent or received\n"
         "  sotbus human feed --thread Q4T2V7W      show a question with its replies\n"
-        "  sotbus on gpu human feed                the same for another box\n\n"
-        "exit status: 0 success (even with no mail), 1 failure, 2 usage error, 75 try again",
+        "  sotbus human feed --node gpu            show only what one box has filed or sent away\n\n"
+        "exit status: 0 success (even with no mail, or without some box), 1 failure, 2 usage error, 75 try again",
     )
     parser.usage = (
         "%(prog)s [--json] [log [-n COUNT]]\n"
@@ -917,10 +924,11 @@ def _human(parser: Parser) -> None:
     about = "log, feed: show the last COUNT messages (default: 20, or all with --since or --thread)"
     parser.add("-n", about, type=_count, metavar="COUNT")
     parser.flag("--all", "send: to each running agent on your boxes; feed: show all stored messages")
-    _add_audience(parser, "send: ")
+    _add_audience(parser, "send: ", node_scope="with feed, --all or --topic")
     _add_filters(parser, "feed: ")
     parser.add("--thread", "feed: show only the thread of this message", metavar="ID")
     parser.flag("--follow", "feed: then print each new message")
+    parser.flag("--unfold", "feed: show each request of a run between two programs, as in a pipe")
     parser.flag("--json", "print each message or result as one JSON object")
 
 

@@ -1,126 +1,217 @@
-"""``sotbus human feed``: the mail that this box has filed or sent away, for its owner (docs/inbox.md)."""
+"""``sotbus human feed``: the mail that the user's boxes have filed or sent away, for their owner (docs/inbox.md)."""
 
 from __future__ import annotations
 
-import json
+import os
 import time
-from itertools import chain, islice
+from contextlib import closing
+from queue import Queue
 from typing import TYPE_CHECKING
 
 from sotbus.cli import output
-from sotbus.cli.messages import CONTINUATION, as_json
+from sotbus.cli.feed_printer import FeedPrinter
 from sotbus.cli.reading import DEFAULT_COUNT, MailView, choose_count, format_since
 from sotbus.cli.watchdog import watchdog
-from sotbus.display import layout
+from sotbus.client.own_boxes import Answer, list_boxes
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.display import caller
 from sotbus.errors import EX_FAILED
-from sotbus.feed.naming import Naming, format_route, format_time
+from sotbus.feed.box_feed import BoxFeed, make_query
+from sotbus.feed.merger import Merger
+from sotbus.feed.search import LOOK_S
 from sotbus.machine.pinned_code import pin_code
-from sotbus.wire import message
-from sotbus.wire.id_endings import SHOWN_ENDING
+from sotbus.text import bounded
+from sotbus.wire.feed import FeedQuery
+from sotbus.wire.id_endings import choose_id
+from sotbus.wire.oversight import OwnBox, OwnBoxesRequest
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterator
     from typing import NoReturn
 
     from sotbus.comm.session.client import Client
-    from sotbus.feed.entry import FeedEntry
-    from sotbus.feed.reader import BoxReader
-    from sotbus.wire.results import PastMessage
+    from sotbus.wire.feed import FeedEvent, FeedRow
 
-LOOK_S = 0.5
-"""Seconds between two looks for new mail."""
+LIST_S = 3.0
+"""Seconds between two looks for boxes that were linked since."""
 
-MEASURED = 100
-"""Number of messages whose names are measured before the first is printed, to align the texts."""
-
-WIDEST_ROUTE = 44
-"""Number of columns beyond which the names of one message do not push the other texts to the right."""
+WAITING_ROWS = 5000
+"""Maximum number of other boxes' new rows that wait to be printed."""
 
 
 def run_feed(client: Client, given: Namespace) -> int:
-    """Print the feed. The exit status is 1 if a mailbox could not be read."""
-    view = MailView(client)
-    reader = view.open_box()
-    is_wanted = view.build_filter(given, reader, given.target)
-    printer = FeedPrinter(view.naming, as_json=given.json)
-    if given.follow:
-        _follow(given, reader, is_wanted, printer, view)
-    if not (_print_past(given, reader, is_wanted, printer, lambda _: True) or given.json):
-        output.out("No messages.")
-        if given.target:
-            output.err("note: 'sotbus recipients' lists the names; 'sotbus on BOX human feed' reads another box")
-    return EX_FAILED if view.problems else 0
-
-
-class FeedPrinter:
-    """The printer of the feed's messages. A text's further lines are indented, so that none can pose as a message."""
-
-    def __init__(self, naming: Naming, *, as_json: bool) -> None:
-        self._naming = naming
-        self._as_json = as_json
-        self._width = 0
-
-    def print(self, entries: Iterable[FeedEntry]) -> bool:
-        """Print messages, and return whether there were any."""
-        messages = map(self._naming.describe, entries)
-        first = list(islice(messages, MEASURED))
-        for data in first:
-            self._measure(format_route(data))
-        for data in chain(first, messages):
-            output.out(as_json(json.dumps(data).encode()) if self._as_json else self._format(data))
-        return bool(first)
-
-    def _measure(self, route: str) -> None:
-        if layout.cells(route) <= WIDEST_ROUTE:
-            self._width = max(self._width, layout.cells(route))
-
-    def _format(self, data: PastMessage) -> str:
-        route = format_route(data)
-        self._measure(route)
-        ending = data.id[-SHOWN_ENDING:] if message.is_token(data.id) else "-"
-        heading = f"{format_time(data.at)}  {ending:<{SHOWN_ENDING}}  {layout.padded(route, self._width)}"
-        text = message.shown_text(data.text).removesuffix("\n").replace("\n", f"\n{CONTINUATION}")
-        return f"{output.colour(heading, output.BOLD)}  {text}"
-
-
-def _print_past(
-    given: Namespace,
-    reader: BoxReader,
-    is_wanted: Callable[[FeedEntry], bool],
-    printer: FeedPrinter,
-    is_first_copy: Callable[[FeedEntry], bool],
-) -> bool:
-    """Print the stored messages, and return whether there were any."""
-    most = choose_count(given)
+    """Print the feed. The exit status is 1 if a mailbox could not be read, or the one box of ``--node``."""
+    folds = os.isatty(1) and not (given.json or given.unfold or given.thread)
+    printer = FeedPrinter(as_json=given.json, folds=folds, follows=given.follow)
+    feed = Feed(client, given.node, printer)
+    query = feed.make_query()
+    query.update(since=format_since(given), most=choose_count(given), folds=folds, follows=given.follow)
+    if given.grep is not None:
+        query["grep"] = given.grep.pattern
+    if given.sender is not None:
+        query["sender"] = feed.view.nicknames.expand(given.sender)
+    if given.target is not None:
+        query["party"] = feed.view.nicknames.expand(given.target)
+    if given.thread is not None:
+        query["threads"] = feed.find_thread(given.thread)
+    most = query.most
     is_limited_by_default = bool(most and not given.n)
     if is_limited_by_default:
-        most = DEFAULT_COUNT + 1  # one more shows whether any is left out
-    with reader.search(is_wanted, most, format_since(given)) as found:
-        entries: Iterable[FeedEntry] = filter(is_first_copy, found)
-        if is_limited_by_default:
-            last = list(entries)
-            if len(last) > DEFAULT_COUNT and not given.json:
-                options = "-n COUNT, --since TIME or --all"
-                output.err(f"note: these are the last {DEFAULT_COUNT} messages; {options} shows more")
-            entries = last[-DEFAULT_COUNT:]
-        return printer.print(entries)
+        query["most"] = DEFAULT_COUNT + 1  # one more shows whether any is left out
+
+    with closing(Merger(query.reader)) as rows:
+        feed.read_past(query, rows.add)
+        lines, length = printer.choose_lines(rows, most)
+        if is_limited_by_default and length > DEFAULT_COUNT and not given.json:
+            options = "-n COUNT, --since TIME or --all"
+            printer.note(f"note: these are the last {DEFAULT_COUNT} messages; {options} shows more")
+        printer.print_past(lines)
+        if given.follow:
+            feed.follow(query, rows)
+    if not (length or given.json):
+        output.out("No messages.")
+        if given.target:
+            output.err("note: 'sotbus recipients' lists the names")
+    return EX_FAILED if feed.view.problems else 0
 
 
-def _follow(
-    given: Namespace, reader: BoxReader, is_wanted: Callable[[FeedEntry], bool], printer: FeedPrinter, view: MailView
-) -> NoReturn:
-    """Print the stored messages, and then each new one."""
-    from sotbus.feed.follower import FeedFollower
+class Feed:
+    """The searches of the boxes that one command covers. This box's runs in the calling thread, and needs no node.
 
-    follower = FeedFollower(reader)
-    _print_past(given, reader, is_wanted, printer, follower.note_seen)
-    output.flush()
-    view.stop_starting()
-    watchdog.stop()
-    pin_code()
-    while True:
-        time.sleep(LOOK_S)
-        output.check_reader()
-        printer.print(filter(is_wanted, follower.read_new()))
-        output.flush()
+    :param selector: the value of ``--node``. Without it, a command of ``sotbus on`` covers only this box.
+
+    *Errors*: SotbusError.
+    """
+
+    def __init__(self, client: Client, selector: str | None, printer: FeedPrinter) -> None:
+        self.view = MailView(client, printer.note)
+        self._printer = printer
+        self._reader = self.view.open_box()
+        self._node = make_node_client(client, starts=False)
+        self._here = self.view.naming.here
+        self._all_boxes = self._list_all()
+        self._covers_all = selector is None and not caller.called_as
+        self._boxes = self._all_boxes if self._covers_all else self._select(selector or self._here)
+        self._own_events: Iterator[FeedEvent] = iter(())
+        self._others: dict[str, BoxFeed] = {}
+        self._missing: set[str] = set()
+        self._new_rows: Queue[FeedRow] = Queue(WAITING_ROWS)
+        self._began = time.time()
+
+    def _list_all(self) -> list[OwnBox]:
+        listed = self.view.ask(OwnBoxesRequest())
+        return listed.boxes if listed else [OwnBox(node=self._here, box=self._here.rpartition(".")[2], is_here=True)]
+
+    def _select(self, selector: str) -> list[OwnBox]:
+        own = self._all_boxes[0]
+        return [own] if selector.lower() in (own.node.lower(), own.box.lower()) else list_boxes(self._node, selector)
+
+    def make_query(self) -> FeedQuery:
+        """Return a query for all mail."""
+        return make_query(self._here, self._all_boxes, self.view.nicknames.read_all())
+
+    def find_thread(self, typed: str) -> list[str]:
+        """Return the IDs under which the boxes know the thread of a message, given its ID or ending."""
+        threads: dict[str, set[str]] = {}
+
+        def note(row: FeedRow) -> None:
+            data = row.message
+            names = {data.thread} if data.thread else {data.id, row.link_id} - {""}
+            for message_id in {data.id, row.link_id, data.thread} - {""}:
+                threads.setdefault(message_id, set()).update(names)
+
+        self.read_past(FeedQuery(self.make_query(), ending=typed, cut=1), note)
+        if found := threads.get(choose_id(typed, threads)):
+            return sorted(found)
+        from sotbus.resolve.errors import NotFound
+
+        hint = "run 'sotbus human feed' to see the IDs"
+        raise NotFound(f"no message has an ID that ends with {bounded(typed)}", hint=hint)
+
+    def read_past(self, query: FeedQuery, take: Callable[[FeedRow], None]) -> None:
+        """Search all boxes at once, and give their past mail to ``take``, from several threads."""
+        self._others = {}
+        for box in self._boxes:
+            if box.is_here:
+                self._own_events = self.view.search_box(self._reader, query)
+            else:
+                self._add_box(box, query, take).start()
+        self._read_own(take)
+        for other in self._others.values():
+            other.has_past.wait()
+            if other.error is not None and len(self._boxes) == 1 and not query.follows:
+                raise other.error
+        self._report()
+
+    def _add_box(self, box: OwnBox, query: FeedQuery, take: Callable[[FeedRow], None]) -> BoxFeed:
+        other = BoxFeed(self._node, box, query, take, self._new_rows.put, self._began)
+        self._others[_identify(box)] = other
+        return other
+
+    def _read_own(self, take: Callable[[FeedRow], None]) -> None:
+        """Read this box's events up to the next mark."""
+        for event in self._own_events:
+            if event.mark:
+                return
+            if event.row is None:
+                self._printer.note(f"note: {event.note}")
+            else:
+                take(event.row)
+
+    def follow(self, query: FeedQuery, rows: Merger) -> NoReturn:
+        """Print each new message. ``rows`` has the past mail, which is not printed again."""
+        self.view.stop_starting()
+        watchdog.stop()
+        pin_code()
+        listed_at = time.monotonic()
+        while True:
+            rows.clear()
+            if self._new_rows.qsize() < WAITING_ROWS // 2:
+                time.sleep(LOOK_S)
+            output.check_reader()
+            if self._covers_all and time.monotonic() >= listed_at + LIST_S:
+                self._add_new_boxes(query)
+                listed_at = time.monotonic()
+            for _ in range(self._new_rows.qsize()):
+                rows.add(self._new_rows.get())
+            self._read_own(rows.add)
+            self._report()
+            self._printer.print_new(rows)
+
+    def _add_new_boxes(self, query: FeedQuery) -> None:
+        self._all_boxes = self._list_all()
+        for box in self._all_boxes:
+            if not (box.is_here or box.problem or _identify(box) in self._others):
+                other = self._add_box(box, FeedQuery(query, **self.make_query()), self._new_rows.put)
+                other.has_past.set()
+                other.start()
+
+    def _report(self) -> None:
+        """Print the other boxes' remarks, and say once that a box is missing or has returned."""
+        gone: list[Answer[FeedQuery]] = []
+        for name, other in self._others.items():
+            error = other.error
+            if error is not None and name not in self._missing:
+                self._missing.add(name)
+                gone.append(Answer(other.box, error=error))
+            elif error is None and name in self._missing:
+                self._missing.remove(name)
+                self._printer.note(f"note: {other.box.box} is included again")
+            while other.remarks:
+                event = other.remarks.pop(0)
+                if event.problem:
+                    self.view.problems.add(event.problem)
+                    self._printer.note(f"{other.box.box}: {event.problem}")
+                else:
+                    self._printer.note(f"note: {other.box.box}: {event.note}")
+        if gone:
+            from sotbus.cli.other_boxes import report_missing  # slow to import
+
+            self._printer.erase()
+            report_missing(gone)
+
+
+def _identify(box: OwnBox) -> str:
+    """Return a key for a box. An entry with a problem has the node of the hub, which is listed too."""
+    return box.box if box.problem else box.node

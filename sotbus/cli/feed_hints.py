@@ -44,7 +44,7 @@ def list_log_options(given: Namespace) -> list[str]:
 def add_feed_hint(client: Client, error: SotbusError, *words: str) -> None:
     """Add the feed's command, with these words, to an error's hint."""
     if is_for_person(client):
-        hint = f"to see all mail of this box, {format_advice(*words)}"
+        hint = f"to see all mail, {format_advice(*words)}"
         error.hint = f"{error.hint}; or, {hint}" if error.hint else hint
 
 

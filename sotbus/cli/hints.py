@@ -44,7 +44,7 @@ HINTS = {
         "run 'sotbus poll --wait' to wait for mail, or 'sotbus watch --unread' to follow it without marking it read"
     ),
     "history|search|grep|find|feed|transcript|conversations|audit": (
-        "run 'sotbus human feed' for all mail of this box, or 'sotbus log' for this session's; both take --grep"
+        "run 'sotbus human feed' for all mail, or 'sotbus log' for this session's; both take --grep"
     ),
     "logs": f"run 'sotbus log' for past messages; 'sotbus jobs log ID' prints a job's output; {NODE_LOG}",
     "show|view|cat|receipt": "run 'sotbus thread ID' to read a message, or 'sotbus message ID' for its status",

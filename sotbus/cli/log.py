@@ -34,7 +34,7 @@ def run_log(given: Namespace) -> int:
     scope = _find_scope(view, given)
     reader, most = SessionReader(scope, output.err), choose_count(given)
     number = 0
-    with reader.search(view.build_filter(given, reader, None), most) as found:
+    with reader.search(view.build_filter(given, reader), most) as found:
         for entry in found:
             number += 1
             output.out(_format(view, entry, given))

@@ -16,6 +16,7 @@ from sotbus.display import caller
 from sotbus.errors import Refused, SotbusError
 from sotbus.feed import scope as scopes
 from sotbus.feed.entry import parse_stored
+from sotbus.feed.filters import build_filter
 from sotbus.feed.reader import BoxReader
 from sotbus.text import bounded
 from sotbus.wire import message, quotations
@@ -23,7 +24,7 @@ from sotbus.wire.history import BearersRequest, SessionNameRequest, StoredLine
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
     from typing import Any
 
     from sotbus.comm.session.client import Client
@@ -32,23 +33,28 @@ if TYPE_CHECKING:
     from sotbus.feed.naming import Naming
     from sotbus.feed.reader import MailReader
     from sotbus.feed.selection import NameMatcher
+    from sotbus.wire.feed import FeedEvent, FeedQuery
     from sotbus.wire.fields import R, Request
+    from sotbus.wire.history import Bearer
 
 DEFAULT_COUNT = 20
 
-WITHOUT_NODE = "mail sent to other boxes and replies to scripts are not shown"
+WITHOUT_NODE = "other boxes, mail sent to them and replies to scripts are not shown"
 
 
 class MailView:
     """The mail that a command's caller may read, and the form in which it is shown. Nothing here needs a node.
 
     ``problems`` has the error of each mailbox that a search of everybody's mail has left out.
+
+    :param notify: gets each warning and note; by default they are printed.
     """
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, notify: Callable[[str], None] | None = None) -> None:
+        self._notify = notify or (lambda text: output.err(output.shown(text)))
         self.client = client
         self.problems: set[str] = set()
-        self._nicknames = Nicknames(client)
+        self.nicknames = Nicknames(client)
         self._node = make_node_client(client, starts=False)
         self._reads_store = False
         self._is_silent = False
@@ -74,7 +80,7 @@ class MailView:
         boxes = scopes.list_holders_mailboxes(self.client, handle)
         return boxes if context.is_script or scopes.may_read(self.client, boxes) else []
 
-    def open_box(self) -> BoxReader:
+    def open_box(self, *, starts: bool = True) -> BoxReader:
         """Return the reader of everybody's mail, which may start the node. *Errors*: Refused in a container."""
         if is_contained(self.client):
             raise Refused("the feed is not available in a container", "op_denied", hint="run the command on the host")
@@ -82,15 +88,16 @@ class MailView:
         folders = {HANDLE: self.client}
         if is_announced or not is_foreign_state(self.client, state):
             folders |= {kind: self.client.with_folder(StateMail(state, kind)) for kind in FOLDERS}
-        self._node = make_node_client(self.client)
+        self._node = make_node_client(self.client, starts=starts)
         self._reads_store = True
-        return BoxReader(folders, self._ask, self._warn)
+        return BoxReader(folders, self.ask, self._warn)
 
     def read_thread(self, typed: str) -> list[FeedEntry | None]:
         """Return a thread, oldest first, with None for each pruned message. *Errors*: SotbusError.
 
         The node's index finds those in which the caller took part. Only the person gets any other, by a search.
         """
+        from sotbus.cli import feed_hints
         from sotbus.cli.message_ids import whole_id
 
         try:
@@ -99,60 +106,45 @@ class MailView:
             if not (self.client.as_person and error.code in ("not_found", "not_recipient")):
                 raise
             reader = self.open_box()
-            thread = self.find_thread(reader, typed)
+            thread = reader.find_thread(typed)
+            if not thread:
+                from sotbus.resolve.errors import NotFound
+
+                hint = f"to search all your boxes, {feed_hints.format_advice('--thread', typed)}"
+                raise NotFound(f"no message on this box has an ID that ends with {bounded(typed)}", hint=hint) from None
             with reader.search(lambda entry: entry.thread == thread, None) as found:
                 return list(found)
         states = pages[-1].states
         entries = (parse_stored(StoredLine(line=line, to="")) for page in pages for line in page.lines)
         return [entry and entry._replace(state=states.get(entry.id, "")) for entry in entries]
 
-    def find_thread(self, reader: MailReader, typed: str) -> str:
-        """Return the thread of a message, given its ID or ending. *Errors*: NotFound if the whole box has none."""
-        thread = reader.find_thread(typed)
-        if not thread and isinstance(reader, BoxReader):
-            from sotbus.resolve.errors import NotFound
+    def search_box(self, reader: BoxReader, query: FeedQuery) -> Iterator[FeedEvent]:
+        """Search everybody's mail for the feed; see :meth:`BoxSearch.run`."""
+        from sotbus.feed.search import BoxSearch  # slow to import
 
-            raise NotFound(
-                f"no message on this box has an ID that ends with {bounded(typed)}",
-                hint="run 'sotbus human feed' to see the IDs, or 'sotbus on BOX human feed' for another box",
-            )
-        return thread or typed
+        return BoxSearch(query, reader, self.naming.here, self._find_name, self._find_bearers).run()
 
-    def build_filter(self, given: Namespace, reader: MailReader, party: str | None) -> Callable[[FeedEntry], bool]:
-        """Return the test of the command's filters. ``party`` is the name of a sender or recipient."""
-        tests: list[Callable[[FeedEntry], object]] = []
-        if since := format_since(given):
-            tests.append(lambda entry: entry.ts >= since)
-        if given.grep is not None:
-            tests.append(lambda entry: given.grep.search(message.as_written(str(message.message_text(entry.value)))))
-        if given.thread is not None:
-            thread = self.find_thread(reader, given.thread)
-            tests.append(lambda entry: entry.thread == thread)
-        if given.sender is not None:
-            tests.append(self._build_matcher(given.sender).has_sent)
-        if party is not None:
-            tests.append(self._build_matcher(party).has_sent_or_received)
-
-        def is_wanted(entry: FeedEntry) -> bool:
-            for test in tests:  # noqa: SIM110 (a generator would take a fifth of a search's time)
-                if not test(entry):
-                    return False
-            return True
-
-        return is_wanted
+    def build_filter(self, given: Namespace, reader: MailReader) -> Callable[[FeedEntry], bool]:
+        """Return the test of the command's filters."""
+        threads = [] if given.thread is None else [reader.find_thread(given.thread) or given.thread]
+        sender = None if given.sender is None else self._build_matcher(given.sender)
+        return build_filter(since=format_since(given), grep=given.grep, threads=threads, sender=sender)
 
     def _build_matcher(self, typed: str) -> NameMatcher:
         from sotbus.feed.selection import NameMatcher, split_name  # slow to import
 
-        bearers = self._ask(BearersRequest(message.to_valid_unicode(split_name(typed)[0])))
-        return NameMatcher(self.naming, self._nicknames.expand(typed), bearers.sessions if bearers else [])
+        return NameMatcher(self.naming, self.nicknames.expand(typed), self._find_bearers(split_name(typed)[0]))
+
+    def _find_bearers(self, name: str) -> list[Bearer]:
+        bearers = self.ask(BearersRequest(message.to_valid_unicode(name)))
+        return bearers.sessions if bearers else []
 
     @cached_property
     def naming(self) -> Naming:
         from sotbus.feed.naming import Naming  # slow to import
         from sotbus.plugin.own_node import own_node_name
 
-        return Naming(own_node_name(self.client), self._find_name, self._nicknames.of)
+        return Naming(own_node_name(self.client), self._find_name, self.nicknames.of)
 
     @cached_property
     def shows_names(self) -> bool:
@@ -170,13 +162,13 @@ class MailView:
         if self.client.as_person and not raw:
             value = _with_pasteable_commands(quotations.unquote(value))
         sender = "" if raw else self.format_sender(value)
-        return messages.as_text(value, raw, ages, self._nicknames.of, sender=sender, state=state)
+        return messages.as_text(value, raw, ages, self.nicknames.of, sender=sender, state=state)
 
     def stop_starting(self) -> None:
         """Leave the node alone from now on if somebody stops it."""
         self._node = make_node_client(self.client, starts=False)
 
-    def _ask(self, request: Request[R]) -> R | None:
+    def ask(self, request: Request[R]) -> R | None:
         """Return the node's answer, or None. *Errors*: Refused if the caller may not read everybody's mail."""
         try:
             result = self._node.call(request) if self._reads_store else self._node.call(request, scopes.NODE_WAIT_S)
@@ -193,17 +185,17 @@ class MailView:
         self.stop_starting()
         if not self._is_silent:
             why = f"{error}; {error.hint}" if error.hint else str(error)
-            output.err(output.shown(f"note: until the node answers, {WITHOUT_NODE}: {why}"))
+            self._notify(f"note: until the node answers, {WITHOUT_NODE}: {why}")
         self._is_silent = True
 
     def _find_name(self, instance: str) -> str:
-        found = self._ask(SessionNameRequest(instance))
+        found = self.ask(SessionNameRequest(instance))
         return found.name if found else ""
 
     def _warn(self, error: SotbusError) -> None:
         if str(error) not in self.problems:
             self.problems.add(str(error))
-            output.err(output.shown(f"WARNING: a mailbox is left out: {error}"))
+            self._notify(f"WARNING: a mailbox is left out: {error}")
 
 
 def _with_pasteable_commands(value: dict[str, Any]) -> dict[str, Any]:

@@ -31,16 +31,17 @@ class Nicknames:
 
     def of(self, node: str) -> str:
         """Return a node's nickname, or its name if it has none."""
-        return self._read().get(node, node)
+        return self.read_all().get(node, node)
 
     def expand(self, address: str) -> str:
         """Replace a nickname in an address with the node's name. The address may be pasted from ``poll``'s output."""
         head, at, selector = address.rpartition("@")
         bare = selector.removesuffix("]")
-        node = next((node for node, nickname in self._read().items() if nickname.lower() == bare.lower()), "")
+        node = next((node for node, nickname in self.read_all().items() if nickname.lower() == bare.lower()), "")
         return f"{head}{at}{node}{selector[len(bare) :]}" if head and node else address
 
-    def _read(self) -> dict[str, str]:
+    def read_all(self) -> dict[str, str]:
+        """Return the nicknames by the names of their nodes."""
         try:
             found = os.stat(self._path)
             if self._version != (version := (found.st_ino, found.st_mtime_ns)):

@@ -30,6 +30,7 @@ class FeedEntry(NamedTuple):
     :param mailbox: the mailbox's key, or in the store the recipient's address.
     :param offset: where the line begins in its mailbox. It tells equal lines of plain mail apart.
     :param is_new: whether the next poll shows it. This is known only in the scope of a session.
+    :param place: the key by which the reader of a box has sorted it.
 
     The others are those of :class:`StoredLine`.
     """
@@ -45,6 +46,7 @@ class FeedEntry(NamedTuple):
     name: str = ""
     link_id: str = ""
     state: str = ""
+    place: str = ""
 
     @property
     def fields(self) -> dict[str, Any]:

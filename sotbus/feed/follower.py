@@ -59,7 +59,7 @@ class FeedFollower:
         """Return the messages that have arrived since the last call, oldest first."""
         placed = [pair for source in self._sources for pair in with_places(source.read_new())]
         placed.sort(key=lambda pair: (pair[0], pair[1].kind == STORE))
-        return [entry for _, entry in placed if self.note_seen(entry)]
+        return [entry._replace(place=place) for place, entry in placed if self.note_seen(entry)]
 
 
 class _FolderTail:

@@ -12,7 +12,7 @@ from sotbus.address import UUID
 from sotbus.bus.values import as_data, parse_message
 from sotbus.comm.registry.entry import age_s
 from sotbus.comm.registry.handles import is_handle
-from sotbus.feed.entry import read_fields, read_origin, read_text
+from sotbus.feed.entry import STORE, read_fields, read_origin, read_text
 from sotbus.label import ANONYMOUS, SHORT_ID, clean, is_reserved, qualify
 from sotbus.text import bounded
 from sotbus.wire import message, quotations
@@ -36,6 +36,7 @@ class Party(NamedTuple):
     :param node: its node, or ``""`` for this one.
     :param is_own: false for another user's.
     :param handle: the handle under which a session sent, or ``""``.
+    :param is_placed: false for a handle to which mail was sent away, and whose node is unknown.
     """
 
     address: str
@@ -43,6 +44,7 @@ class Party(NamedTuple):
     node: str
     is_own: bool = True
     handle: str = ""
+    is_placed: bool = True
 
 
 class Naming:
@@ -50,11 +52,23 @@ class Naming:
 
     :param look_up: returns the name for the ID of one of its sessions, or ``""``.
     :param nickname: returns the user's nickname for a node, or else its name.
+    :param reader: the user's node on which the names are read, if that is another.
+    :param locate: returns the other node that has a handle of a shared comm folder, or ``""``.
     """
 
-    def __init__(self, here: str, look_up: Callable[[str], str], nickname: Callable[[str], str]) -> None:
+    def __init__(
+        self,
+        here: str,
+        look_up: Callable[[str], str],
+        nickname: Callable[[str], str],
+        *,
+        reader: str = "",
+        locate: Callable[[str], str] = lambda _: "",
+    ) -> None:
         self.here = here
         self.nickname = nickname
+        self._reader = reader or here
+        self._locate = locate
         self._look_up = lru_cache(NAMES_KEPT)(look_up)
 
     def sender(self, value: dict[str, Any]) -> Party:
@@ -63,7 +77,7 @@ class Naming:
         if not origin and (other := message.other_users_node(value)):
             return Party(claimed, "", other, is_own=False)
         if not origin:
-            return Party(claimed, "", via, is_own=not via or self._is_own(via))
+            return Party(claimed, "", via or self._locate(claimed), is_own=not via or self._is_own(via))
         node = read_text(origin, "node")
         is_own = (not via or fields.get("same_user") is True) and self._is_own(node)
         return Party(
@@ -77,19 +91,23 @@ class Naming:
     def recipient(self, entry: FeedEntry) -> Party:
         to, name = entry.to(self.here), entry.name or read_text(entry.fields, message.TO_NAME)
         if to.startswith("@"):
-            return Party(to[1:], name, "")
+            node = self._locate(to[1:])
+            return Party(to[1:], name, node, is_placed=bool(node) or entry.kind != STORE)
         address, _, node = to.rpartition("@")
         return Party(address, name, "" if node == self.here else node, is_own=self._is_own(node))
 
     def _is_own(self, node: str) -> bool:
-        return node.rpartition(".")[0] == self.here.rpartition(".")[0]
+        return _find_user(node) in (_find_user(self.here), _find_user(self._reader))
 
     def format(self, party: Party) -> str:
-        """Return a party's name, with its node if that is another. A name that could imitate more is quoted."""
+        """Return a party's name, with its node unless that is the reader's. A name that could mislead is quoted."""
         name = bounded(self._choose_name(party))
         if not _PLAIN_NAME.fullmatch(name):
             name = "'" + name.replace("'", "\\'") + "'"
-        return f"{name}@{bounded(self._format_node(party))}" if party.node else name
+        node = party.node or self.here
+        if not party.is_placed or (party.is_own and node == self._reader):
+            return name
+        return f"{name}@{bounded(self._format_node(node, is_own=party.is_own))}"
 
     def _choose_name(self, party: Party) -> str:
         session, slash, subagent = party.address.partition("/")
@@ -102,11 +120,11 @@ class Naming:
         known = "" if party.node else self._look_up(session)
         return (known or session[:SHORT_ID]) + slash + (party.name or subagent)
 
-    def _format_node(self, party: Party) -> str:
-        nickname = self.nickname(party.node)
-        if nickname != party.node or not party.is_own:
+    def _format_node(self, node: str, *, is_own: bool) -> str:
+        nickname = self.nickname(node)
+        if nickname != node or not is_own or _find_user(node) != _find_user(self._reader):
             return nickname
-        return party.node.rpartition(".")[2]
+        return node.rpartition(".")[2]
 
     def format_sender(self, value: dict[str, Any]) -> str:
         """Return the name of a stored message's sender, with a mark if nobody has verified it."""
@@ -140,6 +158,16 @@ class Naming:
         if mail.notice:
             data["notice"] = mail.notice
         return data
+
+
+def _find_user(node: str) -> str:
+    return node.rpartition(".")[0]
+
+
+def cut_text(data: PastMessage, most: int) -> None:
+    """Shorten a message's text to ``most`` characters, and say how much is missing."""
+    if len(data.text) > most:
+        data.update(cut=f"{len(data.text) - most} more characters", text=data.text[:most])
 
 
 def _is_verified(value: dict[str, Any]) -> bool:

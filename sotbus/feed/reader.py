@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.mail import Mailbox
     from sotbus.feed.entry import FeedEntry
     from sotbus.feed.scope import Scope
+    from sotbus.feed.sorter import Sorter
     from sotbus.wire.history import StoredPage
 
     Wanted = Callable[[FeedEntry], bool]
@@ -197,7 +198,7 @@ class BoxReader(MailReader):
         self.warn = warn
 
     @contextmanager
-    def search(self, is_wanted: Wanted, most: int | None, since: str = "") -> Iterator[Iterable[FeedEntry]]:
+    def search(self, is_wanted: Wanted, most: int | None, since: str = "") -> Iterator[Sorter]:
         """See :meth:`MailReader.search`. No mailbox is opened that can only have older messages."""
         from sotbus.feed.sorter import Sorter  # slow to import, and a session's mail does not need it
 

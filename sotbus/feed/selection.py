@@ -54,7 +54,7 @@ class NameMatcher:
         return self.has_sent(entry) or self._matches(self._naming.recipient(entry), entry.ts)
 
     def _matches(self, party: Party, ts: str) -> bool:
-        if self._selector and not self._is_selected(party.node or self._naming.here):
+        if self._selector and not (party.is_placed and self._is_selected(party.node or self._naming.here)):
             return False
         session = party.address.partition("/")[0]
         names = (party.address, party.name, party.name.partition("/")[0], party.handle)

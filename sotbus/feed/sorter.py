@@ -49,7 +49,7 @@ class Sorter:
         self._rank -= 1
         key, is_copy = _to_bytes(entry.key), entry.is_copy
         rest = (entry.id, entry.ts, entry.kind, entry.offset, entry.name, entry.link_id, entry.state)
-        with _translated_errors():
+        with translated_errors():
             known = self._database.execute("SELECT is_copy FROM entries WHERE key = ?", (key,)).fetchone()
             if known is None or (known[0] and not is_copy):
                 self._database.execute(
@@ -65,8 +65,8 @@ class Sorter:
 
     def __iter__(self) -> Iterator[FeedEntry]:
         """Yield the messages, oldest first."""
-        query = f"SELECT {_ENTRY} FROM entries ORDER BY at, rank"
-        with _translated_errors():
+        query = f"SELECT {_ENTRY}, at FROM entries ORDER BY at, rank"
+        with translated_errors():
             for line, mailbox, message_id, ts, kind, offset, *stored in self._database.execute(query):
                 value = message.parse(line) or {}
                 yield FeedEntry(line, value, message_id, ts, kind, _to_text(mailbox), offset, False, *stored)
@@ -82,7 +82,8 @@ def _to_text(data: bytes) -> str:
 
 
 @contextmanager
-def _translated_errors() -> Iterator[None]:
+def translated_errors() -> Iterator[None]:
+    """Convert the errors of a temporary database to SotbusError."""
     try:
         yield
     except sqlite3.Error as error:

@@ -29,6 +29,7 @@ from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.dismissals import DismissalService
 from sotbus.node.handlers.fan_out import FanOutService
 from sotbus.node.handlers.feed import FeedService
+from sotbus.node.handlers.feed_workers import FeedWorkers
 from sotbus.node.handlers.held import HeldService
 from sotbus.node.handlers.inbox import InboxService
 from sotbus.node.handlers.jobs import JobService
@@ -659,7 +660,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         asked=asked,
         questions=supervision.open_questions,
     )
-    feed = FeedService(auth=auth, router=router, receipts=state.receipts)
+    feed = FeedService(auth=auth, router=router, receipts=state.receipts, workers=FeedWorkers(state.setup.environ))
     person = state.sessions.recipients.person
     inbox = InboxService(
         auth=auth,

@@ -8,15 +8,20 @@ from sotbus.aio import Monitor
 from sotbus.client.inbox import InboxClient
 from sotbus.client.pausing import change_all, change_one
 from sotbus.client.show import overview_with_words
-from sotbus.wire.operations import DismissRequest, FeedRequest
+from sotbus.feed.box_feed import read_events
+from sotbus.wire.feed import FeedQuery
+from sotbus.wire.operations import DismissRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from sotbus.client.node import NodeClient
     from sotbus.client.own_boxes import Answer
     from sotbus.wire.results import Dismissal, Overview, PastMessage, Paused
 
 T = TypeVar("T")
+
+LATEST_MAIL = FeedQuery(boxes=[], nicknames={}, threads=[], most=100, cut=300)
 
 
 class TopClient(Monitor):
@@ -28,7 +33,7 @@ class TopClient(Monitor):
 
     async def feed(self) -> list[PastMessage]:
         """Return the latest messages of this box, oldest first."""
-        return (await self._call(lambda node: node.call(FeedRequest()))).messages
+        return await self._call(_read_feed)
 
     async def pause(self, action: str, address: str = "") -> list[Answer[Paused]]:
         """Do ``pause`` or ``resume`` to one session, or without an address to all agents on the user's boxes."""
@@ -43,3 +48,7 @@ class TopClient(Monitor):
     async def inbox(self, work: Callable[[InboxClient], T]) -> T:
         """Call ``work`` with the client of the person's inbox in a thread, and return its result."""
         return await self._call(lambda node: work(InboxClient(node)))
+
+
+def _read_feed(node: NodeClient) -> list[PastMessage]:
+    return [event.row.message for event in read_events(node.call, LATEST_MAIL) if event.row]

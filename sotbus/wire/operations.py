@@ -206,10 +206,6 @@ class HistoryRequest(Request[results.History], op="history"):
     address: str
 
 
-class FeedRequest(Request[results.History], op="feed"):
-    """A request for the latest messages of this machine, with the start of each text. It marks nothing as read."""
-
-
 class RegisterRequest(Request[results.Registered], op="register"):
     """A request to register the caller's session with the node.
 

@@ -878,8 +878,10 @@ class PastMessage(Message):
 
     In the feed, every message has ``to``.
     ``from_name`` and ``to_name`` are the names that people know. ``state`` is as in :class:`StoredLine`.
+    ``node`` is the node that has the message.
     """
 
+    node: str = ""
     to: str = ""
     sender: str = ""
     unread: bool = False

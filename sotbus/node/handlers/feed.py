@@ -1,41 +1,48 @@
 """The operations behind the feeds of ``sotbus human feed`` and ``sotbus top``.
 
-They are served only on ``agent.sock``, to any process of this user in the node's pid namespace, since it could read the
-files itself. No MCP tool, HTTP route or command that ``sotbus setup`` allows may call them.
+They are served on ``agent.sock``, to any process of this user in the node's pid namespace, since it could read the
+files itself; ``feed`` also to the user's other boxes with the right ``oversee``. No MCP tool, HTTP route or command
+that ``sotbus setup`` allows may call them.
 """
 
 from __future__ import annotations
 
+import json
+from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
+from sotbus.errors import BadRequest, SotbusError
 from sotbus.feed.naming import Naming
 from sotbus.feed.reader import BoxReader
+from sotbus.feed.search import BoxSearch, TooLongError, encode_event
+from sotbus.node.handlers.feed_workers import PAGE_BYTES
 from sotbus.node.messages.stored_mail import read_page
 from sotbus.node.values import in_thread
-from sotbus.wire import message
+from sotbus.runtime.threads import run_in_thread
+from sotbus.wire.feed import FeedPage, FeedQuery
 from sotbus.wire.history import SessionName
-from sotbus.wire.results import History
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.node.handlers.authentication import Authenticator
+    from sotbus.node.handlers.feed_workers import FeedWorkers
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Caller
+    from sotbus.wire.feed import FeedRequest
     from sotbus.wire.history import SessionNameRequest, StoredMailRequest, StoredPage
-    from sotbus.wire.operations import FeedRequest
-    from sotbus.wire.results import PastMessage
 
 T = TypeVar("T")
 
-FEED_LENGTH = 100
+QUICK_MESSAGES = 2000
+"""Number of messages that a search in the node itself may examine."""
 
-MAX_FEED_TEXT = 300
-"""Maximum length of a message's text, and of each of its other fields, in the feed of ``top``, in characters."""
+QUICK_S = 1.0
+"""Seconds that it may take, as when a mailbox is locked. After either limit, a worker begins anew."""
 
 THREADS = 2
 
@@ -43,16 +50,30 @@ THREADS = 2
 class FeedService:
     """The handlers of the feeds' requests. *Errors*: SotbusError, also for a caller in a container."""
 
-    def __init__(self, auth: Authenticator, router: Router, receipts: Receipts) -> None:
+    def __init__(self, auth: Authenticator, router: Router, receipts: Receipts, workers: FeedWorkers) -> None:
         self._auth = auth
         self._links = router.links
         self._names = router.recipients.names
         self._receipts = receipts
+        self._workers = workers
         self._threads = trio.CapacityLimiter(THREADS)
+        self._search_threads = trio.CapacityLimiter(THREADS)
 
-    async def latest(self, _: FeedRequest, caller: Caller, bound_s: float) -> History:
-        """Return this box's latest messages for ``top``. A mailbox that is locked or unreadable is left out."""
-        return await self._serve(self._read_latest, caller, bound_s)
+    async def search(self, request: FeedRequest, caller: Caller, bound_s: float) -> FeedPage:
+        """Return a page of a search of this box's mail. The last messages need no worker, which is slow to start."""
+        deadline = trio.current_time() + bound_s
+        await self._serve(lambda: None, caller, bound_s)
+        if request.search:
+            return await self._workers.read(request.search, deadline - trio.current_time())
+        query = _read_query(request.query)
+        if not query.reader:
+            nicknames = {node: self._nickname(node) for node in self._links.peers}
+            query.update(reader=self._receipts.node, nicknames=nicknames)
+        is_filtered = query.threads or {query.grep, query.sender, query.party, query.ending} != {None}
+        if not (is_filtered or query.follows):
+            with trio.move_on_after(min(QUICK_S, bound_s / 2)), suppress(TooLongError):
+                return await run_in_thread(partial(self._search_quickly, query), self._search_threads)
+        return await self._workers.begin(json.dumps(query), deadline - trio.current_time())
 
     async def stored(self, request: StoredMailRequest, caller: Caller, bound_s: float) -> StoredPage:
         """Return a page of the mail in the store. The caller reads the mailboxes itself, and so delays no send."""
@@ -69,11 +90,21 @@ class FeedService:
 
         return await in_thread(check_and_work, bound_s, self._threads)
 
-    def _read_latest(self) -> History:
-        reader = BoxReader(self._receipts.index.clients, partial(read_page, self._receipts), lambda _: None)
-        naming = self.make_naming()
-        with reader.search(lambda entry: not entry.state, FEED_LENGTH) as found:
-            return History(messages=[self._for_top(naming.describe(entry)) for entry in found])
+    def _search_quickly(self, query: FeedQuery) -> FeedPage:
+        """Return the whole result of a query without filters. This blocks. *Errors*: TooLongError."""
+
+        def give_up(_: SotbusError) -> None:
+            raise TooLongError  # the worker names the mailbox
+
+        reader = BoxReader(self._receipts.index.clients, partial(read_page, self._receipts), give_up)
+        search = BoxSearch(query, reader, self._receipts.node, self._names.of, lambda _: [], QUICK_MESSAGES)
+        text = ""
+        with closing(search.run()) as events:
+            for event in events:
+                text += encode_event(event)
+                if len(text) > PAGE_BYTES:
+                    raise TooLongError
+        return FeedPage(text=text)
 
     def make_naming(self) -> Naming:
         """Return a source of names for one request, since it caches them."""
@@ -83,15 +114,9 @@ class FeedService:
         peer = self._links.peers.get(node)
         return (peer.nickname if peer else "") or node
 
-    def _for_top(self, data: PastMessage) -> PastMessage:
-        cut_text(data, MAX_FEED_TEXT)
-        for name, value in data.items():
-            if isinstance(value, str):
-                data[name] = message.to_valid_unicode(value[:MAX_FEED_TEXT])
-        return data
 
-
-def cut_text(data: PastMessage, most: int) -> None:
-    """Shorten a message's text to ``most`` characters, and say how much is missing."""
-    if len(data.text) > most:
-        data.update(cut=f"{len(data.text) - most} more characters", text=data.text[:most])
+def _read_query(text: str) -> FeedQuery:
+    try:
+        return FeedQuery.read(json.loads(text))
+    except (ValueError, TypeError, RecursionError) as error:
+        raise BadRequest(f"feed: 'query' is not valid: {error}") from None

@@ -16,7 +16,7 @@ from sotbus.comm.mailbox import reader
 from sotbus.comm.session.mail import filed_at
 from sotbus.comm.settings import LINK
 from sotbus.errors import FILE_HINT, BadRequest, NotHere
-from sotbus.node.handlers.feed import cut_text
+from sotbus.feed.naming import cut_text
 from sotbus.node.handlers.needs import in_order
 from sotbus.node.handlers.overview_remote import with_remote, with_work
 from sotbus.node.messages.messages import PAGE_BYTES

@@ -54,6 +54,7 @@ from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire.boxes import BoxesRequest, Needs, NeedsRequest, PeerBox, PeerSpokeBoxes
 from sotbus.wire.deadline import Moment
 from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
+from sotbus.wire.feed import FeedRequest
 from sotbus.wire.fields import Request
 from sotbus.wire.message import OTHER_USER
 from sotbus.wire.oversight import OverseeRequest, OwnBoxesRequest
@@ -390,8 +391,10 @@ def _of_sessions(
     return _own(request, callers, lambda service, *arguments: method(service.handlers.sessions, *arguments))
 
 
-def _of_feed(request: type[R], method: Handler[FeedService, R]) -> Operation[NodeService, R]:
-    return _own(request, AGENTS, lambda service, *arguments: method(service.handlers.feed, *arguments))
+def _of_feed(
+    request: type[R], method: Handler[FeedService, R], callers: frozenset[str] = AGENTS
+) -> Operation[NodeService, R]:
+    return _own(request, callers, lambda service, *arguments: method(service.handlers.feed, *arguments))
 
 
 def _of_jobs(
@@ -451,7 +454,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
         _of_agents(ops.HistoryRequest, AGENTS, AgentService.history),
         _of_agents(history.WholeIdRequest, AGENTS, AgentService.whole_id),
-        _of_feed(ops.FeedRequest, FeedService.latest),
+        _of_feed(FeedRequest, FeedService.search, OVERSEERS),
         _of_feed(history.StoredMailRequest, FeedService.stored),
         _of_feed(history.SessionNameRequest, FeedService.name),
         _own(history.BearersRequest, AGENTS, lambda service, *arguments: service.handlers.hints.bearers(*arguments)),

@@ -11,9 +11,14 @@ from support.world import until
 
 from sotbus.client.node import NodeClient
 from sotbus.errors import Refused
-from sotbus.wire.operations import FeedRequest, FirstReplyRequest, MessageRequest
+from sotbus.wire.operations import FirstReplyRequest, MessageRequest
 
 TEXT = "two\n\x1b[2Jlines é\n"
+
+
+def is_confirmed(site):
+    lines = site.command("human", "feed", "--json", "--node", site.name).stdout.splitlines()
+    return any("state" not in json.loads(line) for line in lines)
 
 
 @pytest.fixture
@@ -52,8 +57,8 @@ def test_cron_gets_only_the_text_and_the_feed_shows_the_reply(site):
     question, result = answered(stage, lambda: from_cron(site, "--body", "--wait", "1m", "stage", "where"))
     assert result == (0, f"{TEXT}\n", "")
     assert question["from"] == "script · anon@ann.alpha"
-    feed = node_client(site).call(FeedRequest()).messages
-    assert sorted((shown.to, shown.text) for shown in feed) == [("@stage", "where"), ("anon@ann.alpha", TEXT)]
+    feed = map(json.loads, site.command("human", "feed", "--json").stdout.splitlines())
+    assert [(shown["to"], shown["text"]) for shown in feed] == [("@stage", "where"), ("anon@ann.alpha", TEXT)]
 
 
 def test_a_script_gets_a_note_unless_the_sender_is_named(site):
@@ -117,7 +122,7 @@ def test_the_wait_survives_a_restart_and_the_reply_passes_a_hub(federation, targ
     federation.start()
 
     def restart():
-        until(lambda: node_client(desk).call(FeedRequest()).messages)  # the send is confirmed
+        until(lambda: is_confirmed(desk))
         desk.process.end()
         desk.start()
         desk.until_linked()

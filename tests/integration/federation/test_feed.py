@@ -86,7 +86,7 @@ def test_the_owner_reads_a_conversation_across_boxes_by_name(boxes):
         "web -> train@gpu ready?",
         "train@gpu -> web not yet",
     ]
-    assert said(gpu) == ["web@desk -> train ready?", "train -> web@desk not yet"]
+    assert said(gpu, "--node", "gpu") == ["web@desk -> train ready?", "train -> web@desk not yet"]
     assert texts(desk, "api", "--grep", "8080") == ["8080"]
     assert texts(desk, "--thread", answer[-7:].lower()) == ["which port?", "8080"]
     assert texts(desk, "train@gpu") == texts(desk, "train") == ["ready?", "not yet"]
@@ -205,7 +205,8 @@ def test_limits_and_times(site):
         (("feed", "--grep", "("), 2, "regular expression"),
         (("feed", "-n", "1", "--all"), 2, "not both"),
         (("log", "--follow"), 2, "sotbus human feed --follow"),
-        (("feed", "--thread", "ZZZZZZZ"), 1, "sotbus on BOX human feed"),
+        (("feed", "--thread", "ZZZZZZZ"), 1, "sotbus human feed"),
+        (("feed", "--node", ""), 2, "sotbus peers"),
     ],
 )
 def test_bad_input_names_a_remedy(nodes, words, status, remedy):
