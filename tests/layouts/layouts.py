@@ -17,6 +17,8 @@ class Layout(NamedTuple):
     """For each box in turn, the file in ``conf/`` whose steps it follows. The first box is then the hub."""
     pool: tuple[str, ...] = ()
     roaming: tuple[str, ...] = ()
+    dialling: tuple[str, ...] = ()
+    """The boxes that dial their hub over ssh, and so do not let it oversee them."""
     own_folder: tuple[str, ...] = ()
     """The boxes that have the shared home, but not its comm folder."""
     sot_comm: tuple[str, ...] = ()
@@ -69,6 +71,7 @@ class People(NamedTuple):
     later: tuple[tuple[str, str], ...] = ()
     """The steps that follow once the hubs are linked."""
     pool: tuple[str, ...] = ()
+    dialling: tuple[str, ...] = ()
 
     sot_comm = ()
 
@@ -159,6 +162,7 @@ LAYOUTS = (
             ("fs", r"""printf '[comm]\nhome = "~/.sot-comm-fs"\n' >~/.config/sotbus/fs.toml"""),
             ("fs", "sotbus link ws1 --via ssh --yes"),
         ),
+        dialling=("fs",),
         own_folder=("fs",),
     ),
     Layout(
@@ -177,6 +181,7 @@ LAYOUTS = (
         ),
         pool=("fs", "ws1", "ws2"),
         roaming=("laptop",),
+        dialling=("laptop",),
     ),
     Layout(
         "conf",
@@ -200,6 +205,7 @@ PEOPLE_ON_SERVER = People(
     ),
     later=(("ann.gpu1", "sotbus link fs --yes"),),
     pool=("ann.fs", "ann.ws1"),
+    dialling=("ann.laptop",),
 )
 
 PEOPLE_ON_WORKSTATIONS = People(

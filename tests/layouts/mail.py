@@ -7,6 +7,7 @@ function that they yield is then called once for all of them.
 A message to many has one cell for each sender. Its recipient is :class:`Everybody`, and its target holds the options.
 """
 
+import itertools
 import json
 import re
 import shlex
@@ -22,6 +23,11 @@ from layouts.sessions import COMMAND_S, Agent
 from support.world import until
 
 from sotbus.node.expect.contact import FORWARDED_S
+from sotbus.node.expect.turn_ends import QUIET_S
+
+
+def list_json(printed):
+    return [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
 
 
 def answer(session, asker, text):
@@ -129,8 +135,7 @@ def await_stage_state(sender, recipient, state):
     prefix = f"{recipient.stage}@{recipient.user}."  # in a shared home, another node than its own may list it
     deadline = time.monotonic() + sender.timeout_s
     while True:
-        lines = sender.terminal.run("recipients", "--json").splitlines()
-        rows = [json.loads(line) for line in lines if line.startswith("{")]
+        rows = list_json(sender.terminal.run("recipients", "--json"))
         found = [row for row in rows if row["address"].startswith(prefix)]
         if {row.get("state") for row in found} == {state} or time.monotonic() > deadline:
             return found
@@ -214,6 +219,26 @@ def expect_state(sender, recipient, target, text):
     notice = sender.terminal.read(text, FORWARDED_S)  # after one failed lookup, the node waits for held mail
     recipient.agent.read(text)
     assert "It is working" in notice.text, notice
+
+
+def turn_ended(sender, recipient, _target, text):
+    """An agent answers only on its screen. The wait ends, and the script that asked does not get its words."""
+    agent = Agent(recipient, f"silent-{sender.name}-{recipient.name}".replace(".", "-"))
+    agent.hook("start")
+    agent.hook("prompt")
+    asking = sender.script.start("ask", "--json", "--wait", "1h", f"{agent.handle}@{recipient.name}", text)
+    yield
+    try:
+        question = agent.read(text)
+        reminder = agent.hook("turn-end", last_assistant_message="private words")
+        agent.hook("turn-end", stop_hook_active=True)
+        yield
+        printed = asking(75, QUIET_S + sender.timeout_s)
+    finally:
+        agent.hook("end")
+    assert question.id in reminder, reminder
+    assert json.loads(printed)["error"] == "turn_ended", printed
+    assert "private words" not in printed, printed
 
 
 def wake(sender, recipient, target, text):
@@ -352,7 +377,7 @@ class Everybody(NamedTuple):
 
     def check_results(self, sender, printed, sessions):
         """Check that the JSON results name exactly these sessions, and the boxes of sot-comm."""
-        results = [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
+        results = list_json(printed)
         delivered = [result["to"]["address"] for result in results if result.get("outcome") == "delivered"]
         assert sorted(delivered) == sorted(self.address(sender, session) for session in sessions), printed
         errors = ["unasked"] * len(self.sot_comm) + ([] if sessions else ["not_found"])
@@ -402,8 +427,7 @@ def ask_all(sender, everybody, target, text):
     except AssertionError as error:
         raise AssertionError(f"{error}; ask printed: {asking(None, 0.1)}") from None
     printed = asking(everybody.exit_status(agents), sender.timeout_s)
-    lines = [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
-    replies = [line["msg"] for line in lines if "msg" in line]
+    replies = [line["msg"] for line in list_json(printed) if "msg" in line]
     assert sorted(replies) == sorted(f"{agent.box.node} re {text}" for agent in agents), printed
 
 
@@ -420,6 +444,69 @@ def wake_all(sender, everybody, target, text):
     yield
     for agent in agents:
         agent.read(text)
+
+
+def check_missing(sender, printed):
+    """Check that the only boxes that a command names as missing are those that do not let the sender oversee them."""
+    named = re.findall(r"(?:not included|not paused|not resumed): (\S+) \((.*)", printed)
+    assert [box for box, _ in named] == [box.host for box in sender.lab if box not in sender.overseen], printed
+    assert all("'oversee'" in why for _, why in named), printed
+
+
+def list_paused(boxes):
+    """Return the handles of the paused sessions, as the node of each reports it."""
+    rows = [row for box in boxes for row in json.loads(box.script.run("top", "--json"))["sessions"]]
+    return {row["handle"] for row in rows if row.get("local") and row.get("paused")}
+
+
+def pause_all(sender, everybody, target, _text):
+    """Each agent is paused and resumed once. A box that cannot be overseen fails the pause, and keeps running."""
+    names = sorted(box.agent.handle + ("" if box is sender else f"@{box.host}") for box in sender.overseen)
+    try:
+        pausing = sender.script.run("pause", target, status=0 if sender.overseen == sender.lab else 1)
+        own = list_paused(sender.lab)
+        of_colleagues = list_paused(box for box in everybody.boxes if box not in sender.lab)
+    finally:
+        resuming = sender.script.run("resume", target)
+    yield
+    for printed, done in ((pausing, "paused"), (resuming, "resumed")):
+        assert sorted(re.findall(rf"^{done} (agent-\S+)$", printed, re.MULTILINE)) == names, printed
+        check_missing(sender, printed)
+    assert {handle for handle in own if handle.startswith("agent-")} == {box.agent.handle for box in sender.overseen}
+    assert (of_colleagues, list_paused(sender.lab)) == (set(), set())
+
+
+def feed_of_all(sender, everybody, target, text):
+    """Each box writes to its own agent and to the next box's. The feed has what an overseen box sent or got, once."""
+    boxes = everybody.boxes
+    pairs = list(zip(boxes, boxes, strict=True))
+    pairs += [(box, other) for box, other in itertools.pairwise([*boxes, boxes[0]]) if box.user == other.user]
+    texts = {(box, other): f"{text}{box.name}>{other.name}/" for box, other in pairs}
+    for (box, other), written in texts.items():
+        box.terminal.run("send", f"{other.agent.handle}@{other.node}", written)
+    yield
+    for (_, other), written in texts.items():
+        other.agent.read(written)
+    printed = sender.script.run("human", "feed", target, "--json", "--grep", text)
+    expected = [written for pair, written in texts.items() if set(pair) & set(sender.overseen)]
+    assert sorted(message["text"] for message in list_json(printed)) == sorted(expected), printed
+    check_missing(sender, printed)
+
+
+def jobs_of_all(sender, everybody, _target, text):
+    """Each box runs a job. The person sees it once under its box's name, and an agent sees only its own box's."""
+    numbers = {}
+    for box in everybody.boxes:
+        numbers[box] = json.loads(box.terminal.run("run", "--json", "--name", f"{text}{box.name}/", "--", "true"))["id"]
+    yield
+    for box in everybody.boxes:
+        box.terminal.read(f"{text}{box.name}/")
+    for session, boxes in ((sender.agent, [sender]), (sender.script, sender.overseen)):
+        printed = session.run("jobs", "--json")
+        listed = [(job["node"], job["id"]) for job in list_json(printed) if job["name"].startswith(text)]
+        expected = [(box.node, numbers[box] if box is sender else f"{box.host}:{numbers[box]}") for box in boxes]
+        assert sorted(listed) == sorted(expected), printed
+    check_missing(sender, printed)
 
 
 def plain_with_sot_comm(sender, recipient, target, text):
@@ -490,6 +577,13 @@ TERMINAL = "{to.terminal.handle}@{to.name}"
 AGENT_AT_HUB = "{to.agent.handle}@{to.hub.name}"
 """The address under which a guest's agent is listed. Its answer comes from another node than the one that was asked."""
 
+OVERSIGHT = (
+    Mail("all-pause", pause_all, "--all", batch=by_sender),
+    Mail("all-feed", feed_of_all, "--all"),
+    Mail("all-jobs", jobs_of_all, "--all"),
+)
+"""The person's commands that cover all their boxes, and none of a colleague."""
+
 MAIL = (
     Mail("send-plain", plain, "@{to.agent.handle}"),
     Mail("alike-name", alike, "NAME"),
@@ -519,6 +613,8 @@ MAIL = (
     Mail("many-topic", to_topic, "--topic cryostat"),
     Mail("many-ask", ask_all, "--all"),
     Mail("many-wake", wake_all, "--all", batch=by_sender),
+    *OVERSIGHT,
+    Mail("turn-ended", turn_ended, ""),
     Mail("job", job, AGENT),
     Mail("job-late", late_job, AGENT),
     Mail("moved", moved, "", applies=Layout.in_pool),
@@ -550,6 +646,8 @@ BETWEEN_PEOPLE = (
     Mail("many-topic-own", to_topic, "--topic cryostat"),
     Mail("many-ask", ask_all, "--all --colleagues"),
     Mail("many-wake", wake_all, "--all --colleagues", batch=by_sender),
+    *OVERSIGHT,
+    Mail("turn-ended", turn_ended, "", applies=People.are_people),
     Mail("ask-at-hub", ask, AGENT_AT_HUB, applies=People.is_to_guest),
     Mail("receipts-at-hub", receipts, AGENT_AT_HUB, applies=People.is_to_guest),
     Mail("expect-at-hub", expect_answer, "{to.terminal.handle}@{to.hub.name}", applies=People.is_to_guest),

@@ -61,6 +61,7 @@ class Matrix(ExitStack):
             for box in self.boxes.values():
                 box.hub = self.boxes[self.layout.find_hub(box.name)]
                 box.lab = [other for other in self.boxes.values() if other.user == box.user]
+                box.overseen = [other for other in box.lab if other is box or other.name not in self.layout.dialling]
                 box.open_sessions()
             for box in self.boxes.values():
                 box.wait_for_links()

@@ -55,6 +55,8 @@ class Box:
         self.hub = self
         self.lab = [self]
         """All boxes of its user."""
+        self.overseen = [self]
+        """Those of them that the person's commands on this box cover."""
         self._driver = shell.box.popen(shell.user, "env", "-C", str(TESTS), sys.executable, "-m", "layouts.driver")
         self.terminal = Session(self, f"term-{name.replace('.', '-')}", "bash", {})
         self.script = Session(self, f"script-{name.replace('.', '-')}", "sh", {})  # it never joins
@@ -177,11 +179,11 @@ class Agent(Session):
         self.id = conversation or str(uuid.uuid4())
         super().__init__(box, handle, "claude", {"SOT_COMM_NAME": handle, "CLAUDE_CODE_SESSION_ID": self.id})
 
-    def _start_hook(self, event):
-        return self.start("hook", event, "--harness", "claude", input=json.dumps({"session_id": self.id}))
+    def _start_hook(self, event, **given):
+        return self.start("hook", event, "--harness", "claude", input=json.dumps({"session_id": self.id, **given}))
 
-    def hook(self, event):
-        return self._start_hook(event)()
+    def hook(self, event, **given):
+        return self._start_hook(event, **given)()
 
     def sleep(self):
         """End the turn. Return a function that waits for the wake, and begins the next turn."""
