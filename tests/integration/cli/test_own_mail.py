@@ -1,5 +1,7 @@
 """The allowed commands, the MCP tools and the HTTP routes, which show a caller only its own mail.
 
+They never show another agent's last words, or what its dialog asks for.
+
 Each has a row of attempts on the mail of others. In a row, ``{name}`` stands for each name of another recipient,
 ``{id}`` for each of their messages, and ``{rest}`` for the reference with which ``poll`` would continue it.
 """
@@ -18,6 +20,7 @@ from support.agents import NODE, OWN, Agent
 from support.http_node import Place
 from support.jobs import gated as gated
 from support.mcp_client import CLIENT
+from support.world import until
 
 from sotbus.bus.long_texts import fingerprint
 from sotbus.bus.values import parse_message
@@ -38,7 +41,12 @@ COMMAND_ROWS = {
     "sotbus thread": ["{id}"],
     "sotbus message": ["{id}", "--body {id}"],
     "sotbus send": ["--id {id} sink text", "--as {name} sink text", "--from {name} sink text", "--quiet {name} text"],
-    "sotbus ask": ["--wait 0.01s --id {id} sink text", "--wait 0.01s --from cron --key nightly stranger text"],
+    "sotbus ask": [
+        "--wait 0.01s --id {id} sink text",
+        "--wait 0.01s --from cron --key nightly stranger text",
+        "--wait 0.01s blocked text",
+        "--wait 0.01s --json finished text",
+    ],
     "sotbus reply": ["{id} text"],
     "sotbus ack": ["{id}"],
     "sotbus list": ["--status all --json"],
@@ -59,7 +67,10 @@ JOB_ROWS = [
 TOOL_ROWS = {
     "inbox": [{"for": "{name}"}, {"rest": "{rest}"}, {"ack": True}],
     "send": [{"to": "sink", "text": "text", "as": "{name}"}, {"to": "{name}", "text": "text", "quiet": True}],
-    "ask": [{"to": "stranger", "text": SECRET, "idempotency_key": "question", "wait": "0.01s"}],
+    "ask": [
+        {"to": "stranger", "text": SECRET, "idempotency_key": "question", "wait": "0.01s"},
+        {"to": "blocked", "text": "text", "wait": "0.01s"},
+    ],
     "reply": [{"id": "{id}", "text": "text"}, {"id": "{id}", "text": "text", "as": "a2"}],
     "ack": [{"id": "{id}"}, {"id": "{id}", "as": "a2"}],
     "list": [{"status": "all"}],
@@ -122,6 +133,13 @@ class Box:
         self.answer(self.send("--key", "question", "stranger", SECRET))
         self.anonymous_id = self.send("--from", "cron", "--key", "nightly", "stranger", SECRET)
         self.answer(self.anonymous_id)
+        self.finished = self.start(Claude, "finished", 4)
+        self.finished.hook("turn-end", last_assistant_message=f"{SECRET} as last words")
+        dialog = {"hook_event_name": "PermissionRequest", "tool_name": "Bash", "tool_input": {"command": SECRET}}
+        blocked = self.start(Claude, "blocked", 5)
+        blocked.hook("prompt")
+        blocked.hook("blocked", **dialog)
+        self.names += ["finished", "blocked"]
 
     def start(self, kind, name, number):
         self.agents.append(Agent(self.nodes, kind.harness, name))
@@ -277,6 +295,31 @@ def test_the_rule_for_jobs_shows_only_own_logs(box, gated, kind, subagent):
     rows = [row.format(host=NODE, supervisor=others.supervisor) for row in JOB_ROWS]
     lines = [f"sotbus {row}" for row in (*rows, "jobs log 2 --follow")]
     check_results(lines, caller.run(f"exec 2>&1; {'; echo --next--; '.join(lines)}").split("--next--"))
+
+
+@pytest.mark.slow
+def test_an_agent_that_asked_is_not_told_the_last_words(box):
+    caller = Caller(box, Claude, "")
+    question = json.loads(caller.run("sotbus send --json --expect 1h finished text 2>/dev/null"))["id"]
+    asks = ["ask --key plain finished text", "ask --key json --json finished text"]
+    for line in asks:
+        caller.run(f"sotbus {line.replace('ask', 'ask --wait 0.01s')}")
+    box.finished.hook("prompt")
+    box.finished.poll()
+    box.finished.hook("turn-end", last_assistant_message=SECRET)
+    box.finished.hook("turn-end", stop_hook_active=True)  # after the reminder
+    until(lambda: "turn_ended" in caller.run(f"sotbus message --json {question}"))
+
+    lines = [*asks, f"message {question}", f"message --json {question}", f"thread {question}", "poll", "log --json"]
+    calls = [("ask", {"to": "finished", "text": "text", "idempotency_key": "plain"}), ("message", {"id": question})]
+    results = [caller.run(f"sotbus {line}") for line in lines] + caller.use(calls)
+    check_results(lines + calls, results)
+    assert "ended its turn" in results[0]
+
+
+def test_the_person_is_shown_the_planted_words_and_dialog(box):
+    for name in ("finished", "blocked"):
+        assert SECRET in box.nodes.command("show", name).stdout
 
 
 @pytest.mark.slow

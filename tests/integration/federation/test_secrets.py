@@ -1,4 +1,7 @@
-"""Nothing private is in the bytes that another user's node gets, from a hub or through it from a spoke."""
+"""Nothing private is in the bytes that another user's node gets, from a hub or through it from a spoke.
+
+A box of the same user gets no mail, last words or dialogs unless it has the right ``oversee``.
+"""
 
 import json
 import subprocess
@@ -21,15 +24,24 @@ from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers import table
 from sotbus.node.messages.lines import new_ulid
 from sotbus.node.peers import public
+from sotbus.node.values import OVERSEER
 from sotbus.testing import FakeInbound
 from sotbus.wire import link_frames
 from sotbus.wire.releases import OLDEST_LINKED
 
 EVE = "eve.far"
 
-PROMPT, TITLE, FOLDER, SUMMARY, JOB, EXCEPTION, MAIL = SECRETS = [
-    f"secret-{field}" for field in ("prompt", "title", "folder", "summary", "job", "exception", "mail")
-]
+FIELDS = ("prompt", "title", "folder", "summary", "job", "exception", "mail", "words", "dialog")
+PROMPT, TITLE, FOLDER, SUMMARY, JOB, EXCEPTION, MAIL, WORDS, DIALOG = SECRETS = [f"secret-{field}" for field in FIELDS]
+
+OVERSEEN = {
+    "feed": [{"query": json.dumps({"reader": EVE})}],
+    "jobs": [{}],
+    "pause": [{"action": "resume", "everyone": True}],
+    "sotbus.show": [{"address": "done"}, {"address": "asking"}],
+    "sotbus.words": [{}],
+}
+"""Valid arguments for each operation that the right ``oversee`` opens."""
 
 SERVICE = f"""
 import sotbus.sync
@@ -82,9 +94,15 @@ def make_sites(federation, *names):
 
 
 def plant_secrets(site, stack):
-    """Give a box a closed conversation, a running one, a failing service and an unusable inbox."""
+    """Give a box conversations that are closed, failed, idle and blocked, a failing service and an unusable inbox."""
     closed = Conversation(site, "old")
+    closed.hook("turn-end", last_assistant_message=WORDS)
     closed.member.end()
+    done = Conversation(site, "done")
+    done.hook("turn-end", last_assistant_message=WORDS)
+    asking = Conversation(site, "asking")
+    asking.hook("prompt")
+    asking.hook("blocked", hook_event_name="PermissionRequest", tool_name="Bash", tool_input={"command": DIALOG})
     api = Conversation(site, "api")
     api.hook("prompt", prompt=PROMPT)
     api.ok("status", "working", SUMMARY)
@@ -104,7 +122,7 @@ def plant_secrets(site, stack):
     inbox.unlink(missing_ok=True)
     inbox.mkdir()
     until(log.read_text)
-    return SimpleNamespace(site=site, node=site.name, api=api, closed=closed, mail=mail, log=log)
+    return SimpleNamespace(site=site, node=site.name, api=api, closed=closed, done=done, mail=mail, log=log)
 
 
 class Colleague:
@@ -117,11 +135,12 @@ class Colleague:
         self.got = []
         self.mail = []
 
-    def be_trusted(self, **keys):
-        peers_edit.put(self._hub.peers_file, Peer("eve", "far", self._node.key.public, allow=TALK, **keys))
+    def be_trusted(self, *more_rights, **keys):
+        entry = Peer("eve", "far", self._node.key.public, allow=(*TALK, *more_rights), **keys)
+        peers_edit.put(self._hub.peers_file, entry)
 
     def link_all_boxes(self):
-        self.be_trusted(view=False)
+        self.be_trusted("oversee", view=False)  # without same_user, that right has no effect
         self._hub.grant_all_boxes(self._node)
 
     def run(self, work):
@@ -186,7 +205,7 @@ def use_send(eve, box):
 
 
 def use_message(eve, box):
-    for name in ("api", box.closed.id):
+    for name in ("api", "done", "asking", box.closed.id):
         sent = eve.send(f"{name}@{box.node}")
         receipt = eve.ask("message", sotbus=origin(id=sent["id"]), recipient=True, withdraw=True)
         assert (receipt["state"], "recipient" in receipt) == ("filed", True)
@@ -238,6 +257,19 @@ def use_all_recipients(eve, box):
     assert f"{box.closed.id}@{box.node}" in rows
 
 
+def oversee(eve, box):
+    """Request each operation for the person, and return the error codes. A success has None."""
+    requests = [(operation, arguments) for operation, rows in OVERSEEN.items() for arguments in rows]
+    for operation, arguments in requests:
+        assert eve.ask(operation, **arguments)["code"] in ("op_denied", "unknown_op")
+    wrapped = [{"operation": operation, "arguments": arguments} for operation, arguments in requests]
+    return {eve.ask("oversee", node=box.node, **request).get("code") for request in wrapped}
+
+
+def use_oversee(eve, box):
+    assert oversee(eve, box) == {"op_denied"}
+
+
 def refused(op, **payload):
     def use(eve, box):
         assert eve.ask(op, **{"node": box.node} | payload)["code"] in ("op_denied", "unknown_op")
@@ -261,7 +293,7 @@ CASES = {
     "names_changed": refused("names_changed"),
     "box": refused("box", work="all"),
     "spoke_boxes": refused("spoke_boxes", work="all"),
-    "oversee": refused("oversee", operation="jobs", arguments={}),
+    "oversee": use_oversee,
     "name_hint": refused("name_hint", name="secret-titl"),
     "spoke_hints": refused("spoke_hints", name="secret-titl"),
 }
@@ -272,6 +304,7 @@ def test_every_operation_of_a_peer_has_a_case():
     shared = {name for name, operation in table.OPERATIONS.items() if operation.callers & table.NODES}
     assert CASES.keys() == shared | table.PEER_OPERATIONS.keys()
     assert CASES.keys() >= public.REQUESTS.keys() | public.RESULTS.keys()
+    assert OVERSEEN.keys() == {name for name, operation in table.OPERATIONS.items() if OVERSEER in operation.callers}
 
 
 @pytest.mark.promise("peer rights")
@@ -305,6 +338,79 @@ def test_a_colleague_finds_no_secret_on_a_hub_or_its_spoke(federation):
         eve.reply_to(eve.ask("send", to="stage", text="text", sotbus=origin(id=new_ulid(time.time(), EVE))))
         for secret in (TITLE, FOLDER, SUMMARY, JOB, EXCEPTION, str(hub.base.parent), "usage limit"):
             assert secret in "".join(eve.got)
+
+    with ExitStack() as stack:
+        boxes = [plant_secrets(site, stack) for site in (hub, spoke)]
+        eve.run(work)
+
+
+def ask_until_the_turn_ends(eve, boxes):
+    """Ask an agent on each box that answers only on its screen, and wait for the receipts that say so."""
+    questions = []
+    for box in boxes:
+        questions.append(eve.send(f"done@{box.node}", ask=True)["id"])
+        box.done.hook("prompt")
+        box.done.ok("poll")
+        box.done.hook("turn-end", last_assistant_message=WORDS)
+        box.done.hook("turn-end", stop_hook_active=True)  # after the reminder
+
+    def has_ended(question):
+        return eve.ask("message", sotbus=origin(id=question), recipient=True)["state"] == "turn_ended"
+
+    until(lambda: all(map(has_ended, questions)))
+
+
+def use_own_rights(eve, box):
+    """Make the requests that tell a box of the same user about sessions, with or without the right ``oversee``."""
+    use_message(eve, box)
+    assert eve.ask("recipients", status="all", states=True, node="" if box.node == "bob.fs" else box.node)["ok"]
+    for work in ("", "all"):
+        assert eve.ask("box", work=work)["ok"]
+        assert eve.ask("spoke_boxes", work=work, wait_s=10.0)["ok"]
+    for name in ("done", "asking"):
+        assert eve.ask("spoke_matches", to=name)["ok"]
+        assert eve.ask("name_hint", name=name)["ok"]
+        assert eve.ask("spoke_hints", name=name)["ok"]
+
+
+@pytest.mark.slow
+def test_an_own_box_finds_no_mail_words_or_dialog_unless_each_entry_grants_oversight(federation):
+    hub, spoke = make_sites(federation, "bob.fs", "bob.gpu")
+    federation.star(hub, spoke)
+    eve = Colleague(hub)
+    as_own_spoke = {"role": "linked", "same_user": True}
+    eve.be_trusted("forward", **as_own_spoke)
+    hub.more_config += "[limits]\npeer_per_min = 100000\n"
+    for site in (hub, spoke):
+        site.start()
+    hub.process.until_said("READY=1")
+    spoke.until_linked()
+
+    def take_found():
+        """Return the secrets for the person that have arrived since the last call."""
+        frames = "".join(eve.got)
+        eve.got.clear()
+        return {secret for secret in (MAIL, WORDS, DIALOG) if secret in frames}
+
+    def work():
+        on_hub, on_spoke = boxes
+        ask_until_the_turn_ends(eve, boxes)
+        for box in boxes:
+            use_own_rights(eve, box)
+            use_oversee(eve, box)
+        assert take_found() == set()
+
+        spoke.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True)
+        eve.be_trusted("forward", "oversee", **as_own_spoke)
+        hub.process.reload()
+        use_oversee(eve, on_spoke)
+        assert take_found() == set()
+        assert oversee(eve, on_hub) == {None}
+        assert take_found() == {MAIL, WORDS, DIALOG}
+
+        spoke.trust(hub, role="hub", allow=(*TALK, "relayed", "oversee"), same_user=True, default_route=True)
+        assert oversee(eve, on_spoke) == {None}
+        assert take_found() == {MAIL, WORDS, DIALOG}
 
     with ExitStack() as stack:
         boxes = [plant_secrets(site, stack) for site in (hub, spoke)]
