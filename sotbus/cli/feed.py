@@ -21,7 +21,6 @@ from sotbus.feed.merger import Merger
 from sotbus.feed.search import LOOK_S
 from sotbus.machine.pinned_code import pin_code
 from sotbus.text import bounded
-from sotbus.wire.feed import FeedQuery
 from sotbus.wire.id_endings import choose_id
 from sotbus.wire.oversight import OwnBox, OwnBoxesRequest
 
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
     from typing import NoReturn
 
     from sotbus.comm.session.client import Client
-    from sotbus.wire.feed import FeedEvent, FeedRow
+    from sotbus.wire.feed import FeedEvent, FeedQuery, FeedRow
 
 LIST_S = 3.0
 """Seconds between two looks for boxes that were linked since."""
@@ -121,7 +120,7 @@ class Feed:
             for message_id in {data.id, row.link_id, data.thread} - {""}:
                 threads.setdefault(message_id, set()).update(names)
 
-        self.read_past(FeedQuery(self.make_query(), ending=typed, cut=1), note)
+        self.read_past(self.make_query().replace(ending=typed, cut=1), note)
         if found := threads.get(choose_id(typed, threads)):
             return sorted(found)
         from sotbus.resolve.errors import NotFound
@@ -183,7 +182,9 @@ class Feed:
         self._all_boxes = self._list_all()
         for box in self._all_boxes:
             if not (box.is_here or box.problem or _identify(box) in self._others):
-                other = self._add_box(box, FeedQuery(query, **self.make_query()), self._new_rows.put)
+                names = self.make_query()
+                renamed = query.replace(boxes=names.boxes, nicknames=names.nicknames)
+                other = self._add_box(box, renamed, self._new_rows.put)
                 other.has_past.set()
                 other.start()
 

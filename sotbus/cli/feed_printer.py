@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING
 from sotbus.cli import output
 from sotbus.cli.messages import CONTINUATION, as_json
 from sotbus.display import layout
-from sotbus.feed.naming import format_route, format_time
+from sotbus.feed.naming import format_route, format_time, mark_sender
 from sotbus.feed.runs import PAUSE_S, Folded, Run, Runs
 from sotbus.text import counted
 from sotbus.wire import message
 from sotbus.wire.id_endings import SHOWN_ENDING
-from sotbus.wire.results import PastMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from sotbus.feed.merger import Merger
     from sotbus.wire.feed import FeedRow
+    from sotbus.wire.results import PastMessage
 
 MEASURED = 100
 """Number of lines whose names are measured before the first is printed, to align the texts."""
@@ -148,7 +148,7 @@ class FeedPrinter:
 def _format_route(line: PastMessage | Run) -> str:
     if not isinstance(line, Run):
         return format_route(line)
-    return format_route(PastMessage(from_name=line.asker, to_name=line.responder, verified=line.is_verified))
+    return message.shown(f"{mark_sender(line.asker, is_verified=line.is_verified)} -> {line.responder}")
 
 
 def _summarise(run: Run) -> str:

@@ -109,7 +109,7 @@ class BoxFeed:
     def _choose_query(self) -> FeedQuery:
         if not self.has_past.is_set():
             return self._query
-        return FeedQuery(self._query, most=None, since=max(self._query.since, stamp(self._resume_s)))
+        return self._query.replace(most=None, since=max(self._query.since, stamp(self._resume_s)))
 
     def _take(self, event: FeedEvent) -> None:
         if event.row is not None:

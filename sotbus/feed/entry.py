@@ -10,6 +10,8 @@ from sotbus.comm.session.mailboxes import HANDLE, INSTANCE
 from sotbus.wire import message
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from sotbus.wire.history import StoredLine
 
 MOVED_ID_LENGTH = 64
@@ -100,13 +102,13 @@ class FeedEntry(NamedTuple):
         return f"@{self.mailbox}" if self.kind == HANDLE else f"{self.mailbox}@{here}"
 
 
-def read_fields(value: dict[str, Any]) -> dict[str, Any]:
+def read_fields(value: Mapping[str, Any]) -> dict[str, Any]:
     """Return a stored message's ``sotbus`` object, or an empty one."""
     fields = value.get("sotbus")
     return fields if isinstance(fields, dict) else {}
 
 
-def read_origin(value: dict[str, Any]) -> dict[str, Any]:
+def read_origin(value: Mapping[str, Any]) -> dict[str, Any]:
     """Return a stored message's origin, or an empty one."""
     origin = read_fields(value).get("origin")
     return origin if isinstance(origin, dict) else {}

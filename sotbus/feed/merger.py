@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from sotbus.feed.sorter import translated_errors
 from sotbus.wire.feed import FeedRow
-from sotbus.wire.results import PastMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -80,8 +79,8 @@ class Merger:
         waiting_ids: set[str] = set()
         with translated_errors():
             for text, is_early in self._database.execute(_READ):
-                row = FeedRow(json.loads(text))
-                row["message"] = data = PastMessage(row["message"])
+                row = FeedRow.read(json.loads(text))
+                data = row.message
                 if is_early or (data.re and data.re in waiting_ids):
                     waiting.setdefault(data.re, []).append(row)
                     waiting_ids.add(data.id)

@@ -128,7 +128,7 @@ class Naming:
 
     def format_sender(self, value: dict[str, Any]) -> str:
         """Return the name of a stored message's sender, with a mark if nobody has verified it."""
-        return _mark(self.format(self.sender(value)), is_verified=_is_verified(value))
+        return mark_sender(self.format(self.sender(value)), is_verified=_is_verified(value))
 
     def describe(self, entry: FeedEntry) -> PastMessage:
         """Convert a message to the form in which commands show it."""
@@ -175,13 +175,14 @@ def _is_verified(value: dict[str, Any]) -> bool:
     return origin.get("attested") is True and origin.get("id") != ANONYMOUS
 
 
-def _mark(name: str, *, is_verified: bool) -> str:
+def mark_sender(name: str, *, is_verified: bool) -> str:
+    """Return a sender's name, with a mark if nobody has verified it."""
     return name if is_verified else f"{name} (unverified)"
 
 
 def format_route(data: PastMessage) -> str:
     """Return ``SENDER -> RECIPIENT``, with a mark for an unverified sender and for unfiled or expired mail."""
-    sender = _mark(data.from_name, is_verified=data.verified)
+    sender = mark_sender(data.from_name, is_verified=data.verified)
     state = data.state or ("expired" if data.expired else "")
     recipient = f"{data.to_name} ({state})" if state else data.to_name
     return message.shown(f"{sender} -> {recipient}")

@@ -34,6 +34,10 @@ class FeedQuery(Result):
     cut: int = 0
     follows: bool = False
 
+    def replace(self, **changes: object) -> "FeedQuery":
+        """Return a copy with some fields changed."""
+        return self.read(self | changes)
+
 
 class FeedRow(Result):
     """A message as one box has it.
