@@ -65,14 +65,15 @@ class Run:
     ``is_verified`` says that a node has verified the sender of each request. A closed run gets no more rows.
     """
 
-    def __init__(self, asker: str, responder: str, first: PastMessage) -> None:
+    def __init__(self, asker: str, responder: str, first: FeedRow) -> None:
         self.asker = asker
         self.responder = responder
-        self.began = first.at
-        self.ended = first.at
-        self.last = first
+        self.began = first.message.at
+        self.ended = first.message.at
+        self.last = first.message
         self.last_error: PastMessage | None = None
-        self.last_key = ""
+        self.first_key = first.key
+        self.last_key = first.key
         self.parts: Counter[str] = Counter()
         self.troubles: Counter[str] = Counter()
         self.is_verified = True
@@ -134,7 +135,7 @@ class Runs:
         if run is not None and run.is_over(_read_time(data.at)):
             run.is_closed = True
         if run is None or run.is_closed:
-            run = Run(*names, data)
+            run = Run(*names, row)
             self._by_names[names] = run
         run.add(row)
         if row.part == REQUEST and data.id:
@@ -153,27 +154,24 @@ class Folded:
 
     def __init__(self, rows: Iterable[FeedRow], runs: Runs) -> None:
         self._rows = rows
-        self._runs: dict[str, Run] = {}  # by the key of the first row
+        self._runs: dict[str, Run] = {}  # the folded ones, by the key of the first row
         self._length = 0
         for row in rows:
             self._length += 1
             run = runs.add(row)
-            if run is not None and run.parts.total() == 1:
-                self._runs[row.key] = run
-        self._length -= sum(run.parts.total() - 1 for run in self._runs.values() if run.is_folded)
+            if run is not None and run.is_folded:
+                self._runs[run.first_key] = run
+        self._length -= sum(run.parts.total() - 1 for run in self._runs.values())
 
     def __len__(self) -> int:
         return self._length
 
     def __iter__(self) -> Iterator[PastMessage | Run]:
         replay = Runs()
-        whole: dict[Run | None, Run] = {}
         for row in self._rows:
             so_far = replay.add(row)
-            if row.key in self._runs:
-                whole[so_far] = self._runs[row.key]
-            run = whole.get(so_far)
-            if run is None or not run.is_folded:
+            run = None if so_far is None else self._runs.get(so_far.first_key)
+            if run is None:
                 yield row.message
             elif row.key == run.last_key:
                 yield run

@@ -6,6 +6,7 @@ import heapq
 import json
 import re
 import time
+from collections import Counter
 from contextlib import ExitStack, suppress
 from functools import cached_property
 from itertools import count
@@ -14,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.registry import Registry
-from sotbus.comm.session.mailboxes import HANDLE
+from sotbus.comm.session.mailboxes import HANDLE, SERVICE
 from sotbus.errors import RegistryUnreadable
-from sotbus.feed.entry import STORE
+from sotbus.feed.entry import STORE, read_text
 from sotbus.feed.filters import build_filter
 from sotbus.feed.naming import Naming, cut_text
 from sotbus.feed.runs import find_part, is_from_program, is_program_id
@@ -37,8 +38,11 @@ if TYPE_CHECKING:
 LOOK_S = 0.5
 """Seconds between two looks for new mail."""
 
-MAX_FOLDED = 20_000
-"""Maximum number of a box's requests and responses that come with its last messages. It bounds their cost."""
+MAX_FOLDED = 10_000
+"""Maximum number of one sender's requests or responses to one recipient that come with a box's last messages.
+
+It bounds the cost of a long run, without hiding what others have sent meanwhile.
+"""
 
 COPY, ELSEWHERE, FILED, CHOSEN_ID = range(4)
 """The weights of rows: a copy; a line for another box's handle in a shared folder; a line for a recipient on this
@@ -131,13 +135,18 @@ class BoxSearch:
         if not parts_seen:
             return ordinary
         since = max(self._query.since, ordinary.floor[: len(message.stamp())])
+        counts: Counter[tuple[str, str]] = Counter()
 
-        def is_part(entry: FeedEntry) -> bool:
-            return self._is_wanted(entry) and entry.ts >= since and bool(find_part(entry.value))
+        def is_counted_part(entry: FeedEntry) -> bool:
+            if not (self._is_wanted(entry) and find_part(entry.value)):
+                return False
+            pair = (read_text(entry.value, "from"), entry.mailbox)
+            counts[pair] += 1
+            return counts[pair] <= MAX_FOLDED
 
-        parts = opened.enter_context(self._reader.search(is_part, MAX_FOLDED, since))
-        if parts.floor:
-            yield FeedEvent(note=f"only the last {MAX_FOLDED} requests and replies are counted; --since counts all")
+        parts = opened.enter_context(self._reader.search(is_counted_part, None, since))
+        if max(counts.values(), default=0) > MAX_FOLDED:
+            yield FeedEvent(note=f"only the last {MAX_FOLDED} requests of a run are counted; --since counts all")
         return heapq.merge(ordinary, parts, key=attrgetter("place"))
 
     def _is_wanted(self, entry: FeedEntry) -> bool:
@@ -176,7 +185,7 @@ class BoxSearch:
         return ELSEWHERE if entry.kind == HANDLE and self._locate(entry.mailbox) else FILED
 
     def _is_for_program(self, entry: FeedEntry) -> bool:
-        if entry.fields.get(FOR_SERVICE) is True or is_program_id(entry.mailbox):
+        if entry.kind == SERVICE or entry.fields.get(FOR_SERVICE) is True or is_program_id(entry.mailbox):
             return True
         return entry.kind == HANDLE and Entry.find_or_empty(self._agents, entry.mailbox).is_service
 
