@@ -20,27 +20,30 @@ from sotbus.feed.search import LOOK_S, encode_event
 from sotbus.machine.pinned_code import pin_code
 from sotbus.wire.feed import FeedEvent, FeedQuery
 
-STUCK_S = 10
-"""Seconds after which SIGALRM ends this process, if its node is gone or one match of a pattern takes that long."""
+STUCK_S = 5
+"""Seconds of CPU time that one match of a pattern may take. Then SIGVTALRM ends this process."""
 
 MARK_S = 10.0
 """Seconds between two marks while no mail arrives."""
 
 
 def main() -> None:
-    threading.Thread(target=_postpone_alarm, args=(os.getppid(),), daemon=True).start()
+    threading.Thread(target=_watch, args=(os.getppid(),), daemon=True).start()
     query = FeedQuery.read(json.loads(sys.stdin.buffer.readline()))
     try:
         _search(query)
+    except BrokenPipeError:  # the node was killed
+        os._exit(1)
     except SotbusError as error:
         _write(FeedEvent(error=str(error), hint=error.hint))
 
 
-def _postpone_alarm(node: int) -> None:
-    """Keep the alarm ahead while the node lives. A match holds the interpreter's lock, and so stops this thread."""
+def _watch(node: int) -> None:
+    """End this process with its node, and keep restarting the timer. A match holds the GIL, and so prevents that."""
     while os.getppid() == node:
-        signal.alarm(STUCK_S)
+        signal.setitimer(signal.ITIMER_VIRTUAL, STUCK_S)
         time.sleep(1)
+    os._exit(1)
 
 
 def _search(query: FeedQuery) -> None:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from sotbus.client.own_boxes import ask_box
-from sotbus.errors import SotbusError
+from sotbus.errors import BadRequest, SotbusError
 from sotbus.wire.feed import FeedEvent, FeedQuery, FeedRequest
 from sotbus.wire.message import stamp
 
@@ -63,7 +63,7 @@ class BoxFeed:
     :param take_past: gets each row until ``has_past`` is set, in the thread. It may raise SotbusError.
     :param take_new: gets each later row, if the query follows. After an outage, some come again.
     :param began: when the following began, in seconds since the epoch. A box that is reached only later gives its
-        mail from then on.
+        mail from then on, in place of its last messages.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class BoxFeed:
         self._query = query
         self._take_past = take_past
         self._take_new = take_new
-        self._resume_s = began - OVERLAP_S
+        self._resume_s = began - OVERLAP_S if query.most else 0.0
 
     def start(self) -> None:
         """Begin with the past mail, or without it if ``has_past`` is set already."""
@@ -101,7 +101,8 @@ class BoxFeed:
                 self.error = error
             finally:
                 self.has_past.set()
-            if not self._query.follows:
+            is_hopeless = self.error is not None and self.error.code == BadRequest.code
+            if is_hopeless or not self._query.follows:
                 return
             time.sleep(delay_s)
             delay_s = min(2 * delay_s, LAST_RETRY_S)

@@ -8,6 +8,7 @@ that ``sotbus setup`` allows may call them.
 from __future__ import annotations
 
 import json
+import re
 from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
@@ -62,10 +63,10 @@ class FeedService:
     async def search(self, request: FeedRequest, caller: Caller, bound_s: float) -> FeedPage:
         """Return a page of a search of this box's mail. The last messages need no worker, which is slow to start."""
         deadline = trio.current_time() + bound_s
-        await self._serve(lambda: None, caller, bound_s)
         if request.search:
+            await self._serve(lambda: None, caller, bound_s)
             return await self._workers.read(request.search, deadline - trio.current_time())
-        query = _read_query(request.query)
+        query = await self._serve(partial(_read_query, request.query), caller, bound_s)
         if not query.reader:
             nicknames = {node: self._nickname(node) for node in self._links.peers}
             query.update(reader=self._receipts.node, nicknames=nicknames)
@@ -117,6 +118,10 @@ class FeedService:
 
 def _read_query(text: str) -> FeedQuery:
     try:
-        return FeedQuery.read(json.loads(text))
-    except (ValueError, TypeError, RecursionError) as error:
+        query = FeedQuery.read(json.loads(text))
+        re.compile(query.grep or "")  # the box that asks may have another version of Python
+    except (ValueError, TypeError, RecursionError, OverflowError, re.error) as error:
         raise BadRequest(f"feed: 'query' is not valid: {error}") from None
+    if query.most is not None and query.most < 1:
+        raise BadRequest("feed: 'most' must be at least 1")
+    return query

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.errors import Busy, SotbusError
+from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.files import error_reason
 from sotbus.wire.feed import FeedPage
 
@@ -116,7 +116,7 @@ class FeedWorkers:
 
 
 def _check_status(status: int) -> None:
-    if status == -signal.SIGALRM:
-        raise SotbusError("the pattern takes too long on one of its messages", hint="give --grep a simpler pattern")
+    if status == -signal.SIGVTALRM:
+        raise BadRequest("the pattern takes too long on one of its messages", hint="give --grep a simpler pattern")
     if status:
         raise SotbusError(f"the search of its mail ended with status {status}", hint="see its node's log")
