@@ -43,14 +43,14 @@ class Terminal:
 
     def finish(self) -> str:
         """Wait for the end of the typed line, and return its output."""
-        until(lambda: self._shows("ENDED"))
+        until(lambda: self.shows("ENDED"))
         return self.screen.replace("\r", "").partition("BEGUN\n")[2].rpartition("ENDED")[0]
 
     def type(self, line: str) -> str:
         self.begin(line)
         return self.finish()
 
-    def _shows(self, text: str) -> bool:
+    def shows(self, text: str) -> bool:
         while select.select([self._keyboard], [], [], 0)[0]:
             self.screen += os.read(self._keyboard, 1 << 16).decode(errors="replace")
         return text in self.screen

@@ -3,13 +3,12 @@
 import json
 import os
 import re
-import subprocess
-from contextlib import contextmanager
 
 import pytest
-from support import fork_server, held
-from support.agents import OWN, U, V
+from support import held
+from support.agents import U, V
 from support.federation import NFS4
+from support.feed import exchange, feed, following, said, texts
 from support.subagents import Parent
 from support.world import until
 
@@ -27,47 +26,6 @@ def boxes(federation):
     federation.star(desk, gpu)
     federation.start()
     return desk, gpu
-
-
-def feed(site, *words):
-    done = site.command("human", "feed", *words)
-    assert done.returncode == 0, done
-    return done.stdout
-
-
-def said(site, *words):
-    """Each message's names and text, without the time and the ID."""
-    return [" ".join(line.split()[2:]) for line in feed(site, *words).splitlines() if line[0] != " "]
-
-
-def texts(site, *words):
-    return [json.loads(line)["text"] for line in feed(site, "--json", *words).splitlines()]
-
-
-def exchange(asker, to, responder, question, answer):
-    asked = asker.send(to, question)["id"]
-    responder.mail()
-    return asked, responder.json("reply", asked, answer)["id"]
-
-
-@contextmanager
-def following(site, *words):
-    """Run ``--follow``, and give a function that returns the texts so far. The feed must not be empty."""
-    path = site.base / "followed"
-    with path.open("w") as out:
-        command = [*OWN, "human", "feed", "--follow", "--json", *words]
-        process = fork_server.Popen(command, env=site.environ(), stdin=subprocess.DEVNULL, stdout=out)
-
-    def seen():
-        assert process.poll() is None
-        return [json.loads(line)["text"] for line in path.read_text().split("\n")[:-1]]
-
-    try:
-        until(seen)
-        yield seen
-    finally:
-        process.kill()
-        process.wait()
 
 
 @pytest.mark.quick
