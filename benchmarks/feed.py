@@ -1,4 +1,4 @@
-"""``sotbus human feed`` on a node with 7,000 mailboxes and with ten times as many, beside a fresh one."""
+"""``sotbus human feed`` on a node with 7,000 mailboxes and with ten times as many, and over five boxes."""
 
 from __future__ import annotations
 
@@ -6,20 +6,36 @@ import os
 import statistics
 import subprocess
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
+from functools import partial
+from itertools import cycle, islice
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.agent_place import SOTBUS
 from benchmarks.aging import CONVERSATIONS, Day, Sender, live_a_day, unlimited_place
-from benchmarks.harness import RegressionLimit, at_most, cpu_s, memory_mib, paired, ratio, sized, timed, until_idle
-from benchmarks.node_place import NodePlace
+from benchmarks.harness import (
+    RegressionLimit,
+    at_most,
+    cpu_s,
+    memory_mib,
+    ms,
+    paired,
+    ratio,
+    sized,
+    timed,
+    until_idle,
+)
+from benchmarks.node_place import NodePlace, free_address
 
 MAILBOXES = sized(7000, 12)
 GROWTH = sized(10, 2)
 DAY = sized(CONVERSATIONS, ("worktree", "unread"))
 ROUNDS = sized(20, 1)
 SENDS = sized(200, 2)
+MESSAGES = sized(1000, 20)
+
+RIGHTS = 'same_user = true\nallow = ["send", "reply", "list", "oversee", "{}"]'
 
 SEND_EVERY_S = 0.01
 SAMPLE_S = 0.01
@@ -123,4 +139,40 @@ def _compare_sends(place: NodePlace) -> None:
     at_most("a send during a search / beside a busy process", ratio(during, beside), RegressionLimit(1.3))
 
 
-BENCHMARKS = (year,)
+def five_boxes(base: Path) -> None:
+    """The last page on a spoke of a hub with four, beside that on a box without links. Each box sends as much."""
+    hub, *spokes = (NodePlace(base, host) for host in ("hub", "gpu1", "gpu2", "gpu3", "laptop"))
+    listen = free_address()
+    key = hub.configure("hub", listen)
+    for spoke in spokes:
+        hub.trust(spoke.host, spoke.configure("hub"), "linked", more=RIGHTS.format("forward"))
+        spoke.trust("hub", key, "hub", listen, more=RIGHTS.format("relayed") + "\ndefault_route = true")
+    alone, laptop = NodePlace(base, "alone"), spokes[-1]
+    alone.configure("alone")
+    with ExitStack() as stack:
+        pids = [stack.enter_context(place.running()) for place in (alone, hub)]
+        pids += [stack.enter_context(spoke.running(links=1)) for spoke in spokes]
+        _fill(stack, [alone])
+        _fill(stack, [hub, *spokes])
+        page = b"".join(_last_lines(laptop)).decode()
+        for place in (hub, *spokes[:-1]):
+            if f"@{place.host} " not in page:
+                raise RuntimeError(f"the feed does not show {place.host}")
+        until_idle(*pids)
+        five, one = paired(partial(_last_lines, laptop), partial(_last_lines, alone), ROUNDS)
+    print(f"the last 20 lines of five boxes: {ms(five)}; of one: {ms(one)}")
+    at_most("the last 20 lines, five boxes / one", ratio(five, one), 3.0)
+
+
+def _fill(stack: ExitStack, places: list[NodePlace]) -> None:
+    """Have a session on each box write to all in turn, and at last to itself, which no other box has a copy of."""
+    senders = [stack.enter_context(closing(Sender(place))) for place in places]
+    addresses = [f"{sender.id}@{place.name}" for sender, place in zip(senders, places, strict=True)]
+    for address in islice(cycle(addresses), MESSAGES):
+        for sender in senders:
+            sender.send(address)
+    for sender in senders * (20 // len(senders)):
+        sender.send(sender.id)
+
+
+BENCHMARKS = (year, five_boxes)
