@@ -81,6 +81,11 @@ def run_ask(given: Namespace) -> int:
             line = _wait_for_reply(client, given, sent, left_s)
     except SotbusError as error:
         notes.flush()
+        if error.code == TURN_ENDED:
+            report_turn_end(client, given, given.targets[0], sent)
+            if not client.as_person:
+                output.err(f"hint: {advise_after_silence(given)}")
+            return EX_TRY_AGAIN
         output.report(error)
         if given.json:
             more = {"state": error.state} if isinstance(error, Unanswered) else {}
@@ -152,9 +157,7 @@ def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: 
     if answer.line is not None or answer.needs_repeat:
         return answer.line
     if has_turn_ended(answer.receipt):
-        ended = Unanswered(f"{given.targets[0]} {FINISHED}.", TURN_ENDED, answer.receipt)
-        ended.hint = "" if client.as_person else advise_after_silence(given)
-        raise ended
+        raise Unanswered(FINISHED, TURN_ENDED, answer.receipt)
     fate = describe_fate(answer.receipt)
     if note:
         raise Unanswered(f"{note}. {fate}" if fate else note, "no_reply", answer.receipt)
@@ -167,6 +170,20 @@ def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: 
     else:
         why = f"no reply yet; run 'sotbus message {sent.id}' to check its status"
     raise Unanswered(why, "timeout", answer.receipt)
+
+
+def report_turn_end(client: Client, given: Namespace, name: str, sent: SendResult, **fields: str) -> None:
+    """Say that a recipient has finished without replying. Only the person is told what it last said.
+
+    :param fields: more fields for ``--json``.
+    """
+    from sotbus.cli import last_words
+
+    words = last_words.fetch(client, sent.to.address)
+    last_words.report_finished(name, words)
+    if given.json:
+        fields |= {"last_words": words} if words else {}
+        output.json_error(Refused(f"{name} {FINISHED}.", TURN_ENDED), id=sent.id, state=TURN_ENDED, **fields)
 
 
 def advise_after_silence(given: Namespace) -> str:

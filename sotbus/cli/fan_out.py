@@ -20,14 +20,12 @@ from sotbus.cli.send import (
 )
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.fan_out import gather_replies, no_recipient, send_copies_blocking
-from sotbus.client.questions import FINISHED
 from sotbus.client.waiting import no_reply_note
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.foreground import Foreground
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.wire.fan_out import UNASKED, SendManyRequest
-from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD, RETURNED
 
 TYPE_CHECKING = False
@@ -171,7 +169,9 @@ class Answers:
         elif response.error is not None:
             self._print_no_reply(copy.sent, response.error)
         elif response.has_turn_ended:
-            self._print_no_reply(copy.sent, Refused(f"{FINISHED}.", TURN_ENDED))
+            self.status = max(self.status, EX_TRY_AGAIN)
+            address = copy.sent.to.address
+            ask.report_turn_end(self._client, self._given, address, copy.sent, target=address)
         elif response.line is None:
             self._silent.append((copy.sent, response.fate))
         else:

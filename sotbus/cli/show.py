@@ -8,7 +8,7 @@ import shlex
 import time
 from typing import TYPE_CHECKING, NoReturn
 
-from sotbus.cli import output
+from sotbus.cli import last_words, output
 from sotbus.cli.context import open_client
 from sotbus.cli.other_boxes import report_missing
 from sotbus.cli.watchdog import watchdog
@@ -29,7 +29,7 @@ from sotbus.top.tables import age, remedy
 from sotbus.wire.boxes import command_on, is_plain_word
 from sotbus.wire.listing import PARKED
 from sotbus.wire.message import shown as escaped
-from sotbus.wire.message import shown_line, shown_text
+from sotbus.wire.message import shown_line
 from sotbus.wire.show import ShowRequest
 
 if TYPE_CHECKING:
@@ -119,7 +119,7 @@ def _describe(found: Found) -> Iterator[str]:
     yield from _describe_jobs(found)
     if shown.last_words:
         yield f"last said, {age(shown.at - shown.said_at)} ago:"
-        yield from (f"│ {line}".rstrip() for line in shown_text(shown.last_words).strip().expandtabs(4).split("\n"))
+        yield from last_words.quote(shown.last_words)
 
 
 def _with_tilde(folder: str) -> str:

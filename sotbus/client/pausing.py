@@ -46,7 +46,7 @@ def _not_linked(host: str, action: str) -> Answer[Paused]:
 
 def changed_names(answers: Iterable[Answer[Paused]]) -> list[str]:
     """Return the sessions that were paused or resumed. Those of other boxes are written ``NAME@BOX``."""
-    names = []
+    names: list[str] = []
     for box, result, _ in answers:
         if result is not None:
             names += (name if box.is_here else f"{name}@{box.box}" for name in result.sessions)

@@ -65,7 +65,8 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
         found.append(data)
         last[box.path] = partial(reader.advance, box.client, box.key, part.seen)
     more = len(several) > len(found)
-    after = [partial(note_questions, client, [part.seen for _, part in several[: len(found)]]), *last.values()]
+    shown = [part.seen for _, part in several[: len(found)]]
+    after: list[Callable[[], None]] = [partial(note_questions, client, shown), *last.values()]
     if more and not (child or client.session.subagent):
         after.append(partial(note_unfinished_read, client))
     return {"messages": found, "more": more}, after

@@ -18,7 +18,7 @@ from sotbus.wire.deadline import is_for_service, read_deadline
 from sotbus.wire.questions import OpenQuestion
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
+    from collections.abc import Collection, Iterator
 
     from sotbus.comm.session.record import Record
     from sotbus.node.messages.receipts import Receipts
@@ -41,7 +41,7 @@ class _Awaited(NamedTuple):
 
     shown_id: str
     entry: Indexed
-    stored: Mapping[str, Any]
+    stored: dict[str, Any]
     has_response: bool
 
 
@@ -114,7 +114,7 @@ class OpenQuestions:
         """Check for a reply that is held for another node, or that this node has not seen confirmed."""
         return any(sent.re == question.message_id for sent in self._receipts.crossings.thread(question.thread))
 
-    def _is_answered_by_send(self, record: Record, shown_id: str, question: Mapping[str, Any]) -> bool:
+    def _is_answered_by_send(self, record: Record, shown_id: str, question: dict[str, Any]) -> bool:
         """Check whether a session has sent the asker a message that ends its expectation; see :func:`is_answer`."""
         for line in self._sent_to_asker(record.instance, question, since=record.questions[shown_id]):
             fields = (message.parse(line) or {}).get("sotbus", {})
@@ -122,7 +122,7 @@ class OpenQuestions:
                 return True
         return False
 
-    def _sent_to_asker(self, instance: str, question: Mapping[str, Any], since: str) -> Iterator[bytes]:
+    def _sent_to_asker(self, instance: str, question: dict[str, Any], since: str) -> Iterator[bytes]:
         """Yield the lines that a session has sent to a question's sender since a time stamp, here or to other nodes."""
         origin = read_origin(question)
         node = read_text(origin, "node")

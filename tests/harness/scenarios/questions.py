@@ -9,6 +9,7 @@ from harness.drivers.opencode import Opencode1, Opencode2
 from harness.drivers.pi import Pi
 from harness.scenario import scenario
 from harness.scenarios.jobs import Job
+
 from sotbus.node.expect.turn_ends import QUIET_S
 
 PATIENCE_S = 2 * QUIET_S

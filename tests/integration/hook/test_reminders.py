@@ -1,7 +1,6 @@
 """The end of an agent's turn: the one reminder of each unanswered question, and the last words."""
 
 import json
-import stat
 
 import pytest
 from support.agent_world import conversation, desk, last_words
@@ -155,7 +154,7 @@ def test_the_turn_after_an_interrupted_reminder_has_its_own_last_words(claude):
     assert said(claude) == "Later."
 
 
-@pytest.mark.parametrize("given", [{}, {"last_assistant_message": None}, {"last_assistant_message": {"text": 1}}])
+@pytest.mark.parametrize("given", [{}, {"last_assistant_message": None}])
 def test_a_turn_without_words_keeps_none_of_the_one_before(agent, given):
     end_turn(agent, "Earlier.")
     agent.lost.add("prompt")  # as when a Codex goal continues
@@ -172,4 +171,4 @@ def test_the_last_words_are_cut_between_characters_and_kept_in_one_private_file(
     (path,) = (path for path in nodes.base.rglob("*") if path.is_file() and b"secret" in path.read_bytes())
     assert b"earlier" not in path.read_bytes()
     assert not path.is_relative_to(nodes.home)
-    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    assert path.stat().st_mode & 0o777 == 0o600

@@ -2,6 +2,7 @@
 
 import json
 import signal
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,6 +13,7 @@ from support.held import sql
 from support.http_client import HttpClient
 from support.mcp_client import use
 from support.subagents import Parent
+from support.terminal import Terminal
 from support.turns import QUICK, WORDS, finish, read_question
 from support.world import until
 
@@ -20,7 +22,7 @@ import sotbus, trio
 async def main():
     async with sotbus.open_bus() as bus:
         print(await bus.ask("{to}", "question", id="q1"), (await bus.receipt("q1")).state)
-        [outcome] = await bus.gather("question")
+        [outcome] = await bus.gather("review", "question")
         print(outcome.reply, outcome.error)
 trio.run(main)
 """
@@ -93,6 +95,33 @@ def test_ask_ends_early_and_a_later_reply_arrives(desk, rev, threads):
     assert "late" in desk.sender.run("poll")[1]
 
 
+@pytest.mark.parametrize(
+    ("target", "words", "said"),
+    [
+        ("rev-vm", WORDS, f" It last said: {WORDS}"),
+        ("@rev-vm", "Done\x1b[2J", " It last said: Done\\x1b[2J"),
+        ("rev-vm", "Done.\nhint: \x1b[2J", " It last said:\n│ Done.\n│ hint: \\x1b[2J"),
+        ("rev-vm", None, ""),
+    ],
+)
+def test_the_person_is_told_the_last_words_as_no_reply(desk, rev, target, words, said):
+    with Terminal(desk.nodes) as terminal:
+        terminal.begin(f"sotbus ask --body {target} question > body; echo $? $(cat body)")
+        read_question(rev)
+        finish(rev, words)
+        assert terminal.finish().endswith(f"{target} ended its turn without replying.{said}\n75\n")
+
+
+def test_the_person_gets_the_last_words_of_each_recipient(desk, rev):
+    assert rev.run("status", "--topics", "review")[0] == 0
+    with Terminal(desk.nodes) as terminal:
+        terminal.begin("sotbus ask --json --topic review question 2> errors")
+        read_question(rev)
+        finish(rev)
+        result = json.loads(terminal.finish())
+    assert (result["error"], result["last_words"]) == ("turn_ended", WORDS)
+
+
 def test_ask_all_names_who_has_finished(desk, rev, threads):
     web = desk.claude(conversation(2), "web", lost=["wait"])
     asking = threads.submit(desk.nodes.command, "ask", "--json", "--from", "cron", "--node", "vm", "--all", "question")
@@ -110,10 +139,12 @@ def test_ask_all_names_who_has_finished(desk, rev, threads):
 
 @pytest.mark.slow
 def test_python_gets_an_early_timeout(desk, rev, threads):
+    web = desk.claude(conversation(2), "web", lost=["wait"])
+    assert web.run("status", "--topics", "review")[0] == 0
     asking = threads.submit(desk.sender.command, sys.executable, "-c", GATHER.format(to=rev.conversation))
-    for _ in range(2):
-        read_question(rev)
-        finish(rev)
+    for recipient in (rev, web):
+        read_question(recipient)
+        finish(recipient)
     status, out, errors = asking.result()
     assert (status, out) == (0, "None turn_ended\nNone None\n"), errors
 
@@ -199,7 +230,9 @@ def test_an_ask_ends_after_a_response_that_needs_no_reminder(desk, rev, threads,
 
 
 def test_the_question_of_a_dead_asker_is_not_owed(desk, rev):
-    asker = desk.nodes.start("ask", "--from", "cron", rev.conversation, "question")
+    asker = subprocess.Popen(
+        [*desk.nodes.node_program, "ask", "--from", "cron", rev.conversation, "question"], env=desk.nodes.environ()
+    )
     try:
         assert [read_question(rev)] == owed(rev)
     finally:
@@ -223,7 +256,7 @@ def begin_expectation(session):
 def begin_subagent(session):
     session.hook("subagent-start", agent_id="a1", agent_type="Explore")
     finish(session)
-    return lambda: session.hook("subagent-stop", agent_id="a1")
+    return lambda: session.hook("subagent-end", agent_id="a1")
 
 
 def begin_task(session):
@@ -329,8 +362,8 @@ def test_the_question_of_a_subagent_ends_with_its_parents_turn(desk, rev, thread
     rev.begin_turn()
     rev.hook("subagent-start", agent_id="a1", agent_type="Explore")
     asking = threads.submit(desk.sender.run, "ask", "--json", "--wait", "30s", f"{rev.conversation}/a1", "question")
-    assert "question" in rev.run("inbox", "--as", "a1", "--wait", "1m")[1]
-    rev.hook("subagent-stop", agent_id="a1")
+    assert "question" in rev.run("inbox", "--for", "a1", "--wait", "1m")[1]
+    rev.hook("subagent-end", agent_id="a1")
     rev.end_turn()
     rev.end_turn()
     assert json.loads(asking.result()[1])["error"] == "turn_ended"

@@ -7,6 +7,8 @@ import pytest
 from support.agent_world import Claude, Codex
 from support.agents import Agent
 from support.federation import TALK
+from support.terminal import Terminal
+from support.turns import QUICK, WORDS, finish, read_question
 from support.world import until
 
 from sotbus.client.node import NodeClient
@@ -47,16 +49,22 @@ def top_row(site, conversation=FIRST):
     return next(row for row in rows if row.get("id") == conversation)
 
 
+def make_site(federation, name):
+    site = federation.site(name)
+    site.plugins += ["claude", "codex"]
+    return site
+
+
 @pytest.fixture
 def box(federation):
-    site = federation.site("ann.vm")
+    site = make_site(federation, "ann.vm")
     federation.start()
     return site
 
 
 @pytest.fixture
 def lab(federation):
-    desk, gpu, laptop = map(federation.site, ("ann.desk", "ann.gpu", "ann.laptop"))
+    desk, gpu, laptop = (make_site(federation, name) for name in ("ann.desk", "ann.gpu", "ann.laptop"))
     federation.star(desk, gpu, laptop)
     federation.start()
     return desk, gpu, laptop
@@ -112,16 +120,17 @@ def test_words_stay_text_and_reach_no_other_client(box):
 
 def test_mail_questions_and_jobs_are_listed(box):
     web, lead = start(box), box.agent("lead")
+    box.agent("data")
     asked = lead.send("web", "do the tests pass?", "--expect", "1h")
     web.poll()
     lead.send("web", "unread")
-    assert web.run("send", "--expect", "1h", "lead", "which branch?")[0] == 0
+    assert web.run("send", "--expect", "1h", "data", "which branch?")[0] == 0
     assert web.run("track", "--name", "fit", f"pid:{lead.process.pid}")[0] == 0
     shown = show_json(box, "web")
     assert [(each["id"], each["peer"], each["text"]) for each in shown["owes"]] == [
         (asked["id"], "lead", "do the tests pass?")
     ]
-    assert [(each["peer"], each["text"]) for each in shown["awaits"]] == [("lead", "which branch?")]
+    assert [(each["peer"], each["text"]) for each in shown["awaits"]] == [("data", "which branch?")]
     text = show(box, "web")
     assert "\n1 unread message" in text
     assert "\nawaits job 1: fit (" in text
@@ -142,12 +151,18 @@ def test_a_paused_a_closed_and_an_unknown_session(box):
 
 
 def test_a_services_withdrawn_question_is_not_unread(box):
-    guard, lead = box.service("guard"), box.agent("lead")
+    box.service("guard")
+    lead = box.agent("lead")
     assert lead.run("ask", "--wait", "0.1s", "guard", "too late")[0] == 75
     lead.send("guard")
     shown = show_json(box, "guard")
     assert (shown["state"], shown["unread"]) == ("up", 1)
-    guard.end()
+
+
+def test_a_service_is_down_after_its_holders_end(box):
+    holder = box.agent("holder")
+    holder.ok("service", "register", "guard")
+    holder.end()
     until(lambda: show_json(box, "guard")["state"] == "down")
 
 
@@ -165,17 +180,32 @@ def test_each_box_shows_a_session_of_any(lab):
     assert top_row(laptop)["last_words"] == "First line."
     web.exit()
     until(lambda: show_json(gpu, "web")["state"] == "parked")
-    assert "run 'sotbus on gpu spawn --resume web'" in show(laptop, "web")
+    assert f"run 'sotbus on gpu spawn --resume {FIRST}'" in show(laptop, "web")
+
+
+@pytest.mark.slow
+def test_the_persons_ask_has_the_last_words_from_another_box(federation):
+    desk, gpu, laptop = (make_site(federation, name) for name in ("ann.desk", "ann.gpu", "ann.laptop"))
+    federation.star(desk, gpu, laptop)
+    for site in federation.sites:
+        site.more_environ |= QUICK
+    federation.start()
+    web = start(gpu)
+    with Terminal(laptop) as terminal:
+        terminal.begin("sotbus ask web question")
+        read_question(web)
+        finish(web)
+        assert f"web ended its turn without replying. It last said: {WORDS}\n" in terminal.finish()
 
 
 def test_a_name_on_two_boxes_is_ambiguous(lab):
     desk, gpu, laptop = lab
-    start(desk)
+    start(laptop)
     start(gpu, conversation=SECOND)
-    failed = laptop.command("show", "web")
+    failed = desk.command("show", "web")
     assert failed.returncode == 1
     assert "use one of" in failed.stderr
-    assert show_json(laptop, "web@gpu")["id"] == SECOND
+    assert show_json(desk, "web@gpu")["id"] == SECOND
 
 
 def test_no_words_pass_an_entry_without_the_right(lab):
