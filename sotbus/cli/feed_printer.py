@@ -154,9 +154,11 @@ def _format_route(line: PastMessage | Run) -> str:
 def _summarise(run: Run) -> str:
     counts = [f"{counted(run.requests, 'request')} since {format_time(run.began)}"]
     counts += (f"{number} {message.shown(trouble)}" for trouble, number in run.troubles.items())
-    what = "last" if run.last_error is None else "last error"
-    text = message.shown_line((run.last_error or run.last).text[:EXCERPT])
-    return f"[{', '.join(counts)}] {what}: {text}"
+    if run.last_error is None:
+        what, text = "last", run.last.text
+    else:
+        what, text = "last error", run.last_error.text.removeprefix("error: ")
+    return f"[{', '.join(counts)}] {what}: {message.shown_line(text[:EXCERPT])}"
 
 
 def _clip(line: str) -> str:

@@ -34,7 +34,8 @@ FAILED = "failed"
 
 
 def is_program_id(address: str) -> bool:
-    return address[13:19] == PROGRAM_MARK and UUID.match(address) is not None
+    """Check whether an ID is that of a named program, or of an anonymous script."""
+    return address == ANONYMOUS or (address[13:19] == PROGRAM_MARK and UUID.match(address) is not None)
 
 
 def is_from_program(value: dict[str, Any]) -> bool:
@@ -43,9 +44,8 @@ def is_from_program(value: dict[str, Any]) -> bool:
     origin = read_origin(value)
     if message.is_from_node(fields) or origin.get("proof") == message.PERSON:
         return False
-    sender = read_text(origin, "id")
     is_service = origin.get("kind") == "service" or message.FROM_SERVICE in fields
-    return is_service or sender == ANONYMOUS or is_program_id(sender)
+    return is_service or is_program_id(read_text(origin, "id"))
 
 
 def find_part(value: dict[str, Any]) -> str:

@@ -185,9 +185,11 @@ class BoxSearch:
         return ELSEWHERE if entry.kind == HANDLE and self._locate(entry.mailbox) else FILED
 
     def _is_for_program(self, entry: FeedEntry) -> bool:
-        if entry.kind == SERVICE or entry.fields.get(FOR_SERVICE) is True or is_program_id(entry.mailbox):
+        if entry.kind == SERVICE or entry.fields.get(FOR_SERVICE) is True:
             return True
-        return entry.kind == HANDLE and Entry.find_or_empty(self._agents, entry.mailbox).is_service
+        if entry.kind == HANDLE:
+            return Entry.find_or_empty(self._agents, entry.mailbox).is_service
+        return is_program_id(entry.mailbox.partition("@")[0])
 
     def _find_nickname(self, node: str) -> str:
         return self._query.nicknames.get(node, node)

@@ -56,7 +56,8 @@ def test_a_scan_is_one_line_at_a_terminal_and_whole_elsewhere(desk):
     with Terminal(desk, NO_COLOR="1") as terminal:
         before, run, after = terminal.type("sotbus human feed").splitlines()
         assert (before.split()[-1], after.split()[-1]) == ("before", "after")
-        assert re.search(r"scan -> stage@gpu +\[30 requests since \d\d:\d\d, 1 failed\] last error: .*\\x1b\[2J", run)
+        assert re.search(r"scan -> stage@gpu +\[30 requests since \d\d:\d\d, 1 failed\] last error: ValueError", run)
+        assert run.endswith("\\x1b[2Jtoo far")
         assert len(terminal.type("sotbus human feed -n 2").splitlines()) == 2
         assert terminal.type("sotbus human feed --all --unfold").count(" -> ") == 62
         assert terminal.type("sotbus human feed --all --json").count('"node"') == 62

@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from sotbus.comm.mailbox.state_folder import StateMail
-from sotbus.feed import follower, reader
+from sotbus.feed import follower, reader, search
 from sotbus.feed.follower import FeedFollower
 from sotbus.feed.mailbox_files import MailFolder
 from sotbus.feed.reader import BoxReader
 from sotbus.wire import message
+from sotbus.wire.feed import FeedQuery
 from sotbus.wire.history import AWAY, StoredLine, StoredPage
 
 START_S = int(datetime.fromisoformat("2020-01-01T00:00:00Z").timestamp())
@@ -174,3 +175,15 @@ def test_following_that_began_without_a_node_gets_what_it_has_sent_since(box):
     assert texts(following.read_new()) == ["first"]
     box.rows.append("second")
     assert texts(following.read_new()) == ["second"]
+
+
+def test_a_long_run_is_counted_in_part_and_hides_no_other_request(box, monkeypatch):
+    monkeypatch.setattr(search, "MAX_FOLDED", 5)
+    script = {"origin": {"id": "anon", "node": "u.vm"}}
+    box.append("web", "loss is nan", START_S, **script)
+    for step in range(9):
+        box.append("stage", f"move {step}", START_S + 1 + step, **script)
+    query = FeedQuery(boxes=[], nicknames={}, threads=[], most=20, folds=True)
+    note, *rows, _ = search.BoxSearch(query, box.reader, "u.vm", str, lambda _: []).run()
+    assert "only the last 5 requests" in note.note
+    assert [event.row.message.text for event in rows] == ["loss is nan", *(f"move {step}" for step in range(4, 9))]
