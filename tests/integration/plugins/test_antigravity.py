@@ -382,7 +382,7 @@ def test_only_a_turn_that_ends_normally_proves_its_mail_in_the_sdk(nodes, tmp_pa
             for token in ("failed", "cancelled", "woken"):
                 assert hooks.offer("wait", token) == await session.next_wake()
                 if token == "cancelled":
-                    session.note_cancel()
+                    session.note_cancel(is_idle=lambda: False)
                 reason = hooks.offer("turn-end", "continued") if token == "woken" else ""
                 assert await session.end_turn(aborted=token == "failed") == reason
             await session.end_turn(aborted=False)
@@ -392,6 +392,21 @@ def test_only_a_turn_that_ends_normally_proves_its_mail_in_the_sdk(nodes, tmp_pa
     asyncio.run(run())
     assert hooks.reported("shown") == [("turn-end", ["woken"]), ("turn-end", ["continued"])]
     assert [value for _, value in hooks.reported("by_person")] == [False, False, False, True]
+
+
+def test_an_sdk_session_is_woken_after_a_cancel_that_runs_no_hook(nodes, send, monkeypatch):
+    monkeypatch.setattr("sotbus_antigravity.sdk.session.PATIENCE_S", WAIT_S)
+
+    async def run():
+        async with sdk_session(nodes) as session, asyncio.timeout(WAIT_S):
+            stopped = asyncio.Event()
+            session.begin_turn(by_person=True)
+            session.note_cancel(stopped.is_set)
+            assert await asyncio.to_thread(send, U) == "delivered"
+            stopped.set()
+            assert "hello" in await session.next_wake()
+
+    asyncio.run(run())
 
 
 @pytest.mark.never_rerun

@@ -90,7 +90,7 @@ def new_agent(config: Any, session: SdkSession | None) -> Any:
             cancel = self.conversation.cancel
 
             async def report_cancel() -> None:
-                note_cancel()
+                note_cancel(lambda: self.conversation.is_idle)
                 await cancel()
 
             self.conversation.cancel = report_cancel

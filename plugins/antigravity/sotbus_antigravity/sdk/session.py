@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from sotbus_antigravity.sdk.runner import Runner
@@ -20,6 +20,9 @@ KILL_S = 25.0
 
 RETRY_S = 30.0
 """The pause before a watcher that failed is started again."""
+
+CANCEL_POLL_S = 0.1
+"""The pause between two checks whether a cancelled turn has stopped."""
 
 WOKEN = 2
 WAKE_PREFIX = "[sot-comm] "
@@ -85,9 +88,13 @@ class SdkSession:
         self._offer, self._is_cancelled = "", False
         self._spawn(self._report("prompt", by_person=by_person))
 
-    def note_cancel(self) -> None:
-        """Note that the program cancels the turn, whose end the SDK then reports as a normal one."""
+    def note_cancel(self, is_idle: Callable[[], bool]) -> None:
+        """Note that the program cancels the turn. The SDK reports that turn's end as a normal one, or not at all.
+
+        :param is_idle: checks whether the SDK's conversation has stopped.
+        """
         self._is_cancelled = True
+        self._spawn(self._end_cancelled_turn(is_idle))
 
     async def note_conversation(self, conversation: str) -> None:
         """After a tool call, which is the first sign of a subagent that the SDK gives to hooks."""
@@ -115,6 +122,14 @@ class SdkSession:
             return reason.text
         self._rest(check)
         return ""
+
+    async def _end_cancelled_turn(self, is_idle: Callable[[], bool]) -> None:
+        """Report the end if no hook does. This polls, since the SDK's ``wait_for_idle`` discards unread steps."""
+        while self._is_cancelled and self._watcher is None:
+            if is_idle():
+                await self.end_turn(aborted=True)
+                return
+            await asyncio.sleep(CANCEL_POLL_S)
 
     async def _start(self) -> AgentText:
         self._texts.append((await self._report("start")).text)
