@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shlex
 import shutil
 from collections.abc import Mapping, Sequence
@@ -39,7 +40,7 @@ STARTUP_S = 120
 """After this long Codex gives up on the server for the rest of the conversation."""
 
 REVIEWS = ("hooks", "state")
-"""Codex keeps a hash of each reviewed hook in this table, under a key that begins with the plugin's name."""
+"""Codex keeps a hash of each reviewed hook in this table, under a key like ``PLUGIN:FILE:pre_tool_use:1:0``."""
 
 FEATURES = ("hooks", "codex_hooks", "plugins")
 """The feature flags without which the hooks do not run. The second is an older name of the first."""
@@ -124,17 +125,23 @@ class CodexInstaller(MarketplaceInstaller):
         super().check()
         if UNLOAD not in self.load(self.settings_file):
             raise self.outdated()
-        if not self.reviewed():
+        if self._needs_review():
+            which = "the new hooks" if self._list_reviewed() else "the hooks"
             hint = f"start {self._typed_program()}, and review the hooks that it shows"
-            raise SotbusError(f"Codex does not run the hooks in {self.profile_folder} until you review them", hint=hint)
+            raise SotbusError(f"Codex does not run {which} in {self.profile_folder} until you review them", hint=hint)
 
     def status(self) -> Mapping[str, str]:
-        found, number = super().status(), self.reviewed()
-        reviewed = f"{number} hooks" if number else "no; Codex prompts for a review at its next start"
-        return {**found, "reviewed": reviewed} if found["hooks"].startswith("installed") else found
+        found = super().status()
+        if not found["hooks"].startswith("installed"):
+            return found
+        number = len(self._list_reviewed())
+        reviewed = f"{number} hooks" if number else "no"
+        if self._needs_review():
+            reviewed += "; Codex prompts for a review at its next start"
+        return {**found, "reviewed": reviewed}
 
     def notes(self, *, changed: bool) -> Sequence[str]:
-        notes = [REVIEW.format(self._typed_program())] if changed or not self.reviewed() else []
+        notes = [REVIEW.format(self._typed_program())] if changed or self._needs_review() else []
         return notes if self.mcp_command else [*notes, "Codex needs the MCP tools to read mail."]
 
     def _typed_program(self) -> str:
@@ -157,10 +164,23 @@ class CodexInstaller(MarketplaceInstaller):
         folders = (SYSTEM_FOLDER, self.profile_folder, *(f"{project}/.codex" for project in projects))
         return [rule for folder in folders for rule in allowed_commands(folder)]
 
-    def reviewed(self) -> int:
-        """How many of the plugin's hooks the user has reviewed."""
-        reviews = _reviews(self.load(self.settings_file)).values()
-        return sum(self.setting(review, ("trusted_hash",)) is not None for review in reviews)
+    def _list_reviewed(self) -> list[str]:
+        """Return the keys of the plugin's hooks that the user has reviewed."""
+        reviews = _reviews(self.load(self.settings_file))
+        return [key for key, review in reviews.items() if self.setting(review, ("trusted_hash",)) is not None]
+
+    def _needs_review(self) -> bool:
+        """Check whether no hook was reviewed, or an event has gained a hook since its review.
+
+        An event without any review does not count: this version of Codex may not know it, and would never ask.
+        """
+        reviewed = self._list_reviewed()
+        for event, groups in self.hooks().items():
+            name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", event).lower()
+            number = sum(f":{name}:" in key for key in reviewed)
+            if 0 < number < len(groups):
+                return True
+        return not reviewed
 
 
 def _reviews(settings: Mapping[str, Any]) -> dict[str, Any]:

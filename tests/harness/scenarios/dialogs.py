@@ -2,12 +2,17 @@
 
 import json
 import shlex
+import shutil
 
+from compat.releases import install_release
 from harness.agents import Claude, Codex, unique
 from harness.scenario import scenario
 from harness.terminal import tmux, wait_until
 
 MAY_RUN = "(may be running, if approved)"
+
+WITHOUT_QUESTION_HOOK = "eefc4f33"
+"""The commit of release 0.6.0."""
 
 
 def expect_shown(box, agent, **wanted):
@@ -67,15 +72,12 @@ def show_names_a_file_and_forgets_it_after_escape(box):
     assert "request" not in box.overview(agent)
 
 
-@scenario(Claude, Codex)
-def show_has_an_agents_question(box, kind):
+def check_question(box, agent):
     options = [{"label": "Red", "description": "Warm"}, {"label": "Blue", "description": "Cold"}]
     question = {"question": "Which colour?", "header": "Colour", "options": options}
-    if kind is Claude:
-        agent = box.start(Claude)
+    if isinstance(agent, Claude):
         step = {"tool": "AskUserQuestion", "given": {"questions": [question | {"multiSelect": False}]}}
     else:
-        agent = box.start(Codex)
         agent.terminal.enter("/plan")  # only that mode has the tool
         step = {"tool": "request_user_input", "given": {"questions": [question | {"id": "colour"}]}}
     agent.begin_turn()
@@ -84,6 +86,30 @@ def show_has_an_agents_question(box, kind):
     agent.terminal.answer("Warm", "Enter")
     agent.next_request()
     expect_shown(box, agent, state="working", request="")
+
+
+@scenario(Claude, Codex)
+def show_has_an_agents_question(box, kind):
+    check_question(box, box.start(kind))
+
+
+@scenario()
+def upgrade_adds_the_hook_for_questions_codex(box):
+    box.run("sotbus", "setup", "--remove", "--yes")
+    shutil.rmtree(box.state)  # the old release cannot read it
+    (box.home.path / "old").mkdir()
+    old = {"PYTHONPATH": str(install_release(WITHOUT_QUESTION_HOOK, box.home.path / "old").packages)}
+    assert "0.6.0" in box.run("sotbus", "--version", environ=old).stdout
+    box.run("sotbus", "setup", "--yes", environ=old)
+    box.start(Codex, "--no-daemon", environ=old).quit()
+    assert "sotbus setup" in box.diagnosis("hooks")["remedy"]
+
+    assert "trust the sotbus hooks" in box.run("sotbus", "setup", "--yes").stdout
+    assert "the new hooks" in box.diagnosis("hooks")["text"]
+    box.hooks_reviewed = False
+    agent = box.start(Codex)
+    assert box.diagnosis("hooks")["status"] == "ok"
+    check_question(box, agent)
 
 
 @scenario()

@@ -146,8 +146,10 @@ def test_doctor_finds_hooks_that_no_longer_run(home: Home) -> None:
     if home.harness == "codex":
         assert "review the hooks" in found()["remedy"]
         config = home.world.base / ".codex" / "config.toml"
-        review = '[hooks.state."sotbus@sotbus:hooks/hooks.json:stop:0:0"]\ntrusted_hash = "sha256:1"\n'
-        config.write_text(config.read_text() + review)
+        review = '[hooks.state."sotbus@sotbus:hooks/hooks.json:pre_tool_use:{}:0"]\ntrusted_hash = "sha256:1"\n'
+        config.write_text(config.read_text() + review.format(0))
+        assert "review the hooks" in found()["remedy"]  # as after an upgrade that added the second one
+        config.write_text(config.read_text() + review.format(1))
     assert found()["status"] == "ok"
     (home.world.base / f".{home.harness}/plugins/installed").unlink()
     assert found() == {"status": "fault", "remedy": f"run 'sotbus hooks install {home.harness}'"}
