@@ -38,6 +38,19 @@ def call(process, method, **params):
     return next(line for line in map(json.loads, process.stdout) if line.get("id") == method)["result"]
 
 
+def start_app_server(box, program, review):
+    """Review the hooks with the command `review`, and say hello to Codex as an editor does. Return the process."""
+    terminal = Codex(box, box.terminal("sh", "-c", review))
+    terminal.expect_prompt()
+    terminal.quit()
+    process = start(box, program, "app-server")
+    call(process, "initialize", clientInfo={"name": "codex_vscode", "version": "1"})
+    write(process, method="initialized")
+    thread = call(process, "thread/start")["thread"]["id"]
+    call(process, "turn/start", threadId=thread, input=[{"type": "text", "text": "hello"}])
+    return process
+
+
 def check_session(box, agent):
     agent.adopt("hello")
     agent.end_turn()
@@ -59,12 +72,5 @@ def editor_claude(box):
 def editor_codex(box):
     program = connect(box, "@openai/codex-*/vendor/*/bin", "openai.chatgpt", "bin/linux-x86_64/codex")
     review = re.match("start (.*), and review", box.diagnosis("hooks")["remedy"])[1]
-    terminal = Codex(box, box.terminal("sh", "-c", review))
-    terminal.expect_prompt()
-    terminal.quit()
-    process = start(box, program, "app-server")
-    call(process, "initialize", clientInfo={"name": "codex_vscode", "version": "1"})
-    write(process, method="initialized")
-    thread = call(process, "thread/start")["thread"]["id"]
-    call(process, "turn/start", threadId=thread, input=[{"type": "text", "text": "hello"}])
+    start_app_server(box, program, review)
     check_session(box, Codex(box))

@@ -8,6 +8,7 @@ from harness.drivers.hermes import Hermes
 from harness.drivers.opencode import Opencode1, Opencode2
 from harness.drivers.pi import Pi
 from harness.scenario import scenario
+from harness.scenarios.editors import call, start_app_server
 from harness.scenarios.jobs import Job
 
 from sotbus.node.expect.turn_ends import QUIET_S
@@ -127,16 +128,21 @@ def background_terminal_codex(box):
 
 @scenario(background=True)
 def reply_during_goal_codex(box):
-    """Codex begins a goal's next turn right after the Stop hook."""
-    agent, goal = box.start(Codex), unique("goal")
+    """Codex begins a goal's next turn right after the Stop hook. Its terminal cannot set a goal, but an editor can."""
+    editor = start_app_server(box, "codex", "codex --no-daemon")
+    agent = Codex(box)
+    agent.adopt("hello")
+    agent.end_turn()
+    agent.expect_joined()
     question = ask(agent)
-    agent.call({"tool": "create_goal", "given": {"objective": goal}})
+    goal = unique("goal")
+    call(editor, "thread/goal/set", threadId=agent.id, objective=goal)
     question.expect_reminder("I will answer when I know.")
     agent.respond("done")
     assert goal in agent.next_request("the goal's next turn").text()
     question.expect_waiting()
     question.answer()
-    agent.call({"tool": "update_goal", "given": {"status": "complete"}})
+    call(editor, "thread/goal/clear", threadId=agent.id)
     agent.end_turn()
 
 
