@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from contextlib import closing
 from queue import Queue
@@ -41,7 +40,7 @@ WAITING_ROWS = 5000
 
 def run_feed(client: Client, given: Namespace) -> int:
     """Print the feed. The exit status is 1 if a mailbox could not be read, or the one box of ``--node``."""
-    folds = os.isatty(1) and not (given.json or given.unfold or given.thread)
+    folds = caller.sees_output() and not (given.json or given.unfold or given.thread)
     printer = FeedPrinter(as_json=given.json, folds=folds, follows=given.follow)
     feed = Feed(client, given.node, printer)
     query = feed.make_query()
@@ -90,7 +89,7 @@ class Feed:
         self._node = make_node_client(client, starts=False)
         self._here = self.view.naming.here
         self._all_boxes = self._list_all()
-        self._covers_all = selector is None and not caller.called_as
+        self._covers_all = selector is None and not caller.has_named_box
         self._boxes = self._all_boxes if self._covers_all else self._select(selector or self._here)
         self._own_events: Iterator[FeedEvent] = iter(())
         self._others: dict[str, BoxFeed] = {}

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 def run_on(given: Namespace) -> int:
     box = context.this_box()
+    caller.has_named_box = True
     if given.encoded:
         return _answer(box, given.box, decode(given.command[0]))
     boxes = OwnBoxes(box, own_node(box))

@@ -7,6 +7,9 @@ import os
 called_as = ""
 """The name that ``sotbus on`` was given for this box, if it runs this command."""
 
+has_named_box = False
+"""Whether ``sotbus on`` runs this command, even from this same box. Then the command covers no other box."""
+
 has_terminal = False
 """Whether that ``sotbus on`` prints to a terminal. Unless its other streams are one too, ssh gives this box a pipe."""
 

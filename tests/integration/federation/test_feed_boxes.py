@@ -2,6 +2,7 @@
 
 import json
 import signal
+from functools import partial
 
 import psutil
 import pytest
@@ -13,6 +14,7 @@ from support.zmq_ends import reserved
 
 from sotbus.client.node import NodeClient
 from sotbus.errors import SotbusError
+from sotbus.feed.box_feed import read_events
 from sotbus.node.handlers.feed_workers import PAGE_BYTES
 from sotbus.wire.feed import FeedQuery, FeedRequest
 
@@ -102,6 +104,7 @@ def test_node_narrows_the_feed(lab):
         site.agent(f"on-{site.host}").send(f"on-{site.host}", site.host)
     for site in lab:
         assert texts(laptop, "--node", site.host) == texts(hub, "--node", site.name) == [site.host]
+    assert gpu.command("on", "gpu", "human", "feed").stdout == feed(gpu, "--node", "gpu")
     done = gpu.command("human", "feed", "--node", "lapotp")
     assert (done.returncode, done.stdout, "laptop" in done.stderr) == (1, "", True), done
 
@@ -197,8 +200,8 @@ def test_a_box_filters_its_own_mail_and_answers_in_bounded_pages(boxes):
     while pages[-1].search:
         pages.append(ask_node(gpu, FeedRequest(search=pages[-1].search)))
     assert max(len(page.text) for page in pages) <= PAGE_BYTES < sum(len(page.text) for page in pages)
-    last = ask_node(gpu, FeedRequest(json.dumps(ALL_MAIL.replace(most=1))))
-    assert (last.text.count('"row"'), last.search) == (1, "")
+    events = read_events(partial(ask_node, gpu), ALL_MAIL.replace(grep="^last$"))
+    assert [event.row.message.text for event in events if event.row] == ["last"]
     until(lambda: not workers(gpu))
 
 
