@@ -762,6 +762,7 @@ def _build_show_service(
     return ShowService(
         auth=auth,
         router=bus.router,
+        client=state.setup.make_client(),
         rows=listed,
         statuses=bus.waking.statuses,
         reconciler=state.reconciler,

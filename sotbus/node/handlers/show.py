@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.address import Recipient
+    from sotbus.comm.session.client import Client
     from sotbus.comm.session.record import Record
     from sotbus.comm.session.status import Facts, Status
     from sotbus.node.handlers.authentication import Authenticator
@@ -66,6 +67,7 @@ class ShowService:
         self,
         auth: Authenticator,
         router: Router,
+        client: Client,
         rows: LocalSessions,
         statuses: Statuses,
         reconciler: Reconciler,
@@ -77,7 +79,7 @@ class ShowService:
         self._router = router
         self._recipients = router.recipients
         self._instances = router.recipients.instances
-        self._client = router.view.client.with_folder(router.view.client.folder)  # with a registry of its own
+        self._client = client
         self._rows = rows
         self._statuses = statuses
         self._reconciler = reconciler
