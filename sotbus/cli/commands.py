@@ -804,9 +804,9 @@ def _ask(parser: Parser) -> None:
     parser.describe(
         "Send a message, wait for the first reply, and print it. A service does not begin a request after its wait "
         "has ended or was interrupted. A reply that arrives after the timeout is delivered "
-        "as ordinary mail. In a coding agent's session, it also stops waiting if the recipient is waiting for that "
-        "agent's reply; 'sotbus send --expect' does not wait at all. At a terminal that has not joined, you ask as "
-        "'human'. A script is anonymous.\n\n"
+        "as ordinary mail. The wait ends early if an agent has finished without replying. In a coding agent's "
+        "session, it also ends if the recipient is waiting for that agent's reply; 'sotbus send --expect' does not "
+        "wait at all. At a terminal that has not joined, you ask as 'human'. A script is anonymous.\n\n"
         "With --all or --topic in place of the target, it prints each recipient's reply as it comes, and at the "
         "timeout names those that have not answered.",
         "  sotbus ask --wait 10m guard 'may I deploy?'\n"
