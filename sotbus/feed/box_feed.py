@@ -31,7 +31,7 @@ def make_query(here: str, boxes: Sequence[OwnBox], nicknames: Mapping[str, str])
     """Return a query for all mail, under the names that the node ``here`` has for its user's boxes and other nodes."""
     known = [box for box in boxes if not box.problem]
     names = {box.node: box.box for box in known if not box.is_here}
-    return FeedQuery(reader=here, boxes=[box.node for box in known], nicknames={**nicknames, **names}, threads=[])
+    return FeedQuery(reader=here, boxes=[box.node for box in known], nicknames={**nicknames, **names})
 
 
 def read_events(ask: Callable[[FeedRequest], FeedPage], query: FeedQuery) -> Iterator[FeedEvent]:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-LATEST_MAIL = FeedQuery(boxes=[], nicknames={}, threads=[], most=100, cut=300)
+LATEST_MAIL = FeedQuery(most=100, cut=300)
 
 
 class TopClient(Monitor):

@@ -21,13 +21,13 @@ class FeedQuery(Result):
     """
 
     reader: str = ""
-    boxes: list[str]
-    nicknames: dict[str, str]
+    boxes: list[str] = []
+    nicknames: dict[str, str] = {}
     since: str = ""
     grep: str | None = None
     sender: str | None = None
     party: str | None = None
-    threads: list[str]
+    threads: list[str] = []
     ending: str | None = None
     most: int | None = None
     folds: bool = False

@@ -18,8 +18,6 @@ from sotbus.feed.box_feed import read_events
 from sotbus.node.handlers.feed_workers import PAGE_BYTES
 from sotbus.wire.feed import FeedQuery, FeedRequest
 
-ALL_MAIL = FeedQuery(boxes=[], nicknames={}, threads=[])
-
 
 @pytest.fixture
 def boxes(federation):
@@ -196,11 +194,11 @@ def test_a_box_filters_its_own_mail_and_answers_in_bounded_pages(boxes):
     append_plain(gpu, "train", sent)
     assert texts(desk, "--all") == sent
 
-    pages = [ask_node(gpu, FeedRequest(json.dumps(ALL_MAIL)))]
+    pages = [ask_node(gpu, FeedRequest(json.dumps(FeedQuery())))]
     while pages[-1].search:
         pages.append(ask_node(gpu, FeedRequest(search=pages[-1].search)))
     assert max(len(page.text) for page in pages) <= PAGE_BYTES < sum(len(page.text) for page in pages)
-    events = read_events(partial(ask_node, gpu), ALL_MAIL.replace(grep="^last$"))
+    events = read_events(partial(ask_node, gpu), FeedQuery(grep="^last$"))
     assert [event.row.message.text for event in events if event.row] == ["last"]
     until(lambda: not workers(gpu))
 
@@ -209,8 +207,8 @@ def test_a_box_filters_its_own_mail_and_answers_in_bounded_pages(boxes):
     "sent",
     [
         FeedRequest("["),
-        FeedRequest(json.dumps(ALL_MAIL.replace(grep="("))),
-        FeedRequest(json.dumps(ALL_MAIL.replace(most=0))),
+        FeedRequest(json.dumps(FeedQuery(grep="("))),
+        FeedRequest(json.dumps(FeedQuery(most=0))),
         FeedRequest(search="unknown"),
     ],
     ids=["json", "pattern", "count", "token"],

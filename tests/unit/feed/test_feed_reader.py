@@ -183,7 +183,7 @@ def test_a_long_run_is_counted_in_part_and_hides_no_other_request(box, monkeypat
     box.append("web", "loss is nan", START_S, **script)
     for step in range(9):
         box.append("stage", f"move {step}", START_S + 1 + step, **script)
-    query = FeedQuery(boxes=[], nicknames={}, threads=[], most=20, folds=True)
+    query = FeedQuery(most=20, folds=True)
     note, *rows, _ = search.BoxSearch(query, box.reader, "u.vm", str, lambda _: []).run()
     assert "only the last 5 requests" in note.note
     assert [event.row.message.text for event in rows] == ["loss is nan", *(f"move {step}" for step in range(4, 9))]
