@@ -35,7 +35,7 @@ if [ -e /etc/cut ] || [ -e "/run/night/etc/$box/cut" ]; then
     echo "ssh: connect to host $box port 22: No route to host" >&2; exit 255
 fi
 read -r pid <"/run/night/etc/$box/pid"
-env -i HOME="$HOME" USER=ann PATH="$PATH" XDG_RUNTIME_DIR=/run/user/0 nsenter -t "$pid" -m -u sh -c "cd; exec $*"
+env -i HOME="$HOME" USER=ann PATH="$PATH" XDG_RUNTIME_DIR=/run/user/0 nsenter -t "$pid" -m -u sh -c "cd; $*"
 status=$?; exit $((status > 128 ? 255 : status))
 """
 
