@@ -255,7 +255,8 @@ class Checker(Timeline):
             self._check_work(Work(f"an answer or a notice for {sent.token}", asker, box, since, ended_at, True))
         elif min(answered_at, ended_at) == NEVER and self.dawn in self.connected(box):
             self.undecided.append(sent.token)
-        needs_report = first(notices) < deadline - 10 and not answers
+        obstacles = [notice for notice in notices if FINISHED not in notice.text]  # the others are early timeouts
+        needs_report = first(obstacles) < deadline - 10 and not answers
         if needs_report and self._was_crossed(sent, read_at):
             self.excused[CROSSED] += 1
         elif needs_report:
