@@ -36,7 +36,8 @@ class Record:
         return f"<Record {self._path}>"
 
     def all(self) -> list[dict[str, Any]]:
-        return [json.loads(line) for line in self._path.read_text().splitlines()]
+        *complete, _being_written = self._path.read_text().split("\n")
+        return [json.loads(line) for line in complete]
 
     def hold_next(self) -> None:
         """Hold the next turn at its end."""
