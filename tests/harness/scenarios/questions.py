@@ -4,6 +4,7 @@ import shlex
 import time
 
 from harness.agents import MESSAGE_ID, Claude, Codex, unique
+from harness.drivers.antigravity import Program
 from harness.drivers.hermes import Hermes
 from harness.drivers.opencode import Opencode1, Opencode2
 from harness.drivers.pi import Pi
@@ -22,7 +23,7 @@ class Question:
 
     def __init__(self, agent):
         self.agent, self.text, self.id = agent, unique("question"), None
-        command = shlex.join(["sotbus", "ask", "--wait", "10m", agent.address, self.text])
+        command = shlex.join(["sotbus", "ask", "--wait", "10m", agent.handle, self.text])
         self.terminal = agent.box.terminal("sh", "-c", f'{command}; echo "status $?"; read line')
 
     def read(self):
@@ -77,6 +78,19 @@ def answer_on_screen(box, kind):
     agent.take_turn()  # without a second reminder
 
 
+@scenario(needs=[Program])
+def answer_on_screen_antigravity(box):
+    agent, words = Program(box).start(), unique("words")
+    agent.begin_turn()
+    agent.end_turn()
+    question = Question(agent)
+    agent.expect_wake()
+    question.read()
+    question.expect_reminder(words)
+    agent.respond("done")
+    question.expect_end(words)
+
+
 @scenario(Claude, Codex)
 def reply_after_reminder(box, kind):
     agent = box.start(kind)
@@ -113,6 +127,25 @@ def reply_after_background_shell(box):
     assert "<task-notification>" in agent.next_request("the shell's end").text()
     question.answer()
     agent.end_turn()
+
+
+@scenario(background=True)
+def only_a_single_wakeup_is_awaited(box):
+    """Both wake-ups are months away, so neither starts a turn."""
+    agent, words = box.start(Claude, "--permission-mode", "acceptEdits"), unique("words")
+    month = (time.localtime().tm_mon + 5) % 12 + 1
+    wakeup = {"cron": f"0 0 1 {month} *", "prompt": "check the build"}
+
+    question = ask(agent)
+    agent.call({"tool": "CronCreate", "given": wakeup | {"recurring": True}})
+    question.expect_reminder(words)
+    agent.end_turn()
+    question.expect_end(words)
+
+    question = ask(agent)
+    agent.call({"tool": "CronCreate", "given": wakeup | {"recurring": False}})
+    put_off(question)
+    question.expect_waiting()
 
 
 @scenario()
