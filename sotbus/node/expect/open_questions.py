@@ -31,8 +31,8 @@ MAX_SENT = 100
 """Number of a session's latest messages among which an answer by ``send`` is looked for."""
 
 
-class _Awaited(NamedTuple):
-    """A question whose asker still waits.
+class _Unanswered(NamedTuple):
+    """A question that an agent has read, and that is neither answered nor marked as ``turn_ended``.
 
     :param shown_id: the ID under which it was shown. It has another if it was moved from a subagent to its parent.
     :param stored: its stored object.
@@ -62,21 +62,23 @@ class OpenQuestions:
         record = self._mail.record(session)
         if record is None:
             return []
-        awaited = self._find_awaited(session, record)
-        return [_describe(question) for question in awaited if not question.has_response]
+        silent = (question for question in self._find_unanswered(session, record) if not question.has_response)
+        return [_describe(question) for question in silent if self._marks(question.entry).is_awaited(question.stored)]
 
     def end_waits(self, session: RegisteredSession, record: Record) -> list[str]:
-        """Mark a session's questions that are still awaited as ``turn_ended``, and return their IDs.
+        """Mark a session's unanswered questions as ``turn_ended``, and return their IDs.
+
+        That includes those for which nobody waits now, since an ``ask`` that is repeated with its key waits again.
 
         *Durability*: synced when this returns.
         """
         ended = []
-        for question in self._find_awaited(session, record):
+        for question in self._find_unanswered(session, record):
             self._marks(question.entry).end_turn(question.stored)
             ended.append(question.entry.message_id)
         return ended
 
-    def _find_awaited(self, session: RegisteredSession, record: Record) -> Iterator[_Awaited]:
+    def _find_unanswered(self, session: RegisteredSession, record: Record) -> Iterator[_Unanswered]:
         if not record.questions:
             return
         mailboxes = self._mail.keys(session, None)
@@ -92,14 +94,14 @@ class OpenQuestions:
             stored = message.parse(self._index.line_of(entry) or b"") or {}
             if not message.is_question(stored) or is_for_service(stored):
                 continue
-            if not self._marks(entry).is_awaited(stored):
+            if self._marks(entry).has_turn_ended(stored):
                 continue
             # A plain send ends an expectation, but not an ``ask``. A question with an expiry may be from either.
             may_be_ask = read_deadline(stored) is not None
             may_be_expected = not may_be_ask or bool(message.expiry(stored))
             has_sent = may_be_expected and self._is_answered_by_send(record, shown_id, stored)
             if may_be_ask or not has_sent:
-                yield _Awaited(shown_id, entry, stored, has_response=has_sent or ACKED in states)
+                yield _Unanswered(shown_id, entry, stored, has_response=has_sent or ACKED in states)
 
     def _is_for(self, session: RegisteredSession, mailboxes: Collection[tuple[str, str]], entry: Indexed) -> bool:
         """Check whether a message is for a session, one of its subagents, or a conversation that it has replaced."""
@@ -144,7 +146,7 @@ class OpenQuestions:
         return Withdrawals(self._index.clients[entry.kind].folder, entry.mailbox)
 
 
-def _describe(question: _Awaited) -> OpenQuestion:
+def _describe(question: _Unanswered) -> OpenQuestion:
     entry = question.entry
     is_with_subagent = entry.kind == SUBAGENT and question.shown_id == entry.message_id
     return OpenQuestion(

@@ -229,6 +229,14 @@ def test_an_ask_ends_after_a_response_that_needs_no_reminder(desk, rev, threads,
     assert json.loads(asking.result()[1])["error"] == "turn_ended"
 
 
+def test_a_repeated_ask_does_not_wait_for_an_agent_that_has_finished(desk, rev):
+    words = ("ask", "--json", "--key", "once", rev.conversation, "question")
+    assert json.loads(desk.sender.run(*words, "--wait", "0.1s")[1])["error"] == "timeout"
+    read_question(rev)
+    assert rev.end_turn() == ""
+    assert json.loads(desk.sender.run(*words, "--wait", "30s")[1])["error"] == "turn_ended"
+
+
 def test_the_question_of_a_dead_asker_is_not_owed(desk, rev):
     asker = subprocess.Popen(
         [*desk.nodes.node_program, "ask", "--from", "cron", rev.conversation, "question"], env=desk.nodes.environ()
