@@ -71,7 +71,7 @@ def _is_only_here(client: Client, ids: JobIds, selector: str) -> bool:
     """Check whether to list only this box. ``oversee`` is the person's right, and ``sotbus on`` has chosen a box."""
     if selector:
         return ids.is_this_box(selector)
-    return is_agent(client) or bool(caller.called_as)
+    return is_agent(client) or caller.has_named_box
 
 
 def _complete(node: NodeClient, first: Answer[Jobs]) -> Answer[Jobs]:

@@ -32,7 +32,7 @@ def _change(action: str, given: Namespace) -> int:
     client = open_client()
     node = make_node_client(client)
     selector = given.node
-    if caller.called_as and not selector:  # the person has named this box
+    if caller.has_named_box and not selector:
         selector = own_node_name(client)
     answers = change_all(node, action, selector) if given.all else change_one(node, action, given.name, selector)
     names = changed_names(answers)

@@ -20,6 +20,7 @@ from sotbus.resolve.nodes import may_select
 from sotbus.text import bounded, suggest
 from sotbus.wire import subcodes
 from sotbus.wire.boxes import DOWN, BoxContact, command_on
+from sotbus.wire.operations import PauseRequest
 from sotbus.wire.oversight import OwnBox, OwnBoxList
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ class Oversight:
         try:
             return await self._links.call(peer, request, bound_s)
         except SotbusError as error:
+            error.outcome_unknown &= request.operation == PauseRequest.op  # the others only read
             raise self._explain(error, request.node, peer) from None
 
     async def serve(self, request: OverseeRequest, caller: Caller, bound_s: float, perform: Perform) -> dict[str, Any]:

@@ -68,6 +68,8 @@ def test_all_covers_every_box_unless_one_is_named(lab):
     assert paused(*lab) == ["notes", "trainer", "web"]
     assert run(laptop, "resume", "--all", "--node", "desk") == (0, ["resumed web@desk"], "")
     assert paused(*lab) == ["notes", "trainer"]
+    assert run(laptop, "on", "laptop", "resume", "--all") == (0, ["resumed notes"], "")
+    assert paused(*lab) == ["trainer"]
 
 
 def test_a_box_that_withholds_the_right_fails_the_pause_until_the_remedy_is_run(lab):

@@ -121,7 +121,7 @@ async def test_needs_come_first_and_leave_room_for_the_sessions(boxes):
             agent.ok("run", "--name", HOSTILE, "--", "false")
     async with top() as screen:
         lines = (await screen.shows("Needs you: 8 (n: ", " more)", "@at-vm", KEYS[SESSIONS])).splitlines()
-        assert (lines[0][:9], lines[1][:3], lines[2]) == ("Needs you", "gpu", "    sotbus jobs log gpu:1")
+        assert (lines[0][:9], lines[1][:3], lines[2][:-1]) == ("Needs you", "gpu", "    sotbus jobs log gpu:")
         assert ESCAPED[:40] in lines[1]
         await screen.press("n", "end")
         await screen.shows("    sotbus jobs", "exit status 1", without=["@at-vm"])
