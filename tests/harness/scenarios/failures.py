@@ -25,7 +25,7 @@ def expect_obstacle(box, agent, obstacle):
 
 def start(box, kind, **options):
     """Start an agent that mail wakes at once after a failed turn, because the node makes no attempts of its own."""
-    box.reconfigure("[wake]\ntext = true")
+    box.reconfigure("[wake]\nretry = false")
     return box.start(kind, **options)
 
 
