@@ -237,7 +237,7 @@ def turn_ended(sender, recipient, _target, text):
     finally:
         agent.hook("end")
     assert question.id in reminder, reminder
-    assert json.loads(printed)["error"] == "turn_ended", printed
+    assert [result["error"] for result in list_json(printed)] == ["turn_ended"], printed
     assert "private words" not in printed, printed
 
 
@@ -446,6 +446,13 @@ def wake_all(sender, everybody, target, text):
         agent.read(text)
 
 
+def by_host(sender, printed):
+    """Name the sender's boxes by their hosts in an output, which has full names for hosts that colleagues share."""
+    for box in sender.lab:
+        printed = printed.replace(f"@{box.node}", f"@{box.host}").replace(f'"{box.node}:', f'"{box.host}:')
+    return printed
+
+
 def check_missing(sender, printed):
     """Check that the only boxes that a command names as missing are those that do not let the sender oversee them."""
     named = re.findall(r"(?:not included|not paused|not resumed): (\S+) \((.*)", printed)
@@ -470,7 +477,7 @@ def pause_all(sender, everybody, target, _text):
         resuming = sender.script.run("resume", target)
     yield
     for printed, done in ((pausing, "paused"), (resuming, "resumed")):
-        assert sorted(re.findall(rf"^{done} (agent-\S+)$", printed, re.MULTILINE)) == names, printed
+        assert sorted(re.findall(rf"^{done} (agent-\S+)$", by_host(sender, printed), re.MULTILINE)) == names, printed
         check_missing(sender, printed)
     assert {handle for handle in own if handle.startswith("agent-")} == {box.agent.handle for box in sender.overseen}
     assert (of_colleagues, list_paused(sender.lab)) == (set(), set())
@@ -502,7 +509,7 @@ def jobs_of_all(sender, everybody, _target, text):
     for box in everybody.boxes:
         box.terminal.read(f"{text}{box.name}/")
     for session, boxes in ((sender.agent, [sender]), (sender.script, sender.overseen)):
-        printed = session.run("jobs", "--json")
+        printed = by_host(sender, session.run("jobs", "--json"))
         listed = [(job["node"], job["id"]) for job in list_json(printed) if job["name"].startswith(text)]
         expected = [(box.node, numbers[box] if box is sender else f"{box.host}:{numbers[box]}") for box in boxes]
         assert sorted(listed) == sorted(expected), printed

@@ -84,9 +84,10 @@ class Matrix(ExitStack):
     def check_needs(self):
         """Fail a job on every box. On each, paste the commands that ``top`` prints for those and for unread mail."""
         for box in self.boxes.values():
-            box.terminal.run("run", "--name", f"job-of-{box.node}", "--", "false")
+            box.terminal.run("run", "--name", f"job-of-{box.node}", "--", "sh", "-c", f"echo job-of-{box.node}; false")
         for box in self.boxes.values():
-            wait_until(lambda box=box: "failed" in box.terminal.run("jobs", "--json"), "the job's end", self._timeout_s)
+            listing = ("jobs", "--json", "--node", box.node)
+            wait_until(lambda box=box, words=listing: "failed" in box.terminal.run(*words), "its end", self._timeout_s)
         for box in self.boxes.values():
             self._paste_commands(box)
         for box in self.boxes.values():
@@ -127,7 +128,7 @@ class Matrix(ExitStack):
         assert commands == [line for need in found["needs"] for line in (need["command"], need["dismiss"]) if line]
         for need in found["needs"]:
             command = need["command"]
-            assert need["dismiss"] == (f"{command} forget {need['target']}" if need["kind"] == "job" else "")
+            assert need["dismiss"] == (command.replace(" log ", " forget ") if need["kind"] == "job" else "")
             output = box.shell.run(f"{command} 2>errors || ! cat errors")  # notes there tell of the other boxes
             assert expected[need["kind"], need["node"]] in output, f"{box.node}$ {command}\n{output}"
 
