@@ -86,7 +86,8 @@ class PublishedOperation:
         """The JSON schema of the operation's arguments. An optional argument may be null, which means omitted."""
         properties = {name: argument.schema for name, argument in self.arguments.items()}
         for name in properties.keys() - self.needs:
-            properties[name]["type"] = [properties[name]["type"], "null"]
+            kind = properties[name].pop("type")
+            properties[name]["anyOf"] = [{"type": kind}, {"type": "null"}]  # Antigravity refuses a list of types
         return {
             "type": "object", "properties": properties, "required": list(self.needs), "additionalProperties": False,
         }  # fmt: skip
