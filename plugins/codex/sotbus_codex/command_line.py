@@ -25,10 +25,15 @@ Repeating one would undo a later change, such as a stricter choice in ``/permiss
 GRACE = "mcp_optional_startup_grace_ms"
 """The setting that ``sotbus spawn`` adds at each start."""
 
+WEB_SEARCH = "--web-search"
+"""An option of ``codex exec``. Each of its modes except ``live`` restricts."""
+
 
 def restricting_options(given: Sequence[str], flags: Sequence[str]) -> list[list[str]]:
     """Return the options that change its settings, unless a resume restores them, and any of ``flags``."""
-    options = select_options(given, flags=flags, values=SETTINGS)
+    flags = [flag for flag in flags if flag != WEB_SEARCH]
+    options = select_options(given, flags=flags, values=(*SETTINGS, WEB_SEARCH))
+    options = [option for option in options if option != [WEB_SEARCH, "live"]]
     return [option for option in options if option[-1].partition("=")[0].strip() not in (*RESTORED_KEYS, GRACE)]
 
 

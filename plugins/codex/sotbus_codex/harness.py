@@ -40,7 +40,13 @@ class Codex(BaseHarness):
     needs_waker = True
     identity_variables = ("CODEX_TOOL_CALL_ID",)
     settings_variables = ("CODEX_HOME",)
-    unrepeatable_options = ("--ignore-rules", "--ignore-user-config")
+    unrepeatable_options = (
+        "--ignore-rules",
+        "--ignore-user-config",
+        "--no-subagents",
+        "--no-read-memories",
+        "--web-search",
+    )
     """Only ``codex exec`` has these. The ignored files may allow more."""
     events: Mapping[str, str] = {
         "SessionStart": "start",

@@ -30,6 +30,7 @@ HARMLESS = {
         --json --local-provider --model --no-alt-screen --no-daemon --oss --output-last-message --output-schema --remote
         --remote-auth-token-env --sandbox --search --skip-git-repo-check --strict-config --thread-source --trust
         --version --worktree
+        --approvals-reviewer --effort --read-memories --reasoning-summary --service-tier --subagents --verbosity
     """,
 }
 """The options that restrict nothing, or that the agent restores by itself."""

@@ -19,6 +19,8 @@ from sotbus.api import harness_named
         ("claude", "--permission-mode bypassPermissions --allowedTools Bash --add-dir / -- --restricted", ""),
         ("codex", "-pwork resume -c a=b --disable=apps go", "-p work -c a=b --disable apps"),
         ("codex", "exec --ignore-rules --config=a=b", "--ignore-rules --config a=b"),
+        ("codex", "exec --no-subagents --web-search cached --effort low", "--no-subagents --web-search cached"),
+        ("codex", "exec --subagents --web-search=live", ""),
         ("codex", "-s read-only -c 'sandbox_mode = \"workspace-write\"' --search --add-dir /", ""),
         ("pi", "cli.js -xt bash -t -write -nbt --api-key secret -a go", "-xt bash -t -write -nbt"),
         ("pi", "cli.js -e guard.ts --plan --model m --set=low --zone a go", "-e guard.ts --plan --set low --zone a"),
