@@ -13,7 +13,7 @@ __all__ = ["desk"]
 
 ARGUMENTS = {
     "send": "guard hello", "ask": "guard hello", "reply": "ID hello", "inbox": "--for child", "thread": "ID",
-    "message": "ID", "resolve": "guard", "status": "working tests", "run": "true", "track": "pid:2",
+    "message": "ID", "resolve": "guard", "status": "working tests", "run": "true", "track": "pid:2", "show": "web",
 }  # fmt: skip
 SUBCOMMANDS = {"keys": "show", "config": "show"}
 WITH_JSON = [name for name, parser in whole_tree()[1].items() if parser.option("--json") and name != "doctor"]

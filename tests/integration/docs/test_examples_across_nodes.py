@@ -20,7 +20,7 @@ def web(federation: Federation) -> Member:
     """A session on alice.vm, whose hub alice.gpu has a session and a service."""
     vm, gpu = federation.site("alice.vm"), federation.site("alice.gpu")
     federation.star(gpu, vm)
-    vm.trust(gpu, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True, nickname="big")
+    vm.trust(gpu, role="hub", allow=(*TALK, "relayed", "oversee"), same_user=True, default_route=True, nickname="big")
     federation.start()
     gpu.agents.append(trainer := Member(gpu, "claude", "trainer"))
     trainer.join("trainer", CLAUDE_CODE_SESSION_ID=TRAINER)

@@ -82,7 +82,7 @@ def test_another_users_spoke_meets_the_limit_with_mail_for_a_handle(federation):
     hub.agent("own").ok("send", "@far", "own")
     for reader in readers:
         assert reader.ok("poll").count("@ann.ws] text") == MAX_UNREAD
-    assert spoke.command("human", "feed").stdout.count("web@ann.ws") == MAX_UNREAD
+    assert spoke.command("human", "feed", "--node", spoke.name).stdout.count("web@ann.ws") == MAX_UNREAD
 
 
 def test_held_mail_waits_for_room_and_delays_no_other(federation, lab):
