@@ -38,7 +38,7 @@ from sotbus.runtime.ticks import tick
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.message import HELD_FOR, stamp
 from sotbus.wire.questions import TURN_ENDED
-from sotbus.wire.results import HELD, RETURNED, Receipt, RecipientState
+from sotbus.wire.results import HELD, RETURNED, WILL_NOT_RUN, Receipt, RecipientState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -306,6 +306,8 @@ class Expectations:
             reason = notice_reason(expected, recipient, now)
             if findings.has_turn_ended and reason in ("", wording.TIMEOUT):
                 reason = TURN_ENDED
+            if findings.receipt is not None and findings.receipt.state == WILL_NOT_RUN:
+                reason = wording.NOT_RUN  # a service sends no error reply once a receipt has said so
         elif recipient.reported or not self._person.address:  # the person already knows, or cannot be told
             self._table.end_answered(expected.message_id)  # without a notice, as after an answer
             return
@@ -464,7 +466,7 @@ class Expectations:
             to = f"{to}@{self._node}"
         sessions = self._instances.with_id(expected.asker.partition("/")[0])
         is_agent = any(session.harness for session in sessions)
-        has_obstacle = reason != TURN_ENDED  # that is an early timeout, of which the person is not told
+        has_obstacle = reason not in (TURN_ENDED, wording.NOT_RUN)  # the person is not told of an early timeout
         is_early = is_agent and has_obstacle and now < expected.due and bool(self._person.address)
         text, fields = wording.describe(expected, receipt, reason, now, self._node, needs_person=needs_person)
         self._table.end_unanswered(expected.message_id, to, text, fields, is_early=is_early)

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 TIMEOUT = "timeout"
 """The reason for a notice that is not early."""
 
+NOT_RUN = "expired"
+"""The reason for a notice about a request that a service will not run."""
+
 EXCERPT_CHARACTERS = 80
 
 DETAIL_CHARACTERS = 200
@@ -68,7 +71,7 @@ def describe(
     """Return the text and the fields of a notice.
 
     :param receipt: the message's receipt, which may come from another node, or None if no node has one.
-    :param reason: ``TIMEOUT``, or what makes the notice early: ``TURN_ENDED`` or the recipient's obstacle.
+    :param reason: ``TIMEOUT``, or what makes the notice early: ``TURN_ENDED``, ``NOT_RUN`` or the recipient's obstacle.
     :param here: this node's name.
     :param needs_person: whether the link to the message's node will not return by itself.
     """
@@ -91,6 +94,8 @@ def describe(
     if HELD in facts and not reading.is_read:
         state = HELD
         text = f"{headline}\n{_explain_hold(node, needs_person=needs_person)}\n{STILL_HELD}"
+    elif reason == NOT_RUN:
+        text = f"{headline}\nThe request expired before the service began it, and will not run."
     else:
         text = f"{headline}\n{reading.sentence} {doing}\n{advice} {LATER}"
 

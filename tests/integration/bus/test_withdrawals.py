@@ -263,13 +263,25 @@ def test_a_question_that_expires_behind_a_long_one_gets_an_error(sites, client, 
     assert stage.after_restart(client) == ["hold"]
 
 
-def test_the_service_answers_an_expired_question_that_nobody_has_asked_about(client, stage):
+def test_an_expectation_learns_that_its_question_has_expired(client, stage):
+    """The service sends an error reply, unless the asker's node has fetched that verdict first."""
     sent = client.send(stage.address, "move 40", expires_s=1, expect_s=600)
     line = stage.site.lines(stage.name)[-1]
     until(lambda: Withdrawals(stage.site.folder, stage.name).has_ended(line))
-    assert stage.after_restart(client) == []
-    reply = next(mail for mail in client.messages(wait_s=10) if mail.re == sent.id)
-    assert reply.error
+    with stage.serving(client):
+        told = next(mail for mail in client.messages(WAIT_S) if mail.re == sent.id or sent.id in mail.text)
+    assert "move 40" not in stage.begun
+    assert told.error or told.notice["reason"] in ("expired", "down", "ended"), told
+
+
+@pytest.mark.parametrize("stage", ["rig"], indirect=True)
+def test_an_expectation_ends_once_a_receipt_says_that_its_question_will_not_run(client, stage):
+    with stage.serving(client):
+        client.send(stage.address, "hold")
+        sent = client.send(stage.address, "move 40", expires_s=1, expect_s=600)
+        told = next(mail for mail in client.messages(WAIT_S) if mail.notice)
+    assert (told.notice["message"], told.notice["reason"]) == (sent.id, "expired")
+    assert "will not run" in told.text
 
 
 def test_a_program_that_polls_a_service_sees_no_withdrawn_question(client, stage):
