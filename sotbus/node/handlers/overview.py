@@ -110,9 +110,9 @@ class Events:
         not live.
 
         Of the node's own attempts to send a notice, only the first is recorded. Another user's typos are not,
-        nor are the retries of mail that another node holds during an outage.
+        nor is another node's mail during an outage: that node holds it, or else reports the failure itself.
         """
-        if new.hop.peer and message.HELD_FOR in new.fields and error.code == Unavailable.code:
+        if new.hop.peer and error.code == Unavailable.code:
             return
         is_foreign = new.sender.is_remote and not new.fields.get("same_user")
         if is_foreign and error.code in (NotFound.code, UnknownNode.code):

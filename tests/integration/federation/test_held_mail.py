@@ -176,7 +176,7 @@ def test_a_hub_reports_the_link_for_which_a_spoke_holds_mail(federation, tmp_pat
     needs = json.loads(desk.command("top", "--json").stdout)["needs"]
     assert [need["command"] for need in needs if need["kind"] == "stall"] == ["sotbus on hub peers"]
     overview = json.loads(hub.command("top", "--json").stdout)
-    assert [event["count"] for event in overview["events"] if event["code"] == "unavailable"] == [1]
+    assert [event for event in overview["events"] if event["code"] == "unavailable"] == []
     start(laptop)
     until(lambda: hub.state()["stalls"] == [])
 
