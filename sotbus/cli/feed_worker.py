@@ -47,7 +47,8 @@ def _watch(node: int) -> None:
 
 
 def _search(query: FeedQuery) -> None:
-    view = MailView(load_client(lambda _: None, lenient=True), notify=lambda text: _write(FeedEvent(problem=text)))
+    client = load_client(lambda _: None, lenient=True)
+    view = MailView(client, notify=lambda text: _write(FeedEvent(problem=text)), needs_node=True)
     reader = view.open_box(starts=False)
     marked_at = 0.0
     for event in view.search_box(reader, query):

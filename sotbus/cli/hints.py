@@ -47,7 +47,7 @@ HINTS = {
         "run 'sotbus human feed' for all mail, or 'sotbus log' for this session's; both take --grep"
     ),
     "logs": f"run 'sotbus log' for past messages; 'sotbus jobs log ID' prints a job's output; {NODE_LOG}",
-    "show|view|cat|receipt": "run 'sotbus thread ID' to read a message, or 'sotbus message ID' for its status",
+    "view|cat|receipt": "run 'sotbus thread ID' to read a message, or 'sotbus message ID' for its status",
     "sent|outbox": "run 'sotbus human feed --from NAME'; 'sotbus held' lists what waits",
     "tell|say|msg|dm|post|write|wake|chat": "run 'sotbus send NAME TEXT'; mail wakes an idle agent",
     "broadcast|publish|announce|wall": TO_MANY,

@@ -43,14 +43,18 @@ WITHOUT_NODE = "other boxes, mail sent to them and replies to scripts are not sh
 
 
 class MailView:
-    """The mail that a command's caller may read, and the form in which it is shown. Nothing here needs a node.
+    """The mail that a command's caller may read, and the form in which it is shown. By default it needs no node.
 
     ``problems`` has the error of each mailbox that a search of everybody's mail has left out.
 
     :param notify: gets each warning and note; by default they are printed.
+    :param needs_node: fail if the node does not answer, instead of going on without what only it knows.
     """
 
-    def __init__(self, client: Client, notify: Callable[[str], None] | None = None) -> None:
+    def __init__(
+        self, client: Client, notify: Callable[[str], None] | None = None, *, needs_node: bool = False
+    ) -> None:
+        self._needs_node = needs_node
         self._notify = notify or (lambda text: output.err(output.shown(text)))
         self.client = client
         self.problems: set[str] = set()
@@ -182,6 +186,8 @@ class MailView:
     def _note_silence(self, error: SotbusError) -> None:
         if error.code == "op_denied":
             raise error
+        if self._needs_node:
+            raise SotbusError("its node does not answer") from error
         self.stop_starting()
         if not self._is_silent:
             why = f"{error}; {error.hint}" if error.hint else str(error)

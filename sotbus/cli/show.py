@@ -55,7 +55,7 @@ def run_show(given: Namespace) -> int:
         watchdog.stop()
         found, is_over = _wait(node, found, given.wait)
     if given.json:
-        output.out(escaped(json.dumps(found.shown | {"box": found.box.box})))
+        output.out(escaped(json.dumps(found.shown | {"box": found.box.box, "local": found.box.is_here})))
     else:
         output.out("\n".join(_describe(found)))
     if is_over:
@@ -113,6 +113,7 @@ def _describe(found: Found) -> Iterator[str]:
     if shown.unread:
         oldest = f", the oldest for {age(shown.oldest_s)}" if shown.oldest_s else ""
         why = f"; {shown.why}" if shown.why and shown.status is None else ""
+        why = caller.for_box(_name_other_box(found), why)
         yield escaped(f"{counted(shown.unread, 'unread message')}{oldest}{why}")
     yield from (_describe_question("owes a reply to", question) for question in shown.owes)
     yield from (_describe_question("awaits a reply from", question) for question in shown.awaits)
@@ -120,6 +121,11 @@ def _describe(found: Found) -> Iterator[str]:
     if shown.last_words:
         yield f"last said, {age(shown.at - shown.said_at)} ago:"
         yield from last_words.quote(shown.last_words)
+
+
+def _name_other_box(found: Found) -> str:
+    """Return the name of a session's box, or ``""`` if the person sits at it."""
+    return caller.called_as if found.box.is_here else found.box.box
 
 
 def _with_tilde(folder: str) -> str:
@@ -137,7 +143,7 @@ def _describe_jobs(found: Found) -> Iterator[str]:
     prefix = "" if found.box.is_here else f"{found.box.box}:"
     for job in shown.jobs:
         relation = "awaits" if job.awaited else "started"
-        yield escaped(f"{relation} job {prefix}{job.id}: {job.name} ({job.state} {age(job.age_s)})")
+        yield escaped(f"{relation} job {prefix}{job.id}: {job.name} ({job.state or 'running'} {age(job.age_s)})")
     if shown.job_count > len(shown.jobs):
         yield f"and {counted(shown.job_count - len(shown.jobs), 'more job')}"
 
@@ -149,10 +155,12 @@ def _command_name(shown: Shown) -> str:
 
 def _remedy(found: Found) -> str:
     """Return the remedy for a session's obstacle. For another box it is built here, and never taken from its text."""
+    if found.shown.state == PARKED and not found.shown.harness:  # a program or terminal cannot be resumed
+        return ""
     if found.box.is_here:
         return remedy(found.shown)
     hint = read_status(found.shown.state, found.shown.status).remedy(_command_name(found.shown))
-    return hint.replace("'sotbus ", f"'{command_on(found.box.box, '')}")
+    return caller.for_box(found.box.box, hint)
 
 
 def _describe_places(found: Found, title: str) -> Iterator[str]:
@@ -160,7 +168,7 @@ def _describe_places(found: Found, title: str) -> Iterator[str]:
     places = found.shown.places
     if len(places) > 1:
         title += ", one of"
-    other_box = caller.called_as if found.box.is_here else found.box.box
+    other_box = _name_other_box(found)
     if other_box and len(places) == 1 and places[0].tmux_pane:
         yield f"{title}: {command_on(other_box, f'show --attach {_command_name(found.shown)}')}"
         return

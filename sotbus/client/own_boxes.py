@@ -90,9 +90,12 @@ def ask_about(
         try:  # a send refuses a session that has ended, and a label while another box is down
             return _ask_host(node, list_boxes(node)[0], request)
         except SotbusError as error:
-            if error.code == NotFound.code:
-                raise unresolved from None
-            raise
+            if error.code != NotFound.code:
+                raise
+            away = [box for box in list_boxes(node) if box.node in unresolved.nodes]
+            if not away:
+                raise (error if unresolved.nodes else unresolved) from None
+        return _ask_host(node, away[0], request)  # its error has the remedy for a box, and not for a send
     return _ask_host(node, list_boxes(node, selector)[0], request)
 
 

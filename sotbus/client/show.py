@@ -16,7 +16,7 @@ from sotbus.wire.listing import DOWN, PARKED
 from sotbus.wire.show import ShowRequest, WordsRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from sotbus.client.node import NodeClient
     from sotbus.client.own_boxes import Answer
@@ -53,7 +53,7 @@ def find(node: NodeClient, name: str, selector: str = "", on_missing: OnMissing 
     try:
         found = Found(*ask_about(node, name, ShowRequest))
     except Refused as error:
-        if error.code in UNRESOLVED and (latest := _search(node, name, on_missing)):
+        if error.code in UNRESOLVED and (latest := _search(node, name, on_missing, error.nodes)):
             return latest
         raise
     if found.shown.state in NOT_RUNNING:
@@ -61,11 +61,15 @@ def find(node: NodeClient, name: str, selector: str = "", on_missing: OnMissing 
     return found
 
 
-def _search(node: NodeClient, name: str, on_missing: OnMissing) -> Found | None:
-    """Ask every box, and return the session that is running, or else the last to have ended. *Errors*: Ambiguous."""
+def _search(node: NodeClient, name: str, on_missing: OnMissing, in_error: Collection[str] = ()) -> Found | None:
+    """Ask every box, and return the session that is running, or else the last to have ended. *Errors*: Ambiguous.
+
+    :param in_error: the nodes that the caller's error names if nothing is found, so that ``on_missing`` need not.
+    """
     answers = ask_boxes(node, list_boxes(node), ShowRequest(name))
-    on_missing([answer for answer in answers if answer.error and not _is_absent(answer.error)])
     found = [Found(answer.box, answer.result) for answer in answers if answer.result is not None]
+    missing = [answer for answer in answers if answer.error and not _is_absent(answer.error)]
+    on_missing([answer for answer in missing if found or answer.box.node not in in_error])
     running = [each for each in found if each.shown.state not in NOT_RUNNING]
     if len(running) > 1:
         candidates = (f"{name.removeprefix('@')}@{each.box.box}" for each in running)

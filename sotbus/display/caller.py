@@ -21,10 +21,15 @@ def sees_output() -> bool:
 
 def for_caller(remedy: str) -> str:
     """Adapt a command, or those that a hint quotes, to the box at which the person sits."""
-    if not called_as:
+    return for_box(called_as, remedy)
+
+
+def for_box(box: str, remedy: str) -> str:
+    """Adapt a command, or those that a hint quotes, so that it runs on another box; ``""`` is this one."""
+    if not box:
         return remedy
     import re
 
     from sotbus.wire.boxes import command_on
 
-    return re.sub(r"(^|(?<='))sotbus (?!on )", command_on(called_as, ""), remedy)
+    return re.sub(r"(^|(?<='))sotbus (?!on )", command_on(box, ""), remedy)

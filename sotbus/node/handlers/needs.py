@@ -175,8 +175,7 @@ class NeedsService:
         advice = "after a sleep, give the link a minute"
         if time.monotonic() - self._started_at < REDIAL_S:  # as when this command has started it
             advice = "this box's own node has only just started, so give the link a minute"
-        if contact.node == links.hub:
-            advice += f"; if only its node is down, run '{restart}'"
+        advice += f"; if only its node is down, run '{restart}'"
         if is_plain_word(contact.node):
             linked_from = self.box_name(links.hub) if links.hub and not is_peer else ""
             unlink = command_on(linked_from, f"unlink {contact.node} --local")

@@ -1,6 +1,8 @@
 """``sotbus show``, and the agents' words in ``sotbus top``, with real nodes and the hooks of stand-in agents."""
 
 import json
+import subprocess
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -133,7 +135,7 @@ def test_mail_questions_and_jobs_are_listed(box):
     assert [(each["peer"], each["text"]) for each in shown["awaits"]] == [("data", "which branch?")]
     text = show(box, "web")
     assert "\n1 unread message" in text
-    assert "\nawaits job 1: fit (" in text
+    assert "\nawaits job 1: fit (running " in text
 
 
 def test_a_paused_a_closed_and_an_unknown_session(box):
@@ -217,6 +219,32 @@ def test_no_words_pass_an_entry_without_the_right(lab):
     assert "+oversee" in failed.stderr
     assert "last_words" not in top_row(laptop)
     assert top_row(desk)["last_words"] == "Private."
+
+
+def test_a_box_that_is_down_is_named_once_with_its_remedy(lab):
+    desk, gpu, laptop = lab
+    start(gpu)
+    show(laptop, "web")
+    desk.until_listed(gpu)
+    gpu.process.end()
+    desk.until_links(gpu.name, up=False)
+    for site in (desk, laptop):
+        for command in ("show", "pause"):
+            failed = site.command(command, "web")
+            assert (failed.returncode, failed.stderr.count("gpu is unreachable")) == (1, 1), failed.stderr
+            assert "'sotbus on gpu node restart'" in failed.stderr
+            assert "send" not in failed.stderr
+
+
+def test_the_advice_fits_another_boxes_inbox_and_program(lab):
+    desk, gpu, _ = lab
+    gpu.agent("lead").ok("send", "human@gpu", "hello")
+    assert "'sotbus on gpu poll' shows its mail" in show(desk, "human@gpu")
+    program = "import sotbus.sync\nwith sotbus.sync.open_bus('scan'): pass"
+    subprocess.run([sys.executable, "-c", program], env=gpu.environ(), cwd=gpu.base, check=True)
+    until(lambda: show_json(desk, "scan@gpu")["state"] == "parked")
+    assert "hint" not in show(desk, "scan@gpu")
+    assert show_json(desk, "scan@gpu")["local"] is False
 
 
 def test_a_colleagues_session_is_refused(federation):
