@@ -47,6 +47,9 @@ def store_text(client: Located, record: Record, kind: str, text: str, at: float)
     path = _path(client, record, kind)
     kept = text.encode(errors="replace")[:MAX_TEXT_BYTES].decode(errors="ignore")
     remove_quietly(path)  # ext4 would write a renamed file to the disk; no reader knows the new time before we return
+    _, has_node = find_state_folder(client)
+    if not (kept and has_node):  # only a node reads the file
+        return
     try:
         make_folders(os.path.dirname(path))
         with open(create_file(path), "wb") as file:

@@ -275,7 +275,8 @@ def test_top_shows_no_command_that_a_peer_has_written(scene):
         scene.ann.process.reload()
         listed, _, rest = scene.ann.command("top").stdout.partition("\n\n")
         assert {line.strip() for line in listed.splitlines() if line.startswith(" ")} == {
-            f"sotbus on far {words}" for words in ("doctor", "jobs", "jobs cancel 7", "spawn --resume 7")
+            f"sotbus {words}"
+            for words in ("on far doctor", "jobs --node far", "jobs cancel far:7", "on far spawn --resume 7")
         }
         assert "\x1b" not in listed
         assert ", 0 with unread mail" in rest
