@@ -135,7 +135,6 @@ def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: 
     is_anonymous = given.sender is not None
     note = waiting.no_reply_note(sent, is_anonymous=is_anonymous)
     watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
-    pin_code()
     node = make_node_client(client)
     awaited = waiting.Awaited(
         sent.id,
@@ -145,6 +144,7 @@ def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: 
         is_renewable=waiting.is_renewable(sent.id, given.id, given.key, given.expires),
     )
     try:
+        pin_code()
         answer = waiting.reply_to(node, awaited, 0 if note else wait_s)
     except KeyboardInterrupt:
         if fate := describe_fate(waiting.withdraw(node, awaited)):
