@@ -26,6 +26,13 @@ SHORT_S = 0.3
 
 ASK = ("ask", "--from", "cron")  # or the command would act for a bus of this process
 
+INTERRUPTED_EARLY = """
+import signal, sotbus_command, sotbus.cli.ask
+sotbus.cli.ask.pin_code = lambda: signal.raise_signal(signal.SIGINT)
+sotbus_command.use_test_machine()
+sotbus_command.main()
+"""
+
 
 @pytest.fixture(scope="module")
 def sites(tmp_path_factory):
@@ -198,6 +205,13 @@ def test_an_interrupted_command_withdraws_its_question(sites, client, stage, num
         process.send_signal(number)
         process.wait(WAIT_S)
     until(lambda: list(stage.site.home.glob(f"state/*{stage.name}/*.not-run")))
+    assert stage.after_restart(client) == []
+
+
+def test_a_command_that_is_interrupted_before_its_wait_says_what_became_of_its_question(sites, client, stage):
+    command = [sys.executable, "-c", INTERRUPTED_EARLY, *ASK, stage.address, "move 40"]
+    done = subprocess.run(command, env=sites["desk"].environ(), cwd=SUPPORT, capture_output=True, text=True)
+    assert "It had not begun the request, and will not run it." in done.stderr
     assert stage.after_restart(client) == []
 
 

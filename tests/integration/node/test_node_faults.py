@@ -232,7 +232,7 @@ def _reloaded(nodes: NodeWorld, spoil: Callable[[Path], object]) -> Iterator[Nod
     with reserved() as address:
         make_hub(nodes, address, [Node("ann", "box1")])
         node = nodes.serve()
-        node.reload()  # this outlasts its check for edits that were made while it started
+        node.reload()  # or the node may still be starting, and take a missing file as having no peers
         spoil(nodes.config / "sotbus" / "vm.peers.toml")
         node.tell(signal.SIGHUP)
         yield node
