@@ -59,7 +59,8 @@ def alike(sender, recipient, target, text):
     sent = json.loads(sender.terminal.run("send", "--json", to, text))
     yield
     assert recipient.agent.read(text).id == sent["id"]
-    assert json.loads(sender.terminal.run("message", "--json", sent["id"]))["state"] == "shown"
+    receipt = json.loads(sender.terminal.run("message", "--json", sent["id"]))
+    assert receipt["state"] == "shown", receipt
     answer(recipient.agent, sender.terminal, text)
     yield
     sender.terminal.read(f"re {text}")
@@ -163,6 +164,8 @@ def feed(sender, recipient, target, text):
     asker, responder = (rf"{name}(@\S+)?" for name in (sender.terminal.handle, recipient.agent.handle))
     for box in (sender, recipient):
         shown = box.script.run("human", "feed", "--thread", question[-7:])
+        check_missing(box, shown)
+        shown = re.sub(r"(?m)^warning: not included: .*\nhint: .*\n", "", shown)
         lines = rf".*  {asker} -> {responder} +{text}\n.*  {responder} -> {asker} +re {text}\n"
         assert re.fullmatch(lines, shown), f"{box.name}: {shown}"
         if sender.user != recipient.user:
