@@ -6,7 +6,7 @@ import pytest
 
 from sotbus.errors import BadRequest, Refused
 from sotbus.node.handlers.authentication import NoSession
-from sotbus.node.send.admission import RateLimited
+from sotbus.node.send.outages import RateLimited
 from sotbus.resolve.errors import Ambiguous
 
 

@@ -13,7 +13,8 @@ from sotbus.comm.settings import PEER
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.node.peers import public
 from sotbus.node.peers.status import why_down
-from sotbus.node.send.admission import PeerCharge, RateLimited
+from sotbus.node.send.admission import PeerCharge
+from sotbus.node.send.outages import RateLimited
 from sotbus.node.standstill import Standstill
 from sotbus.node.values import FILE_S, LINK_S, Caller
 from sotbus.text import bounded

@@ -28,9 +28,8 @@ from sotbus.node.held import wording
 from sotbus.node.messages.held_table import NO_ATTEMPT, Attempt
 from sotbus.node.messages.lines import new_ulid
 from sotbus.node.messages.receipts import FILED
-from sotbus.node.send.admission import RateLimited
 from sotbus.node.send.held import HoldFull
-from sotbus.node.send.outages import is_unanswered
+from sotbus.node.send.outages import RateLimited, is_unanswered
 from sotbus.node.send.remote import NO_ANSWER
 from sotbus.node.tasks import CRASH_RETRY_S, Step
 from sotbus.node.values import FEDERATED_S, Dispatch, Outgoing, Sender

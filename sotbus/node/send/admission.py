@@ -14,10 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.config.all_boxes import is_named_for
-from sotbus.errors import EX_TRY_AGAIN, SotbusError
 from sotbus.node.filing.unread_limit import Quota
+from sotbus.node.send.outages import RateLimited
 from sotbus.resolve.local import HANDLE, SERVICE
-from sotbus.text import seconds
 from sotbus.wire.message import ASK, FROM_SERVICE, OTHER_USER
 
 if TYPE_CHECKING:
@@ -36,17 +35,6 @@ ANSWERS_KEPT = 10_000
 
 CHARGES_KEPT = 10_000
 """Maximum number of recent messages whose charge can still be refunded."""
-
-
-class RateLimited(SotbusError):
-    """The sender has sent too much in the last minute; nothing was filed."""
-
-    code = "rate_limited"
-    exit_status = EX_TRY_AGAIN
-
-    def __init__(self, text: str, retry_after_s: int) -> None:
-        super().__init__(text, hint=f"retry in {seconds(retry_after_s)}")
-        self.retry_after_s = retry_after_s
 
 
 class Rates:

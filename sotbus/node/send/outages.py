@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
-from sotbus.errors import Busy, FilingFailed, Refused, SotbusError
-from sotbus.node.send.admission import RateLimited
+from sotbus.errors import EX_TRY_AGAIN, Busy, FilingFailed, Refused, SotbusError
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.resolve.nodes import may_select
+from sotbus.text import seconds
 from sotbus.wire import subcodes
 
 NO_VERDICT = frozenset({OutcomeUnknownError.code, FilingFailed.code, SotbusError.code})
 """The error codes with which a node reports its own or a link's failure, and does not judge the message."""
+
+
+class RateLimited(SotbusError):
+    """The sender has sent too much in the last minute; nothing was filed."""
+
+    code = "rate_limited"
+    exit_status = EX_TRY_AGAIN
+
+    def __init__(self, text: str, retry_after_s: int) -> None:
+        super().__init__(text, hint=f"retry in {seconds(retry_after_s)}")
+        self.retry_after_s = retry_after_s
 
 
 def is_unreachable(error: SotbusError, peer: str, node: str) -> bool:

@@ -20,7 +20,8 @@ import trio
 from sotbus.comm.session.session import namespace_mark
 from sotbus.errors import SotbusError
 from sotbus.machine.processes import environ_at_start
-from sotbus.node.send.admission import RateLimited, Rates
+from sotbus.node.send.admission import Rates
+from sotbus.node.send.outages import RateLimited
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.wire.results import Woken
 

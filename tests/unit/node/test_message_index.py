@@ -19,7 +19,8 @@ from sotbus.machine.box import Box
 from sotbus.node.messages.index import FILE, MessageIndex
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts, message_state
-from sotbus.node.send.admission import RateLimited, Rates
+from sotbus.node.send.admission import Rates
+from sotbus.node.send.outages import RateLimited
 from sotbus.node.values import Indexed
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
