@@ -35,18 +35,18 @@ from benchmarks.harness import (
 )
 from benchmarks.node_place import SETUP_WAKE, NodePlace, filing, must, sending
 from benchmarks.recipient import recipient
-from sotbus.address import Instance, Name
-from sotbus.comm.mailbox.reader import advance, look_at
-from sotbus.comm.mailbox.state_folder import StateMail
+from sotbus.client.state_folder import StateMail
+from sotbus.folder.mailbox.reader import advance, look_at
 from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
-from sotbus.node.sessions.directory import LocalRecipients
-from sotbus.node.sessions.instances import Instances
-from sotbus.node.sessions.services import ServiceTable
-from sotbus.node.sessions.subagents import Children
-from sotbus.node.store.store import Store
-from sotbus.resolve.local import resolve
+from sotbus.state.sessions.directory import LocalRecipients
+from sotbus.state.sessions.instances import Instances
+from sotbus.state.sessions.services import ServiceTable
+from sotbus.state.sessions.subagents import Children
+from sotbus.state.store.store import Store
+from sotbus.wire.address import Instance, Name
+from sotbus.wire.resolve.local import resolve
 
 KNOWN = sized(10_000, 10)
 REGISTERED = sized(1000, 10)

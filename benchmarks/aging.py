@@ -23,10 +23,10 @@ from typing import Any
 
 from benchmarks.agent_place import SOTBUS, Parent
 from benchmarks.node_place import NodePlace, ask
-from sotbus.comm.mailbox import cursor
-from sotbus.comm.mailbox.reader import advance, look_at
+from sotbus.folder.mailbox import cursor
+from sotbus.folder.mailbox.reader import advance, look_at
 from sotbus.machine.processes import start_ticks
-from sotbus.node.messages.lines import ALPHABET
+from sotbus.state.messages.lines import ALPHABET
 from sotbus.wire import message
 
 DAY_S = 86_400
@@ -37,11 +37,11 @@ CONVERSATIONS = ("killed worktree", "subagent unread", "killed", "worktree", "",
 
 UPKEEP = """\
 import os, sys
-from sotbus.node import config as setup
-from sotbus.node.log.log import EventLog
-from sotbus.node.send.repeats import Repeats
+from sotbus.state import config as setup
+from sotbus.state.log.log import EventLog
+from sotbus.core.send.repeats import Repeats
 from sotbus.node.state import build_sessions, load_state
-from sotbus.node.store.store import Store
+from sotbus.state.store.store import Store
 from sotbus.node.upkeep import Upkeep
 
 found = setup.read(os.environ, None)

@@ -12,9 +12,9 @@ from benchmarks.backlog_programs import NAME
 from benchmarks.harness import at_most, memory_mib, sized, until_idle
 from benchmarks.node_place import NodePlace
 from benchmarks.round_trip import Contender
-from sotbus.comm.mailbox.state_folder import StateMail
-from sotbus.resolve.local import SERVICE
+from sotbus.client.state_folder import StateMail
 from sotbus.wire import message
+from sotbus.wire.resolve.local import SERVICE
 
 READERS = {"serve": "bus.serve", "messages": "bus.messages", "poll": "bus.poll", "pages": "GET /v1/inbox"}
 

@@ -22,12 +22,12 @@ from benchmarks.place import client
 from benchmarks.recipient import recipient
 from sotbus.bus.bus import open_bus_over
 from sotbus.bus.mail import follow
-from sotbus.comm.session import join
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.mail import Mailbox
-from sotbus.comm.session.outbox import Outbox
-from sotbus.runtime.threads import DISK_S, Worker
+from sotbus.client.session import join
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.client import Client
+from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.outbox import Outbox
+from sotbus.machine.threads import DISK_S, Worker
 from sotbus.wire.operations import SendRequest
 
 SENDS = sized(2000, 3)

@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from sotbus.comm.session import join
-from sotbus.comm.session import record as records
+from sotbus.client.session import join
+from sotbus.client.session import record as records
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
-from sotbus.node.sessions.registry_view import RECENT_S
+from sotbus.state.sessions.registry_view import RECENT_S
 from sotbus.wire.frame_lines import PROTOCOLS
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from benchmarks.harness import at_most, ms, sized, timed, until, until_idle
 from benchmarks.node_place import SOTBUS, NodePlace, free_address
-from sotbus.node.peers.links import LIST_S
+from sotbus.links.links import LIST_S
 
 BOXES = sized(20, 3)
 FROZEN = sized(3, 1)

@@ -22,7 +22,7 @@ from benchmarks.crowd import crowd, report_status
 from benchmarks.harness import at_most, cpu_s, sized, until, until_idle
 from benchmarks.node_place import SETUP_WAKE, NodePlace, free_address
 from benchmarks.people import PersonBoxes
-from sotbus.comm.mailbox.reader import advance, look_at
+from sotbus.folder.mailbox.reader import advance, look_at
 
 SPOKES = sized(4, 2)
 PER_BOX = sized(10, 2)

@@ -12,7 +12,7 @@ from pathlib import Path
 from benchmarks.agent_place import PYTHON, SOTBUS, Agent, Home
 from benchmarks.harness import at_most, ms, ratio, sized, until_idle
 from benchmarks.place import client
-from sotbus.comm.session import join
+from sotbus.client.session import join
 from sotbus.plugin.harnesses import harness_named
 from sotbus.wire import message
 

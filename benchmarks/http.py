@@ -24,8 +24,8 @@ from benchmarks.harness import (
 )
 from benchmarks.node_place import NO_QUOTAS, START_S, NodePlace, filing, must
 from benchmarks.recipient import recipient
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox
 
 SENDS = sized(1000, 3)
 POST_LIMIT = RegressionLimit(10.0)

@@ -18,8 +18,8 @@ from benchmarks.harness import RegressionLimit, at_most, cpu_s, memory_mib, ms, 
 from benchmarks.node_place import NodePlace, must
 from benchmarks.ssh_links import start_sshd
 from benchmarks.wakes import idle_session, send_to_wake
+from sotbus.bus.jobs import control
 from sotbus.client.connection import encode
-from sotbus.jobs import control
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

@@ -15,14 +15,14 @@ from pathlib import Path
 from benchmarks.aging import Sender, unlimited_place
 from benchmarks.harness import RegressionLimit, at_most, in_blocks, ms, ratio, sized, timed, until_idle
 from benchmarks.node_place import NodePlace
-from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail
-from sotbus.node.messages.fates import Fates
-from sotbus.node.messages.index import MessageIndex
-from sotbus.node.messages.messages import MessageQueries
-from sotbus.node.messages.mutes import MuteLists
-from sotbus.node.messages.receipts import Receipts
-from sotbus.node.store.store import Store
-from sotbus.node.values import claimed
+from sotbus.client.state_folder import FOLDERS, StateMail
+from sotbus.state.messages.fates import Fates
+from sotbus.state.messages.index import MessageIndex
+from sotbus.state.messages.messages import MessageQueries
+from sotbus.state.messages.mutes import MuteLists
+from sotbus.state.messages.receipts import Receipts
+from sotbus.state.store.store import Store
+from sotbus.state.values import claimed
 
 ROUNDS = sized(300, 3)
 BACKLOG = sized(5000, 5)

@@ -23,11 +23,11 @@ from benchmarks.node_place import START_S, NodePlace, filing, free_address, must
 from benchmarks.place import client
 from benchmarks.recipient import recipient
 from benchmarks.rival import Rival
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox
 from sotbus.config.peers import Peer
 from sotbus.plugin.link_delivery import LinkDelivery
-from sotbus.plugin.protocols import Filing
+from sotbus.protocols import Filing
 from sotbus.testing import FakeInbound
 
 TEXT = "x" * 200

@@ -22,7 +22,7 @@ from sotbus.wire.frame_lines import PROTOCOLS
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 SOTBUS = (sys.executable, "-P", "-m", "sotbus")
 START_S = 20.0
@@ -123,8 +123,8 @@ class NodePlace:
 
     def client(self, name: str) -> Client:
         """A client in this process, for a session pinned to the project ``name``."""
-        from sotbus.comm.session.client import Client
-        from sotbus.comm.session.session import find_project
+        from sotbus.client.session.client import Client
+        from sotbus.client.session.session import find_project
         from sotbus.config.loader import find, load
         from sotbus.machine.box import Box
         from sotbus.plugin.assembly import assemble

@@ -20,7 +20,7 @@ from benchmarks.node_place import NodePlace, ask, exchange, free_address, must, 
 from benchmarks.recipient import recipient
 from sotbus.client.connection import encode
 from sotbus.config import peers_edit
-from sotbus.node.peers.links import LIST_S
+from sotbus.links.links import LIST_S
 from sotbus.wire.operations import PeersRequest
 
 TEXT = "x" * 200

@@ -6,11 +6,11 @@ import os
 import time
 from pathlib import Path
 
-from sotbus.comm.folder import Folder
-from sotbus.comm.registry.json_text import dump
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.session import find_project
-from sotbus.comm.settings import Settings
+from sotbus.client.session.client import Client
+from sotbus.client.session.session import find_project
+from sotbus.folder.folder import Folder
+from sotbus.folder.registry.json_text import dump
+from sotbus.folder.settings import Settings
 from sotbus.machine.box import Box
 from sotbus.wire import message
 
@@ -36,7 +36,7 @@ def client(base: Path, name: str) -> Client:
 
 def add_copies(path: Path, handle: str, count: int) -> None:
     """Add live copies of a handle's registry entry, its process included, under other handles."""
-    from sotbus.comm.registry.json_text import parse
+    from sotbus.folder.registry.json_text import parse
 
     document = parse(path.read_bytes())
     now = message.stamp(time.time())

@@ -13,8 +13,8 @@ from pathlib import Path
 import pluggy
 
 from benchmarks.harness import at_most, paired, ratio
+from sotbus import hookspecs
 from sotbus.api import BoxFacts, WakeOutcome, hookimpl
-from sotbus.plugin import hookspecs
 from sotbus.plugin.manager import Plugins
 
 PLUGINS = 4

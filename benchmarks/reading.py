@@ -11,10 +11,10 @@ from pathlib import Path
 
 from benchmarks.harness import at_most, memory_mib, ms, ratio, sized, timed
 from benchmarks.place import client
-from sotbus.comm.mailbox.reader import advance, look_at
-from sotbus.comm.session import join
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session import join
+from sotbus.client.session.client import Client
+from sotbus.client.session.outbox import Outbox
+from sotbus.folder.mailbox.reader import advance, look_at
 from sotbus.wire import message
 
 SHORT, LONG = 1_000, sized(1_000_000, 2_000)

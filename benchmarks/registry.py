@@ -12,10 +12,10 @@ from pathlib import Path
 
 from benchmarks.harness import at_most, ms, running, sized, timed, until
 from benchmarks.place import add_copies, client
-from sotbus.comm.registry.entry import is_live
-from sotbus.comm.registry.lock import RegistryLock
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox, touch
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox, touch
+from sotbus.folder.registry.entry import is_live
+from sotbus.folder.registry.lock import RegistryLock
 
 HANDLES = sized(10_000, 10)
 JOINS = sized(400, 4)

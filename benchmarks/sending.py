@@ -8,8 +8,8 @@ from pathlib import Path
 
 from benchmarks.harness import RegressionLimit, at_most, ms, paired, ratio, sized
 from benchmarks.place import client
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox
 
 ROUNDS = sized(3000, 10)
 TEXT = "x" * 200

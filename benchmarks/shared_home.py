@@ -114,7 +114,7 @@ def join_as(shared: str, name: str) -> None:
     """Take a handle there."""
     from lab.in_box_sharing import client_of
 
-    from sotbus.comm.session.join import join
+    from sotbus.client.session.join import join
 
     join(client_of(shared, name), name=name)
 
@@ -123,7 +123,7 @@ def work(shared: str, name: str) -> Iterator[object]:
     """A joined session; for each line ``[what, seconds]`` it does that for so long and notes how it went."""
     from lab.in_box_sharing import client_of
 
-    from sotbus.comm.session.outbox import Outbox
+    from sotbus.client.session.outbox import Outbox
     from sotbus.errors import InboxLockHeld
 
     join_as(shared, name)

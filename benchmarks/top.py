@@ -15,8 +15,8 @@ from benchmarks.crowd import crowd
 from benchmarks.harness import at_most, cpu_s, sized, until
 from benchmarks.node_place import SOTBUS, NodePlace, free_address, must, sending
 from sotbus.client.connection import encode
-from sotbus.comm.mailbox.reader import advance, look_at
-from sotbus.comm.mailbox.state_folder import StateMail
+from sotbus.client.state_folder import StateMail
+from sotbus.folder.mailbox.reader import advance, look_at
 
 SESSIONS = sized(1000, 5)
 PER_S = 100

@@ -19,10 +19,10 @@ from benchmarks import agent_place
 from benchmarks.crowd import crowd, report_status
 from benchmarks.harness import RegressionLimit, at_most, cpu_s, in_blocks, ms, ratio, sized, until, until_idle
 from benchmarks.node_place import SOTBUS, NodePlace, ask
-from sotbus.comm.mailbox.reader import advance, look_at
-from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox
+from sotbus.folder.mailbox.reader import advance, look_at
+from sotbus.folder.registry.entry import Entry
 from sotbus.machine.processes import start_ticks
 
 ROUNDS = sized(30, 1)
@@ -158,8 +158,8 @@ def backlog(base: Path) -> None:
     First one session that cannot be woken has thousands of messages. Then 1,000 sessions of Claude Code have one each:
     idle but without a watcher, and then busy.
     """
-    from sotbus.comm.session.status import BUSY  # not at the top, since a release imports this module too
-    from sotbus.node.wake.history import NO_WAKER
+    from sotbus.client.session.status import BUSY  # not at the top, since a release imports this module too
+    from sotbus.core.wake.history import NO_WAKER
 
     clear, loaded = NodePlace(base, "clear"), NodePlace(base, "loaded")
     with ExitStack() as stack:

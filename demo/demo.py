@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from sotbus.comm.lock.managers import fresh_read_doubt
+from sotbus.folder.lock.managers import fresh_read_doubt
 from sotbus.machine import system
 from sotbus.machine.box import Box
 
@@ -35,8 +35,8 @@ ID_VARIABLES = {"claude": "CLAUDE_CODE_SESSION_ID", "codex": "CODEX_SESSION_ID",
 HOLD = """\
 import os, sys, time
 from sotbus.machine.box import Box
-from sotbus.comm.folder import Folder
-from sotbus.comm.registry.lock import RegistryLock
+from sotbus.folder.folder import Folder
+from sotbus.folder.registry.lock import RegistryLock
 with RegistryLock(Folder.of(os.environ), Box.here(os.environ)).hold(5):
     print("held", flush=True)
     time.sleep(600)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from sotbus.comm.session.status import NEVER, OBSTACLES, Obstacle
-from sotbus.text import counted
+from sotbus.client.session.status import NEVER, OBSTACLES, Obstacle
+from sotbus.machine.text import counted
 
 PAGE = Path(__file__).with_name("why-no-answer.md")
 

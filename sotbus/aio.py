@@ -26,7 +26,7 @@ from sotbus.bus.service import call_handler, check_arguments
 from sotbus.bus.service_exit import follows_exit_of_task
 from sotbus.bus.values import Message
 from sotbus.client.node import NodeClient
-from sotbus.comm.session.autostart import make_node_client
+from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import BadRequest
 from sotbus.wire.operations import HistoryRequest
 from sotbus.wire.results import Overview, PastMessage

@@ -10,12 +10,7 @@ from sotbus.package import export_lazily
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.folder import Folder as Folder
-    from sotbus.comm.lock.flock import LockTimeoutError as LockTimeoutError
-    from sotbus.comm.lock.managers import FlockManager as FlockManager
-    from sotbus.comm.lock.managers import identity_of as identity_of
-    from sotbus.comm.registry.handles import is_handle as is_handle
-    from sotbus.comm.session.failure import TurnEvent as TurnEvent
+    from sotbus.client.session.failure import TurnEvent as TurnEvent
     from sotbus.config.key_file import KeyPair as KeyPair
     from sotbus.config.key_file import fingerprint as fingerprint
     from sotbus.config.key_file import load_key_pair as load_key_pair
@@ -29,10 +24,16 @@ if TYPE_CHECKING:
     from sotbus.errors import NoThread as NoThread
     from sotbus.errors import SotbusError as SotbusError
     from sotbus.errors import TooLarge as TooLarge
-    from sotbus.files import read_lines_backwards as read_lines_backwards
-    from sotbus.files import read_tail as read_tail
-    from sotbus.files import read_whole as read_whole
+    from sotbus.folder.folder import Folder as Folder
+    from sotbus.folder.lock.flock import LockTimeoutError as LockTimeoutError
+    from sotbus.folder.lock.managers import FlockManager as FlockManager
+    from sotbus.folder.lock.managers import identity_of as identity_of
+    from sotbus.folder.registry.handles import is_handle as is_handle
+    from sotbus.hookspecs import hookimpl as hookimpl
     from sotbus.machine import system as system
+    from sotbus.machine.files import read_lines_backwards as read_lines_backwards
+    from sotbus.machine.files import read_tail as read_tail
+    from sotbus.machine.files import read_whole as read_whole
     from sotbus.machine.harnesses import harness_name as harness_name
     from sotbus.machine.installation import install_hint as install_hint
     from sotbus.machine.mounts import FileSystem as FileSystem
@@ -50,48 +51,47 @@ if TYPE_CHECKING:
     from sotbus.machine.ssh_command import explain_remote_exit as explain_remote_exit
     from sotbus.machine.ssh_command import shell_over_ssh as shell_over_ssh
     from sotbus.machine.ssh_command import sotbus_over_ssh as sotbus_over_ssh
+    from sotbus.machine.text import decode_text as decode_text
+    from sotbus.machine.threads import run_in_thread as run_in_thread
     from sotbus.plugin.base_harness import BaseHarness as BaseHarness
     from sotbus.plugin.base_harness import claude_hook_output as claude_hook_output
     from sotbus.plugin.folder_delivery import FolderDelivery as FolderDelivery
     from sotbus.plugin.harnesses import harness_named as harness_named
-    from sotbus.plugin.hookspecs import hookimpl as hookimpl
     from sotbus.plugin.installer import Installer as Installer
     from sotbus.plugin.installer import Rules as Rules
     from sotbus.plugin.link_delivery import LinkDelivery as LinkDelivery
     from sotbus.plugin.marketplace import MarketplaceInstaller as MarketplaceInstaller
     from sotbus.plugin.options import select_options as select_options
-    from sotbus.plugin.protocols import Addresses as Addresses
-    from sotbus.plugin.protocols import BoxFacts as BoxFacts
-    from sotbus.plugin.protocols import Delivery as Delivery
-    from sotbus.plugin.protocols import Destination as Destination
-    from sotbus.plugin.protocols import DialError as DialError
-    from sotbus.plugin.protocols import Filing as Filing
-    from sotbus.plugin.protocols import Harness as Harness
-    from sotbus.plugin.protocols import HarnessSession as HarnessSession
-    from sotbus.plugin.protocols import Identity as Identity
-    from sotbus.plugin.protocols import Inbound as Inbound
-    from sotbus.plugin.protocols import JobOutcome as JobOutcome
-    from sotbus.plugin.protocols import JobStatus as JobStatus
-    from sotbus.plugin.protocols import LinkMethod as LinkMethod
-    from sotbus.plugin.protocols import LockManager as LockManager
-    from sotbus.plugin.protocols import Notification as Notification
-    from sotbus.plugin.protocols import NotSentError as NotSentError
-    from sotbus.plugin.protocols import OutcomeUnknownError as OutcomeUnknownError
-    from sotbus.plugin.protocols import Prompt as Prompt
-    from sotbus.plugin.protocols import Receipt as Receipt
-    from sotbus.plugin.protocols import Scheduler as Scheduler
-    from sotbus.plugin.protocols import Screen as Screen
-    from sotbus.plugin.protocols import Submitter as Submitter
-    from sotbus.plugin.protocols import Transport as Transport
-    from sotbus.plugin.protocols import WakeOutcome as WakeOutcome
-    from sotbus.plugin.protocols import Waker as Waker
     from sotbus.plugin.stream_settings import StreamSettings as StreamSettings
     from sotbus.plugin.stream_transport import StreamTransport as StreamTransport
-    from sotbus.plugin.wording import WAKE as WAKE
-    from sotbus.runtime.threads import run_in_thread as run_in_thread
-    from sotbus.text import decode_text as decode_text
+    from sotbus.protocols import Addresses as Addresses
+    from sotbus.protocols import BoxFacts as BoxFacts
+    from sotbus.protocols import Delivery as Delivery
+    from sotbus.protocols import Destination as Destination
+    from sotbus.protocols import DialError as DialError
+    from sotbus.protocols import Filing as Filing
+    from sotbus.protocols import Harness as Harness
+    from sotbus.protocols import HarnessSession as HarnessSession
+    from sotbus.protocols import Identity as Identity
+    from sotbus.protocols import Inbound as Inbound
+    from sotbus.protocols import JobOutcome as JobOutcome
+    from sotbus.protocols import JobStatus as JobStatus
+    from sotbus.protocols import LinkMethod as LinkMethod
+    from sotbus.protocols import LockManager as LockManager
+    from sotbus.protocols import Notification as Notification
+    from sotbus.protocols import NotSentError as NotSentError
+    from sotbus.protocols import OutcomeUnknownError as OutcomeUnknownError
+    from sotbus.protocols import Prompt as Prompt
+    from sotbus.protocols import Receipt as Receipt
+    from sotbus.protocols import Scheduler as Scheduler
+    from sotbus.protocols import Screen as Screen
+    from sotbus.protocols import Submitter as Submitter
+    from sotbus.protocols import Transport as Transport
+    from sotbus.protocols import WakeOutcome as WakeOutcome
+    from sotbus.protocols import Waker as Waker
     from sotbus.wire.compact_json import decode_json as decode_json
     from sotbus.wire.compact_json import encode_json as encode_json
+    from sotbus.wire.wording import WAKE as WAKE
 
     # Defined by the bundled plugins, which import this module.
     LOCAL_FILE_SYSTEMS: frozenset[str]

@@ -42,7 +42,7 @@ TESTS = (
     "integration/bus/test_bus.py",
     "unit/plugin/test_guards.py",
     "unit/config/test_peers.py",
-    "unit/setup/test_settings_round_trip.py",
+    "unit/admin/setup/test_settings_round_trip.py",
     "integration/runtime/test_threads.py",
     "integration/jobs/test_run.py::test_end_of_job_wakes_its_session_with_one_notice",
     "integration/jobs/test_run.py::test_command_gets_folder_environment_arguments_and_umask_unchanged",

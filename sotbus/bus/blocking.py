@@ -11,25 +11,25 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.bus.values import Message, parse_message
-from sotbus.comm.mailbox import cursor, reader, shown_replies
-from sotbus.comm.mailbox.blocks import Signature, read_signature
-from sotbus.comm.mailbox.cursor import Cursor, Hint
-from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
-from sotbus.comm.mailbox.state_folder import find_state_folder
-from sotbus.comm.mailbox.withdrawals import Withdrawals
-from sotbus.comm.registry.registry import RegistryFile
-from sotbus.comm.session import service_mark
-from sotbus.comm.session.mail import mailboxes, own_mailboxes, read_claim
-from sotbus.comm.session.outbox import check_same_handle, touch
-from sotbus.comm.session.subagent_mail import child_mailboxes
+from sotbus.client.session import service_mark
+from sotbus.client.session.mail import mailboxes, own_mailboxes, read_claim
+from sotbus.client.session.outbox import check_same_handle, touch
+from sotbus.client.session.subagent_mail import child_mailboxes
+from sotbus.client.state_folder import find_state_folder
 from sotbus.errors import RegistryUnreadable, SotbusError
-from sotbus.files import is_there
+from sotbus.folder.mailbox import cursor, reader, shown_replies
+from sotbus.folder.mailbox.blocks import Signature, read_signature
+from sotbus.folder.mailbox.cursor import Cursor, Hint
+from sotbus.folder.mailbox.reader import Position, Snapshot, take_snapshot
+from sotbus.folder.mailbox.withdrawals import Withdrawals
+from sotbus.folder.registry.registry import RegistryFile
+from sotbus.machine.files import is_there
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.session.mail import Mailbox
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.mail import Mailbox
 
 
 def keep_live(client: Client, handle: str) -> None:

@@ -54,21 +54,21 @@ from sotbus.bus.values import (
 from sotbus.client.connection import is_stopping
 from sotbus.client.fan_out import gather_replies, send_copies
 from sotbus.client.kept import KeptConnections, ReplyWaits
+from sotbus.client.session import join as membership
+from sotbus.client.session import register
+from sotbus.client.session.anonymous import default_name
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.client import NO_HANDLE
+from sotbus.client.session.mail import Mailboxes, mailboxes, merged
+from sotbus.client.session.outbox import touch
+from sotbus.client.session.record import own_record_path
+from sotbus.client.session.selection import select
 from sotbus.client.waiting import POLL_S, SHORTEST_WAIT_S, Answer, Awaited, is_renewable, no_reply_note
-from sotbus.comm.registry.handles import is_handle
-from sotbus.comm.session import join as membership
-from sotbus.comm.session import register
-from sotbus.comm.session.anonymous import default_name
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.client import NO_HANDLE
-from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
-from sotbus.comm.session.outbox import touch
-from sotbus.comm.session.record import own_record_path
-from sotbus.comm.session.selection import select
+from sotbus.client.watch import MailWatch
 from sotbus.errors import BadRequest, FolderError, MountHung, NeedsNode, NotJoined, Refused, SotbusError
-from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
-from sotbus.runtime.watch import MailWatch
-from sotbus.times import MAX_WHOLE_S
+from sotbus.folder.registry.handles import is_handle
+from sotbus.machine.threads import DISK_S, Worker, mount_limiter, run_in_thread
+from sotbus.machine.times import MAX_WHOLE_S
 from sotbus.wire.fan_out import SendManyRequest
 from sotbus.wire.message import check_text, stamp, to_valid_unicode, wrong_type
 from sotbus.wire.operations import AckRequest, MessageRequest, SendRequest, TrackRequest
@@ -80,7 +80,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from sotbus.client.fan_out import Response
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.wire.fan_out import Copies, CopyResult
     from sotbus.wire.fields import Request
     from sotbus.wire.results import SendResult

@@ -13,15 +13,15 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING
 
 from sotbus.bus.values import parse_message
-from sotbus.comm.session.mail import own_mailboxes
-from sotbus.comm.session.subagent_mail import subagent_mailboxes
+from sotbus.client.session.mail import own_mailboxes
+from sotbus.client.session.subagent_mail import subagent_mailboxes
 from sotbus.errors import BadRequest
-from sotbus.resolve.errors import NotFound
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
+from sotbus.wire.resolve.errors import NotFound
 
 if TYPE_CHECKING:
     from sotbus.bus.values import Message
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 MAX_FIELD = 400
 """Maximum characters shown of each message field other than the text, so that there is room left for the text."""

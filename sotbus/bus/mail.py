@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.bus.blocking import Follower
-from sotbus.comm.session.mail import merged, merged_lines
+from sotbus.client.session.mail import merged, merged_lines
+from sotbus.client.watch import MailWatch
 from sotbus.errors import InboxBusy
-from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
-from sotbus.runtime.watch import MailWatch
+from sotbus.machine.threads import DISK_S, Worker, mount_limiter
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from sotbus.bus.blocking import MailboxReader
     from sotbus.bus.values import Message
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.session.mail import Mailbox
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.mail import Mailbox
 
 T = TypeVar("T")
 R = TypeVar("R", bound="MailboxReader")

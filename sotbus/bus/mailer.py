@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import time
 
-from sotbus.comm.session.client import NO_HANDLE
+from sotbus.client.session.client import NO_HANDLE
 from sotbus.errors import CannotAppend, FilingFailed, NeedsNode, NotHere, NotJoined, Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.registry.registry import RegistryFile
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.session.outbox import Outbox
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.outbox import Outbox
+    from sotbus.folder.registry.registry import RegistryFile
     from sotbus.wire.sending import SendRequest, SendResult
 
 PLAIN_FIELDS = frozenset({"to", "text", "sender", "tool", "describe", "hold"})
@@ -86,13 +86,13 @@ class Mailer:
         return sent
 
     def _call_node(self, request: SendRequest) -> SendResult:
-        from sotbus.comm.session.autostart import make_node_client
+        from sotbus.client.session.autostart import make_node_client
 
         try:
             return make_node_client(self._client, self._handle).call(request)
         except Refused as error:
             if error.code == NotHere.code and request.to.startswith("@"):
-                from sotbus.comm.session.relay import explain
+                from sotbus.client.session.relay import explain
 
                 explain(self._client, request.to[1:], error)
             raise
@@ -100,7 +100,7 @@ class Mailer:
     def _check_node_folder(self) -> None:
         """Check that the node in reach looks up handles in the caller's comm folder. *Errors*: NeedsNode."""
         from sotbus.client.served_folder import OtherFolderError, describe_mismatch, is_served, read_served_folder
-        from sotbus.comm.session.autostart import make_node_client
+        from sotbus.client.session.autostart import make_node_client
 
         home = self._client.folder.root
         socket = make_node_client(self._client).candidates()[0]
@@ -109,12 +109,12 @@ class Mailer:
             raise OtherFolderError(describe_mismatch(socket, served, home))
 
     def _has_relay(self) -> bool:
-        from sotbus.comm.session.relay import Relay
+        from sotbus.client.session.relay import Relay
 
         return Relay.find(self._client) is not None
 
     def _is_for_relay(self, handle: str) -> bool:
-        from sotbus.comm.session.relay import Relay
+        from sotbus.client.session.relay import Relay
 
         if self._is_filed_here(handle):
             return False
@@ -163,7 +163,7 @@ class Mailer:
     def _open_outbox(self, request: SendRequest) -> Outbox:
         if request.sender is None:
             return self.outbox()
-        from sotbus.comm.session.anonymous import AnonymousOutbox
+        from sotbus.client.session.anonymous import AnonymousOutbox
         from sotbus.plugin.own_node import own_node_name
 
         self._client.ensure()
@@ -174,8 +174,8 @@ class Mailer:
 
         *Errors*: NotJoined, GateRefused; FolderError.
         """
-        from sotbus.comm.registry.registry import RegistryFile
-        from sotbus.comm.session.outbox import Outbox, check_same_handle
+        from sotbus.client.session.outbox import Outbox, check_same_handle
+        from sotbus.folder.registry.registry import RegistryFile
 
         if self._registry is None:
             self._client.ensure()
@@ -191,7 +191,7 @@ class Mailer:
     def touch(self) -> None:
         """Refresh the sender's ``last_seen`` if it has sent plain mail. The node does so for the sessions it knows."""
         if self._outbox is not None:
-            from sotbus.comm.session.outbox import touch
+            from sotbus.client.session.outbox import touch
 
             touch(self._client, self._outbox.sender.handle, self._outbox.agents)
 

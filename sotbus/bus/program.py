@@ -14,26 +14,26 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from sotbus.address import PROGRAM_MARK
 from sotbus.client.node import RELAY_ENDPOINT, SOCKET
 from sotbus.client.served_folder import is_same_folder
-from sotbus.comm.folder import Folder
-from sotbus.comm.registry import handles
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.conversation import format_uuid4
-from sotbus.comm.session.service_mark import is_served_elsewhere
-from sotbus.comm.session.session import Session, find_project, session_here
+from sotbus.client.session.client import Client
+from sotbus.client.session.conversation import format_uuid4
+from sotbus.client.session.service_mark import is_served_elsewhere
+from sotbus.client.session.session import Session, find_project, session_here
 from sotbus.config import loader as configuration
 from sotbus.errors import FolderError, NotJoined, SotbusError
+from sotbus.folder.folder import Folder
+from sotbus.folder.registry import handles
 from sotbus.machine.box import Box, host_problem
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin.assembly import assemble
 from sotbus.plugin.entry_points import PluginSkipped
+from sotbus.wire.address import PROGRAM_MARK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.comm.registry.entry import Entry
+    from sotbus.folder.registry.entry import Entry
 
 
 class ProgramSession(Session):

@@ -9,9 +9,9 @@ from sotbus.bus.mailer import Mailer
 from sotbus.bus.program import client_maker
 from sotbus.bus.refusals import classify
 from sotbus.bus.values import Sent, make_sent
-from sotbus.comm.session.anonymous import handle_for
+from sotbus.client.session.anonymous import handle_for
 from sotbus.errors import NeedsNode, Refused
-from sotbus.label import SCRIPT, clean_script_name
+from sotbus.wire.label import SCRIPT, clean_script_name
 from sotbus.wire.message import check_text, stamp, wrong_type
 from sotbus.wire.operations import SendRequest
 

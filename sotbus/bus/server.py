@@ -20,18 +20,18 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.mailbox.server_lock import ServerLock, lock_path
-from sotbus.comm.session import service_stop
+from sotbus.client.session import service_stop
 from sotbus.errors import NoThread
-from sotbus.runtime.daemon_thread import start_daemon_thread
-from sotbus.runtime.threads import DISK_S, run_in_thread
+from sotbus.folder.mailbox.server_lock import ServerLock, lock_path
+from sotbus.machine.daemon_thread import start_daemon_thread
+from sotbus.machine.threads import DISK_S, run_in_thread
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from sotbus.bus.service import Service
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.session.mail import Mailbox
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.mail import Mailbox
 
 QUIET_S = 5.0
 """Seconds that a server waits for an older one before it logs what it is waiting for."""

@@ -30,10 +30,10 @@ from sotbus.bus.service_reply import Reply, check_reply, describe, format_failur
 from sotbus.bus.service_sender import AT_ONCE_S, ReplySender
 from sotbus.bus.values import kind_to_skip
 from sotbus.client.questions import NOT_RUN
-from sotbus.comm.session.mail import merged
+from sotbus.client.session.mail import merged
 from sotbus.errors import NotJoined, SotbusError
-from sotbus.runtime.threads import run_in_thread
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
+from sotbus.machine.threads import run_in_thread
 from sotbus.wire.deadline import read_deadline
 from sotbus.wire.message import expiry, is_question, to_valid_unicode
 
@@ -44,9 +44,9 @@ if TYPE_CHECKING:
     from sotbus.bus.service_reader import ServiceReader
     from sotbus.bus.service_sender import Submit
     from sotbus.bus.values import Message
-    from sotbus.comm.mailbox.results import Result
-    from sotbus.runtime.threads import Worker
-    from sotbus.runtime.watch import MailWatch
+    from sotbus.client.watch import MailWatch
+    from sotbus.folder.mailbox.results import Result
+    from sotbus.machine.threads import Worker
 
     Handler = Callable[[Message], Awaitable[str | None]]
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.comm.mailbox.cursor import cksum
-from sotbus.comm.mailbox.served import DONE, LEFT, RUNNING, SUSPECT, Step
+from sotbus.folder.mailbox.cursor import cksum
+from sotbus.folder.mailbox.served import DONE, LEFT, RUNNING, SUSPECT, Step
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from sotbus.bus.service_reply import Reply
     from sotbus.bus.values import Message
-    from sotbus.comm.mailbox.reader import Snapshot
+    from sotbus.folder.mailbox.reader import Snapshot
 
 
 @dataclass(eq=False)

@@ -11,20 +11,20 @@ from sotbus.bus.blocking import MailboxReader, Part, parts
 from sotbus.bus.service_progress import Stretch
 from sotbus.bus.service_reply import Reply
 from sotbus.bus.values import Message
-from sotbus.comm.folder import open_regular, refresh_folder
-from sotbus.comm.mailbox import served
-from sotbus.comm.mailbox.blocks import blocks_between, line_before, read_signature
-from sotbus.comm.mailbox.reader import Position, Snapshot, UnlockedMailbox, locked_for_reading
-from sotbus.comm.mailbox.results import ResultFolder
-from sotbus.comm.mailbox.withdrawals import may_be_forgotten
 from sotbus.errors import NotJoined
+from sotbus.folder.folder import open_regular, refresh_folder
+from sotbus.folder.mailbox import served
+from sotbus.folder.mailbox.blocks import blocks_between, line_before, read_signature
+from sotbus.folder.mailbox.reader import Position, Snapshot, UnlockedMailbox, locked_for_reading
+from sotbus.folder.mailbox.results import ResultFolder
+from sotbus.folder.mailbox.withdrawals import may_be_forgotten
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from sotbus.comm.mailbox.cursor import Hint
-    from sotbus.comm.mailbox.shown_replies import LineSpan
-    from sotbus.comm.session.mail import Mailbox
+    from sotbus.client.session.mail import Mailbox
+    from sotbus.folder.mailbox.cursor import Hint
+    from sotbus.folder.mailbox.shown_replies import LineSpan
 
 NO_MESSAGE = Message(sender="", to="", repo="", text="", ts="", unread=False, raw={})
 """The stand-in for lines that hold no message. A service must account for every line, or its record has a gap."""

@@ -6,14 +6,14 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.comm.mailbox.results import Result
 from sotbus.errors import BadRequest, PublicError, SotbusError, TooLarge
-from sotbus.text import bounded
+from sotbus.folder.mailbox.results import Result
+from sotbus.machine.text import bounded
 from sotbus.wire.message import check_text, is_question, other_users_node, to_valid_unicode
 
 if TYPE_CHECKING:
     from sotbus.bus.values import Message
-    from sotbus.comm.mailbox.results import ResultFolder
+    from sotbus.folder.mailbox.results import ResultFolder
 
 MAX_ERROR_CHARACTERS = 500
 

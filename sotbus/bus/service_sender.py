@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.bus.service_reply import describe_request, format_invalid, is_invalid
-from sotbus.comm.mailbox.prune import KEPT_S
 from sotbus.errors import NeedsNode, SotbusError
+from sotbus.folder.mailbox.prune import KEPT_S
 from sotbus.wire import subcodes
 from sotbus.wire.operations import SendRequest
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sotbus.bus.service_reply import Reply
-    from sotbus.comm.mailbox.results import Result
-    from sotbus.runtime.threads import Worker
+    from sotbus.folder.mailbox.results import Result
+    from sotbus.machine.threads import Worker
 
     Submit = Callable[[SendRequest], Awaitable[object]]
 

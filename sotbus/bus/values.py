@@ -6,8 +6,8 @@ import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.errors import BadRequest, SotbusError
+from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.wire import message
 
 if TYPE_CHECKING:

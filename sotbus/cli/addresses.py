@@ -5,19 +5,18 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import output
 from sotbus.cli.context import open_client
-from sotbus.cli.watchdog import watchdog
-from sotbus.comm.mailbox.state_folder import find_state_folder
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.mail import SERVICE_VARIABLE, read_claim
-from sotbus.comm.session.record import OwnRecordEditor
-from sotbus.comm.session.status import CLOSED, ENDED
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.mail import SERVICE_VARIABLE, read_claim
+from sotbus.client.session.record import OwnRecordEditor
+from sotbus.client.session.status import CLOSED, ENDED
+from sotbus.client.state_folder import find_state_folder
 from sotbus.config.key import NAME_CHARACTERS
-from sotbus.display import layout
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
-from sotbus.times import local_stamp
+from sotbus.machine.times import local_stamp
+from sotbus.terminal import layout, output
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire import message
 from sotbus.wire.listing import ALL, INBOX, LIVE, SERVICE_STATES, UP, recipient_status, service_state
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
 def run_register(given: Namespace) -> int:
     named = {"label": given.label, "harness": given.harness, "conversation": given.conversation}
     said = {name: value for name, value in named.items() if value is not None}
-    from sotbus.comm.session.register import register_session  # slow, and the other commands do not need it
+    from sotbus.client.session.register import register_session  # slow, and the other commands do not need it
 
     output.out(register_session(open_client(), **said))
     return 0

@@ -5,19 +5,20 @@ from __future__ import annotations
 import os
 import time
 
-from sotbus.cli import output, poll_page
+from sotbus.cli import poll_page
 from sotbus.cli.context import open_client
 from sotbus.cli.conversations import format_line, print_body, whole_text
 from sotbus.cli.send import Results, choose_sender, read_text, send_request
-from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.client.questions import FINISHED, describe_fate, has_turn_ended
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.foreground import Foreground
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError, TooLarge
 from sotbus.machine.pinned_code import pin_code
-from sotbus.text import duration
-from sotbus.times import MAX_WHOLE_S
+from sotbus.machine.text import duration
+from sotbus.machine.times import MAX_WHOLE_S
+from sotbus.terminal import output
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.message import parse, shown_text
 from sotbus.wire.operations import MUTUAL_ASK
 from sotbus.wire.questions import TURN_ENDED
@@ -27,7 +28,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.wire.results import Receipt, SendResult
 
 
@@ -119,7 +120,7 @@ def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Not
     except Refused as error:
         if not error.no_session or given.child or client.as_person:
             raise
-    from sotbus.comm.session.anonymous import default_name
+    from sotbus.client.session.anonymous import default_name
 
     given.sender = default_name(client)
     sent = send_request(client, given, given.targets[0], text, wait_s=wait_s)
@@ -177,7 +178,7 @@ def report_turn_end(client: Client, given: Namespace, name: str, sent: SendResul
 
     :param fields: more fields for ``--json``.
     """
-    from sotbus.cli import last_words
+    from sotbus.terminal import last_words
 
     words = last_words.fetch(client, sent.to.address)
     last_words.report_finished(name, words)

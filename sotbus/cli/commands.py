@@ -12,12 +12,12 @@ from __future__ import annotations
 import time
 from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
 
-from sotbus.cli import output
 from sotbus.cli.message_text import SELECTING, AmbiguousText, defer_name_check, looks_like_option, split_text
-from sotbus.cli.parser import LITERAL, InvalidArguments, Parser, help_width
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
 from sotbus.machine.harnesses import BUNDLED
 from sotbus.package import __version__
+from sotbus.terminal import output
+from sotbus.terminal.parser import LITERAL, InvalidArguments, Parser, help_width
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class RootParser(Parser):
 
     def format_help(self) -> str:
         """Return what ``sotbus --help`` prints. It must fit on a screen of 80 by 24, with the next prompt."""
-        from sotbus.display.layout import wrapped
+        from sotbus.terminal.layout import wrapped
 
         text = (
             f"{self.format_usage()}{TAGLINE}\n"
@@ -204,7 +204,7 @@ def _declare_branch(parser: Parser, name: str, *, script: bool) -> None:
 
 
 def _unknown(name: str, program: str, names: list[str]) -> UsageError:
-    from sotbus.text import similar_names
+    from sotbus.machine.text import similar_names
 
     close = similar_names(name, names, similarity=0.7)  # a typing error, and not another word
     if name in COMMANDS:
@@ -257,21 +257,21 @@ def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
 
 @_checked
 def seconds(text: str) -> float:
-    from sotbus import times
+    from sotbus.machine import times
 
     return times.duration_s(text)
 
 
 @_checked
 def whole_seconds(text: str) -> int:
-    from sotbus import times
+    from sotbus.machine import times
 
     return times.whole_seconds(text)
 
 
 @_checked
 def days(text: str) -> float:
-    from sotbus import times
+    from sotbus.machine import times
 
     return times.duration_s(text, times.DAY_S) / times.DAY_S
 
@@ -284,7 +284,7 @@ class TypedTime(float):
 
 @_checked
 def point_in_time(text: str) -> float:
-    from sotbus import times
+    from sotbus.machine import times
 
     at = TypedTime(times.time_s(text, time.time()))
     at.typed = text
@@ -534,7 +534,7 @@ def _not_sent(parser: Parser, text: str, hint: str = "") -> UsageError:
 
 
 def _no_target(parser: Parser, words: list[str], *, script: bool) -> UsageError:
-    from sotbus.comm.registry.handles import is_handle
+    from sotbus.folder.registry.handles import is_handle
 
     word = [*words, "", ""][words[:1] == ["--"]]
     if words and words[0].startswith("-") and words[0] not in ("-", "--"):
@@ -713,7 +713,7 @@ def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
 
 @_checked
 def _host_patterns(text: str) -> str:
-    from sotbus.link.host_lists import to_shell_patterns
+    from sotbus.config.host_lists import to_shell_patterns
 
     return to_shell_patterns(text)
 
@@ -1265,7 +1265,7 @@ def _whoami(parser: Parser) -> None:
 
 @command(SESSIONS, "status", "set this session's work state or topics")
 def _status(parser: Parser) -> None:
-    from sotbus.comm.session import work_state
+    from sotbus.client.session import work_state
 
     parser.describe(
         "Set this session's work state, which 'sotbus recipients' shows. The summary is one line of at most "
@@ -1400,7 +1400,7 @@ def _node(parser: Parser) -> None:
     )
     parser.add("action", "the action (default: status)", nargs="?", choices=("status", "stop", "restart"))
     parser.flag("--json", "print one JSON object")
-    parser.flag("--revive", SUPPRESS)  # for sotbus.setup.keeper
+    parser.flag("--revive", SUPPRESS)  # for sotbus.node.keeper
 
 
 @command(ADMINISTRATION, "notify", "set up or test notifications to your phone")
@@ -1439,7 +1439,7 @@ def _serve(parser: Parser) -> None:
         choices=("debug", "info", "warning", "error"),
         default="info",
     )
-    parser.add("--detached", SUPPRESS, metavar="LOG")  # how sotbus.comm.session.autostart runs it
+    parser.add("--detached", SUPPRESS, metavar="LOG")  # how sotbus.client.session.autostart runs it
 
 
 @command(ADMINISTRATION, "init", "create the config file and the comm folder")
@@ -1561,7 +1561,7 @@ def _port(text: str) -> int:
 
 @_checked
 def _host(text: str) -> str:
-    from sotbus.link import endpoints
+    from sotbus.admin.link import endpoints
 
     host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
     if not endpoints.can_dial(endpoints.join(host, 1)) or (":" in host and not endpoints.is_ip(host)):
@@ -1802,7 +1802,7 @@ def _completion(parser: Parser) -> None:
 
 @command(FOR_PROGRAMS, "hook", "handle an event of a coding agent")
 def _hook(parser: Parser) -> None:
-    from sotbus.plugin.hook_events import BOUNDS_S
+    from sotbus.wire.hook_events import BOUNDS_S
 
     parser.describe(
         "Called by the hooks that 'sotbus hooks install' sets up. Reads the hook's JSON on standard input, and prints "

@@ -7,20 +7,19 @@ import os
 import re
 from dataclasses import dataclass
 
-from sotbus.cli import output
 from sotbus.cli.context import this_box
-from sotbus.comm.folder import Folder
-from sotbus.comm.session.autostart import hosts_set_up
-from sotbus.comm.settings import ENDPOINT, WAIT_VARIABLES, Topology, config_pair, seconds
+from sotbus.client.session.autostart import hosts_set_up
 from sotbus.config import loader as configuration
 from sotbus.config.key import OWN
 from sotbus.config.key_file import key_path
 from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
-from sotbus.display import layout
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
+from sotbus.folder.folder import Folder
+from sotbus.folder.settings import ENDPOINT, WAIT_VARIABLES, Topology, config_pair, seconds
 from sotbus.machine import harnesses, installation, system
 from sotbus.plugin.entry_points import skipped_among
+from sotbus.terminal import layout, output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -149,7 +148,7 @@ def _server(given: Namespace, here: Box) -> int:
 
     *Errors*: SotbusError.
     """
-    from sotbus.node.config import read
+    from sotbus.state.config import read
 
     setup = read(os.environ, given.config)
     peers: list[Peer] = []
@@ -295,7 +294,7 @@ def _with_effective_value(row: SettingRow, config: Config, here: Box) -> Setting
             if text:
                 row.note = f"{variable} is {quoted(text)}, which is not a number of seconds, so it is ignored"
         case "node.state":  # the folder that a node would use, even if it is the default
-            from sotbus.node.store.database import state_folder
+            from sotbus.state.store.database import state_folder
 
             try:
                 row.value = state_folder(os.environ, config.node_state, here.mountinfo())

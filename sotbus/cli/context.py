@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import os
 
-from sotbus.cli.watchdog import watchdog
 from sotbus.machine.box import Box
+from sotbus.terminal.watchdog import watchdog
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.errors import NotJoined
 
 is_script = False
@@ -76,7 +76,7 @@ def open_client(*, new_config: bool = False, lenient: bool = False, environ: Map
 
     *Errors*: ConfigError, FolderError, PluginError.
     """
-    from sotbus.cli import output
+    from sotbus.terminal import output
 
     client = load_client(
         lambda line: output.err(output.shown(line)), new_config=new_config, lenient=lenient, environ=environ
@@ -109,7 +109,7 @@ def load_client(
 
     Unlike :func:`open_client`, this does not access the comm folder, which holds the registry and the inboxes.
     """
-    from sotbus.comm.session.client import Client as CommClient
+    from sotbus.client.session.client import Client as CommClient
     from sotbus.config import loader as configuration
     from sotbus.plugin.assembly import assemble
 

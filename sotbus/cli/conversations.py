@@ -5,16 +5,17 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import messages, output, poll_page
+from sotbus.cli import messages, poll_page
 from sotbus.cli.context import open_caller
 from sotbus.cli.message_ids import whole_id
-from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
-from sotbus.comm.session.autostart import make_node_client
+from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, TooLarge, UsageError
 from sotbus.machine.pinned_code import pin_code
-from sotbus.text import bounded
-from sotbus.times import local_stamp
+from sotbus.machine.text import bounded
+from sotbus.machine.times import local_stamp
+from sotbus.terminal import output
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire import message
 from sotbus.wire.message import shown_text, stamp
 from sotbus.wire.operations import AckRequest, MessageRequest
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
 
     from sotbus.bus.values import Message
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 
 def run_ack(given: Namespace) -> int:
@@ -85,7 +86,7 @@ def _print_message(client: Client, given: Namespace) -> int:
 def _find_text(client: Client, message_id: str) -> str:
     """Return the whole text of a message in one of the caller's threads. *Errors*: SotbusError."""
     from sotbus.bus.values import parse_message
-    from sotbus.resolve.errors import NotFound
+    from sotbus.wire.resolve.errors import NotFound
 
     thread = filter(None, (parse_message(line.encode(), "") for line in make_node_client(client).thread(message_id)))
     matches = [found for found in thread if found.id.lower() == message_id.lower()]

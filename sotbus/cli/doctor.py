@@ -9,23 +9,22 @@ from argparse import Namespace
 from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
 
-from sotbus.cli import output
+from sotbus.admin.doctor import checkup, signals
+from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check
+from sotbus.admin.doctor.checks.box import loadable
+from sotbus.admin.doctor.place import Place
+from sotbus.admin.doctor.prove import peer, probe, round_trip
 from sotbus.cli.context import this_box
-from sotbus.cli.watchdog import watchdog
-from sotbus.comm.folder import Folder
-from sotbus.comm.settings import Topology
 from sotbus.config import loader as configuration
-from sotbus.display import layout
-from sotbus.doctor import checkup, signals
-from sotbus.doctor.check import FAULT, OK, SKIPPED, Check
-from sotbus.doctor.checks.box import loadable
-from sotbus.doctor.place import Place
-from sotbus.doctor.prove import peer, probe, round_trip
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, SotbusError, UsageError
+from sotbus.folder.folder import Folder
+from sotbus.folder.settings import Topology
 from sotbus.machine.box import Box
+from sotbus.machine.text import counted
 from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.lock_managers import resolve
-from sotbus.text import counted
+from sotbus.terminal import layout, output
+from sotbus.terminal.watchdog import watchdog
 
 LEAST_ROOM = 20
 """Minimum number of terminal columns that must remain beside the check names for the checks' texts to be wrapped."""

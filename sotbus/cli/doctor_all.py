@@ -8,20 +8,19 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from sotbus.cli import output
-from sotbus.comm.session.autostart import start_hint
+from sotbus.admin.doctor.boxes import ABSENT, THROUGH_HUB, UNCHECKED, WARNING, BoxVerdict, judge
+from sotbus.admin.doctor.check import FAULT, OK, NotChecked
+from sotbus.client.session.autostart import start_hint
 from sotbus.config.loader import setup_record
-from sotbus.display import layout
-from sotbus.doctor.boxes import ABSENT, THROUGH_HUB, UNCHECKED, WARNING, BoxVerdict, judge
-from sotbus.doctor.check import FAULT, OK, NotChecked
 from sotbus.errors import EX_FAILED, SotbusError
-from sotbus.text import counted
+from sotbus.machine.text import counted
+from sotbus.terminal import layout, output
 from sotbus.wire.boxes import BoxesRequest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sotbus.doctor.place import Place
+    from sotbus.admin.doctor.place import Place
 
 TITLES = ("BOX", "STATUS", "VERSION", "ROLE", "TRANSPORT", "FILES MAIL", "REPLIES", "LOCK MANAGER")
 

@@ -8,16 +8,17 @@ import re
 from argparse import Namespace
 from collections.abc import Iterable
 
+from sotbus.bus.feed.entry import FeedEntry
+from sotbus.bus.feed.reader import SessionReader
 from sotbus.bus.values import parse_message
-from sotbus.cli import messages, output
+from sotbus.cli import messages
 from sotbus.cli.context import open_caller
 from sotbus.cli.reading import MailView
-from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
 from sotbus.errors import SotbusError
-from sotbus.feed.entry import FeedEntry
-from sotbus.feed.reader import SessionReader
+from sotbus.folder.folder import remove_quietly, sync_folder, write_whole
 from sotbus.machine import system
-from sotbus.times import local_stamp
+from sotbus.machine.times import local_stamp
+from sotbus.terminal import output
 from sotbus.wire import message
 
 BACKSLASHED = re.compile(r"[\\`*\[\]{}#]|(?<![^\W_])_|_(?![^\W_])|^[-+]")

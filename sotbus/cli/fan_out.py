@@ -6,7 +6,7 @@ import json
 from contextlib import closing
 from functools import partial
 
-from sotbus.cli import ask, output, poll_page
+from sotbus.cli import ask, poll_page
 from sotbus.cli.context import open_client
 from sotbus.cli.conversations import format_line
 from sotbus.cli.send import (
@@ -18,13 +18,14 @@ from sotbus.cli.send import (
     read_text,
     wants_state,
 )
-from sotbus.cli.watchdog import watchdog
 from sotbus.client.fan_out import gather_replies, no_recipient, send_copies_blocking
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.foreground import Foreground
 from sotbus.client.waiting import no_reply_note
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.foreground import Foreground
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
+from sotbus.terminal import output
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.fan_out import UNASKED, SendManyRequest
 from sotbus.wire.results import HELD, RETURNED
 
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.client.fan_out import Response
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.wire.fan_out import Copies, CopyResult
     from sotbus.wire.fields import Request
     from sotbus.wire.results import SendResult
@@ -109,7 +110,7 @@ def run_send(given: Namespace) -> int:
 
         results.attempt(given.targets, attempt)
         if given.expect and report.sent and not given.json:
-            from sotbus.comm.session import advice
+            from sotbus.client.session import advice
 
             _print_note(f"for each recipient, {advice.for_answer(client, is_subagent=bool(given.child))}")
     return results.status
@@ -134,7 +135,7 @@ def _run_as_caller(
     except Refused as error:
         if not error.no_session or client.as_person or given.sender is not None or given.child or given.expect:
             raise
-        from sotbus.comm.session.anonymous import default_name
+        from sotbus.client.session.anonymous import default_name
 
         given.sender = default_name(client)
         note = f"this command is in no session, so it sends anonymously as '{given.sender}'"

@@ -7,19 +7,18 @@ from contextlib import closing
 from queue import Queue
 from typing import TYPE_CHECKING
 
-from sotbus.cli import output
+from sotbus.bus.feed.box_feed import BoxFeed, make_query
+from sotbus.bus.feed.merger import Merger
+from sotbus.bus.feed.search import LOOK_S
 from sotbus.cli.feed_printer import FeedPrinter
 from sotbus.cli.reading import DEFAULT_COUNT, MailView, choose_count, format_since
-from sotbus.cli.watchdog import watchdog
 from sotbus.client.own_boxes import Answer, list_boxes
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.display import caller
+from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED
-from sotbus.feed.box_feed import BoxFeed, make_query
-from sotbus.feed.merger import Merger
-from sotbus.feed.search import LOOK_S
 from sotbus.machine.pinned_code import pin_code
-from sotbus.text import bounded
+from sotbus.machine.text import bounded
+from sotbus.terminal import caller, output
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.id_endings import choose_id
 from sotbus.wire.oversight import OwnBox, OwnBoxesRequest
 
@@ -28,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import NoReturn
 
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.wire.feed import FeedEvent, FeedQuery, FeedRow
 
 LIST_S = 3.0
@@ -122,7 +121,7 @@ class Feed:
         self.read_past(self.make_query().replace(ending=typed, cut=1), note)
         if found := threads.get(choose_id(typed, threads)):
             return sorted(found)
-        from sotbus.resolve.errors import NotFound
+        from sotbus.wire.resolve.errors import NotFound
 
         hint = "run 'sotbus human feed' to see the IDs"
         raise NotFound(f"no message has an ID that ends with {bounded(typed)}", hint=hint)

@@ -6,13 +6,13 @@ import shlex
 from typing import TYPE_CHECKING
 
 from sotbus.cli import context
-from sotbus.times import local_stamp
+from sotbus.machine.times import local_stamp
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
     from argparse import Namespace
 
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.errors import SotbusError
 
 

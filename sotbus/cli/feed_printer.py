@@ -8,19 +8,18 @@ import time
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
-from sotbus.cli import output
+from sotbus.bus.feed.naming import format_route, format_time, mark_sender
+from sotbus.bus.feed.runs import PAUSE_S, Folded, Run, Runs
 from sotbus.cli.messages import CONTINUATION, as_json
-from sotbus.display import layout
-from sotbus.feed.naming import format_route, format_time, mark_sender
-from sotbus.feed.runs import PAUSE_S, Folded, Run, Runs
-from sotbus.text import counted
+from sotbus.machine.text import counted
+from sotbus.terminal import layout, output
 from sotbus.wire import message
 from sotbus.wire.id_endings import SHOWN_ENDING
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from sotbus.feed.merger import Merger
+    from sotbus.bus.feed.merger import Merger
     from sotbus.wire.feed import FeedRow
     from sotbus.wire.results import PastMessage
 

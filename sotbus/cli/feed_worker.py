@@ -13,10 +13,10 @@ import sys
 import threading
 import time
 
+from sotbus.bus.feed.search import LOOK_S, encode_event
 from sotbus.cli.context import load_client
 from sotbus.cli.reading import MailView
 from sotbus.errors import SotbusError
-from sotbus.feed.search import LOOK_S, encode_event
 from sotbus.machine.pinned_code import pin_code
 from sotbus.wire.feed import FeedEvent, FeedQuery
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fnmatch import fnmatchcase
 
-from sotbus.text import did_you_mean, similar_names
+from sotbus.machine.text import did_you_mean, similar_names
 
 MESSAGE = "send|ask|reply|human"
 

@@ -10,13 +10,13 @@ from __future__ import annotations
 import gc
 import os
 
+from sotbus.agents.hook.call import HookCall, HookLog, end_after, read_input
+from sotbus.agents.hook.events import handle
 from sotbus.cli.context import open_client, this_box
 from sotbus.config import loader
 from sotbus.errors import PluginError
-from sotbus.hook.call import HookCall, HookLog, end_after, read_input
-from sotbus.hook.events import handle
 from sotbus.plugin import harnesses
-from sotbus.plugin.hook_events import BOUNDS_S
+from sotbus.wire.hook_events import BOUNDS_S
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ def _wait(call: HookCall, log: HookLog) -> int:
 
     Status 2 wakes the session. An error never results in that status.
     """
-    from sotbus.hook.watcher import wait
+    from sotbus.agents.hook.watcher import wait
 
     if not call.is_interactive or call.is_unprompted:
         return 0

@@ -6,25 +6,25 @@ import json
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from sotbus.cli import other_boxes, output
+from sotbus.cli import other_boxes
 from sotbus.cli.context import open_client
 from sotbus.cli.messages import CONTINUATION, Ages, as_json
 from sotbus.cli.send import choose_sender, format_result, read_text, send_request
-from sotbus.cli.watchdog import watchdog
 from sotbus.client.inbox import InboxClient
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.display import caller
+from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.label import ANONYMOUS
-from sotbus.times import local_stamp
-from sotbus.top.needs import dismissal_line, pasteable_text
+from sotbus.machine.times import local_stamp
+from sotbus.terminal import caller, output
+from sotbus.terminal.screen.needs import dismissal_line, pasteable_text
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.boxes import command_on
+from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.message import shown_text
 from sotbus.wire.operations import DismissRequest
 
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.wire.results import InboxMessage
 
 
@@ -102,8 +102,8 @@ def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
 
 def _show_past(client: Client, inbox: InboxClient, ages: Ages, given: Namespace) -> None:
     """Show the messages that ``log`` shows the person, with their numbers."""
+    from sotbus.bus.feed.reader import SessionReader
     from sotbus.cli.reading import DEFAULT_COUNT, MailView  # slow to import
-    from sotbus.feed.reader import SessionReader
 
     address = inbox.latest(1).address  # unlike a request for the status, this fails if the inbox is on another box
     client.as_person = True

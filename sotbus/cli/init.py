@@ -9,9 +9,13 @@ from argparse import Namespace
 from collections.abc import Mapping
 from contextlib import suppress
 
-from sotbus.cli import output
 from sotbus.cli.context import open_client
-from sotbus.comm.folder import (
+from sotbus.client.session import former_hosts
+from sotbus.client.session.client import Client
+from sotbus.config import editing
+from sotbus.config import loader as configuration
+from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
+from sotbus.folder.folder import (
     create_file,
     make_folder,
     make_folders,
@@ -19,20 +23,16 @@ from sotbus.comm.folder import (
     remove_quietly,
     write_whole,
 )
-from sotbus.comm.lock import declared, gate
-from sotbus.comm.session import former_hosts
-from sotbus.comm.session.client import Client
-from sotbus.comm.settings import GUEST, HUB
-from sotbus.config import editing
-from sotbus.config import loader as configuration
-from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
-from sotbus.files import first_line, is_there
+from sotbus.folder.lock import declared, gate
+from sotbus.folder.settings import GUEST, HUB
 from sotbus.machine import installation, system
 from sotbus.machine.box import host_problem
+from sotbus.machine.files import first_line, is_there
+from sotbus.machine.text import quoted
 from sotbus.package import FOLDER, __version__
 from sotbus.plugin.assembly import assemble
 from sotbus.plugin.entry_points import require_installed
-from sotbus.text import quoted
+from sotbus.terminal import output
 
 WRAPPED = ("join", "leave", "send", "poll", "unread", "list")
 """Commands that get a ``comm-<command>.sh`` in the comm folder's ``bin/``."""

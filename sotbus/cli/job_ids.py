@@ -5,19 +5,19 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.display import caller
+from sotbus.bus.feed.scope import is_agent
+from sotbus.bus.jobs import source
+from sotbus.bus.jobs.submission import load_schedulers
+from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import BadRequest, Refused
-from sotbus.feed.scope import is_agent
-from sotbus.jobs import source
-from sotbus.jobs.submission import load_schedulers
+from sotbus.machine.text import quoted
 from sotbus.plugin.own_node import own_node_name
-from sotbus.text import quoted
+from sotbus.terminal import caller
 
 if TYPE_CHECKING:
-    from sotbus.comm.session.client import Client
-    from sotbus.link.own_boxes import OwnBoxes
-    from sotbus.link.remote_command import Route
+    from sotbus.admin.link.own_boxes import OwnBoxes
+    from sotbus.admin.link.remote_command import Route
+    from sotbus.client.session.client import Client
     from sotbus.plugin.guards import GuardedScheduler
     from sotbus.wire.oversight import OwnBox
 
@@ -35,7 +35,7 @@ class JobIds:
 
     @cached_property
     def _boxes(self) -> OwnBoxes:
-        from sotbus.link.own_boxes import OwnBoxes  # slow to import, and a plain number does not need it
+        from sotbus.admin.link.own_boxes import OwnBoxes  # slow to import, and a plain number does not need it
 
         return OwnBoxes(self._client.box, make_node_client(self._client))
 

@@ -5,19 +5,19 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.cli import other_boxes, output
-from sotbus.cli.watchdog import watchdog
+from sotbus.bus.feed.scope import is_agent
+from sotbus.cli import other_boxes
 from sotbus.client.own_boxes import Answer, ask_box, ask_boxes, list_boxes
-from sotbus.comm.registry.entry import age_s
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.other_hosts import list_other_hosts
-from sotbus.comm.session.record import load_own_record
-from sotbus.display import caller, layout
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.other_hosts import list_other_hosts
+from sotbus.client.session.record import load_own_record
 from sotbus.errors import SotbusError
-from sotbus.feed.scope import is_agent
+from sotbus.folder.registry.entry import age_s
+from sotbus.machine.text import ago, duration
 from sotbus.plugin.own_node import own_node_name
-from sotbus.text import ago, duration
-from sotbus.top.needs import point_commands
+from sotbus.terminal import caller, layout, output
+from sotbus.terminal.screen.needs import point_commands
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.operations import JobsRequest
 from sotbus.wire.results import Jobs
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from sotbus.cli.job_ids import JobIds
     from sotbus.client.node import NodeClient
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.wire.oversight import OwnBox
     from sotbus.wire.results import Job
 

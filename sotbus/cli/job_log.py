@@ -5,13 +5,12 @@ from __future__ import annotations
 from contextlib import closing
 from typing import TYPE_CHECKING
 
-from sotbus.cli import output
-from sotbus.cli.watchdog import watchdog
-from sotbus.comm.session.register import own_handle
-from sotbus.display import caller
-from sotbus.feed.scope import is_agent
-from sotbus.jobs.log import JobLog, read_pipe, run_ssh
-from sotbus.jobs.log_text import LogText
+from sotbus.bus.feed.scope import is_agent
+from sotbus.bus.jobs.log import JobLog, read_pipe, run_ssh
+from sotbus.bus.jobs.log_text import LogText
+from sotbus.client.session.register import own_handle
+from sotbus.terminal import caller, output
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.operations import JobLogRequest
 
 if TYPE_CHECKING:
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
     from sotbus.cli.job_ids import JobIds
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 
 def print_log(client: Client, ids: JobIds, given: Namespace) -> int:

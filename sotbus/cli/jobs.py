@@ -6,27 +6,27 @@ import json
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.cli import context, output, sandbox
+from sotbus.bus.feed.scope import is_agent
+from sotbus.bus.jobs import cancellation, control, source, submission
+from sotbus.cli import context, sandbox
 from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.job_ids import JobIds
-from sotbus.cli.watchdog import watchdog
-from sotbus.comm.session import advice
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.job_identity import job_environment
-from sotbus.display import caller
+from sotbus.client.session import advice
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.job_identity import job_environment
 from sotbus.errors import Refused, SotbusError, UsageError
-from sotbus.feed.scope import is_agent
-from sotbus.jobs import cancellation, control, source, submission
 from sotbus.machine.installation import without_launcher
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import environ_at_start
-from sotbus.text import duration
+from sotbus.machine.text import duration
+from sotbus.terminal import caller, output
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.operations import ForgetJobRequest
 
 if TYPE_CHECKING:
     from argparse import Namespace
 
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.wire.results import Job
 
 
@@ -173,7 +173,7 @@ def _forget(client: Client, ids: JobIds, number: int) -> tuple[Job, str]:
 
 def _run_on(ids: JobIds, box: str, command: list[str], job_ids: list[str], *, as_json: bool) -> int:
     """Run a command for jobs on their box, and return its exit status."""
-    from sotbus.jobs.log import run_ssh
+    from sotbus.bus.jobs.log import run_ssh
 
     watchdog.stop()  # ssh may prompt
     options = ["--json"] if as_json else []

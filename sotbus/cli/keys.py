@@ -11,24 +11,24 @@ import shlex
 from dataclasses import asdict, replace
 from functools import partial
 
-from sotbus.cli import output
+from sotbus.admin.link import oversight
+from sotbus.admin.link.planning import GRANTS
+from sotbus.admin.setup.rights import apply_rights
 from sotbus.cli.context import this_box
-from sotbus.comm.folder import Folder
-from sotbus.comm.lock.managers import identity_of
-from sotbus.comm.settings import GUEST, HUB, LINKED, PEER, Topology
 from sotbus.config import all_boxes, documents, editing, key_file, peers, peers_edit, roaming
 from sotbus.config import loader as configuration
+from sotbus.config.config_edit import DEFAULT
 from sotbus.config.peers import ADD, OVERSEE, Peer
 from sotbus.config.pool_cards import require_removable
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
-from sotbus.link import oversight
-from sotbus.link.config_edit import DEFAULT
-from sotbus.link.planning import GRANTS
+from sotbus.folder.folder import Folder
+from sotbus.folder.lock.managers import identity_of
+from sotbus.folder.settings import GUEST, HUB, LINKED, PEER, Topology
 from sotbus.machine.mounts import find_mount
+from sotbus.machine.text import suggest
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
-from sotbus.setup.rights import apply_rights
-from sotbus.text import suggest
+from sotbus.terminal import output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -189,9 +189,9 @@ def _apply(here: NodeKeyContext) -> None:
 
 def _publish_key(here: NodeKeyContext) -> list[str]:
     """If this host is in a login pool, put its key on its card, and return the pool's hosts. *Errors*: ConfigError."""
-    from sotbus.comm.session.pool import members
-    from sotbus.link.pool import write_card
-    from sotbus.setup.control import NodeControl
+    from sotbus.admin.link.pool import write_card
+    from sotbus.admin.setup.control import NodeControl
+    from sotbus.config.pool import members
 
     try:
         if here.host not in (hosts := members(configuration.config_folder(os.environ))):
@@ -368,8 +368,8 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
 
 
 def _warn_of_targets(peer: Peer) -> None:
+    from sotbus.admin.doctor.checks.targets import check_entry
     from sotbus.cli.doctor import place_here
-    from sotbus.doctor.checks.targets import check_entry
 
     if found := check_entry(place_here(), peer):
         output.err(f"warning: {found.text}; {found.remedy}")
@@ -396,7 +396,7 @@ def _save_roaming(here: NodeKeyContext, peer: Peer) -> None:
 
 
 def _merge_stored_config(here: NodeKeyContext) -> None:
-    from sotbus.setup import config_migrations
+    from sotbus.admin.setup import config_migrations
 
     for line in config_migrations.merge(here.config):
         output.err(f"note: {output.shown(line)}")

@@ -12,18 +12,19 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import fields
 from functools import partial
 
-from sotbus.cli import hints, output
+from sotbus.admin.link import ssh
+from sotbus.admin.link.inviting import Inviting
+from sotbus.admin.link.pairing import Pairing
+from sotbus.admin.link.planning import Options
+from sotbus.admin.link.pool import open_box
+from sotbus.cli import hints
 from sotbus.cli.context import this_box
-from sotbus.cli.watchdog import watchdog
+from sotbus.config.config_edit import DEFAULT
 from sotbus.config.schema import await_plugins
 from sotbus.errors import SotbusError, UsageError
-from sotbus.link import ssh
-from sotbus.link.config_edit import DEFAULT
-from sotbus.link.inviting import Inviting
-from sotbus.link.pairing import Pairing
-from sotbus.link.planning import Options
-from sotbus.link.pool import open_box
 from sotbus.machine.installation import installed_plugins
+from sotbus.terminal import output
+from sotbus.terminal.watchdog import watchdog
 
 NOT_FOR = {
     "invite": ("peer", "remote_command", "replace", "nickname", "allow", "view", "via", "inbox", "all_boxes"),

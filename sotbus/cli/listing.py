@@ -5,23 +5,22 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import output
 from sotbus.cli.context import open_caller, open_client
-from sotbus.comm.registry.entry import Entry, age_s
-from sotbus.comm.session.mail import own_mailboxes
-from sotbus.comm.session.record import load_own_record
-from sotbus.comm.session.selection import select
-from sotbus.display import layout
+from sotbus.client.session.mail import own_mailboxes
+from sotbus.client.session.record import load_own_record
+from sotbus.client.session.selection import select
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
-from sotbus.label import HUMAN
-from sotbus.text import ago
+from sotbus.folder.registry.entry import Entry, age_s
+from sotbus.machine.text import ago
+from sotbus.terminal import layout, output
+from sotbus.wire.label import HUMAN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from typing import Any
 
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 WIDTHS = (19, 10, 14, 12)
 """Minimum widths of the columns handle, host, project and liveness. A longer value widens its column."""
@@ -152,7 +151,7 @@ def run_whoami(given: Namespace) -> int:
 
 def _person_facts(client: Client) -> dict[str, Any]:
     """Return the ``whoami`` field that has the address of the person's inbox, or ``human`` if that is unknown."""
-    from sotbus.comm.session.person_mail import find_inbox
+    from sotbus.client.session.person_mail import find_inbox
 
     try:
         return {"person": find_inbox(client).address}

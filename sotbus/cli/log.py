@@ -6,15 +6,16 @@ import json
 import os
 from contextlib import suppress
 
-from sotbus.cli import feed_hints, messages, output
+from sotbus.bus.feed.reader import SessionReader
+from sotbus.bus.feed.scope import NODE_WAIT_S, ask_for_bearers
+from sotbus.cli import feed_hints, messages
 from sotbus.cli.context import open_caller
 from sotbus.cli.reading import MailView, choose_count
-from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.mailboxes import INSTANCE
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.mailboxes import INSTANCE
+from sotbus.client.state_folder import StateMail, find_state_folder
 from sotbus.errors import GateRefused, NotHere, NotJoined, Refused, SotbusError
-from sotbus.feed.reader import SessionReader
-from sotbus.feed.scope import NODE_WAIT_S, ask_for_bearers
+from sotbus.terminal import output
 from sotbus.wire.boxes import command_on
 from sotbus.wire.sending import NameRequest
 
@@ -23,9 +24,9 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from typing import Any
 
-    from sotbus.comm.session.client import Client
-    from sotbus.feed.entry import FeedEntry
-    from sotbus.feed.scope import Scope
+    from sotbus.bus.feed.entry import FeedEntry
+    from sotbus.bus.feed.scope import Scope
+    from sotbus.client.session.client import Client
 
 
 def run_log(given: Namespace) -> int:
@@ -42,7 +43,7 @@ def run_log(given: Namespace) -> int:
         output.out("No messages.")
     if view.client.as_person and given.handle is None and not given.json:
         from sotbus.cli.poll import note_inbox_elsewhere
-        from sotbus.comm.session.person_mail import find_inbox
+        from sotbus.client.session.person_mail import find_inbox
 
         note_inbox_elsewhere(find_inbox(view.client), "log")
     elif number != most:

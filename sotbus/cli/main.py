@@ -8,9 +8,9 @@ import sys
 
 from sotbus.cli import commands, context
 from sotbus.cli.message_text import check_first_word
-from sotbus.cli.watchdog import interrupts, watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 from sotbus.machine import system
+from sotbus.terminal.watchdog import interrupts, watchdog
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
         {variable: os.environ.get(variable) for variable in ("SOTBUS_CONFIG", "SOT_SOCKET")},
     )
     if name not in UNBOUNDED:
-        from sotbus.cli import output
+        from sotbus.terminal import output
 
         watchdog.on_timeout = output.json_error if as_json else None
         watchdog.start(LOCK_WAITS.get(name, "lock_wait_s"))
@@ -126,7 +126,8 @@ def _is_served_by_sotd(endpoint: str) -> bool:
 
 def _failed(name: str, error: SotbusError | OSError, *, as_json: bool, is_script: bool) -> int:
     """Print the error that ended a command, and return the exit status. A broken pipe is not reported."""
-    from sotbus.cli import output, sandbox
+    from sotbus.cli import sandbox
+    from sotbus.terminal import output
 
     shown = (
         error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.describe_os_error(error)}")

@@ -7,11 +7,11 @@ import os
 import signal
 from argparse import Namespace
 
-from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.errors import SotbusError
 from sotbus.machine.installation import install_hint
 from sotbus.machine.pinned_code import pin_code
+from sotbus.terminal import output
 
 
 def run_mcp(given: Namespace) -> int:
@@ -22,7 +22,7 @@ def run_mcp(given: Namespace) -> int:
     try:
         import trio
 
-        from sotbus.mcp.server import serve
+        from sotbus.agents.mcp.server import serve
     except ModuleNotFoundError as missing:
         if missing.name is None or missing.name.startswith("sotbus"):
             raise

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from sotbus.comm.session.autostart import make_node_client
+from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import Refused
 from sotbus.wire.id_endings import may_be_ending
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 
 def whole_id(client: Client, typed: str) -> str:

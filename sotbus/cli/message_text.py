@@ -5,14 +5,14 @@
 
 from __future__ import annotations
 
-from sotbus.cli.parser import InvalidArguments
 from sotbus.errors import EX_FAILED, SotbusError
+from sotbus.terminal.parser import InvalidArguments
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 
-    from sotbus.cli.parser import Parser
+    from sotbus.terminal.parser import Parser
 
 SELECTING = ("--all", "--topic", "--broadcast")
 """The options that replace the target. They cannot follow the text, since it would then be read as the target."""
@@ -97,7 +97,7 @@ def check_first_word(given: Namespace) -> None:
 def _is_recipient(word: str) -> bool:
     """Check a word against the handles, and against the other names that a running node knows."""
     from sotbus.cli.context import load_client
-    from sotbus.comm.session.autostart import make_node_client
+    from sotbus.client.session.autostart import make_node_client
     from sotbus.wire.sending import NameRequest
 
     try:

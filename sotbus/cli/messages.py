@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 
 from sotbus.cli import context
-from sotbus.comm.registry.entry import age_s
-from sotbus.comm.session.mail import Mailboxes, named_inbox, own_mailboxes
-from sotbus.text import ago
-from sotbus.times import local_stamp
+from sotbus.client.session.mail import Mailboxes, named_inbox, own_mailboxes
+from sotbus.folder.registry.entry import age_s
+from sotbus.machine.text import ago
+from sotbus.machine.times import local_stamp
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 
 def named_mailboxes(client: Client, named: str | None, *, waits: bool = False) -> Mailboxes:

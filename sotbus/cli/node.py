@@ -5,20 +5,19 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import open_client, this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
 from sotbus.client.node import SOCKET
 from sotbus.client.served_folder import OtherFolderError
-from sotbus.comm.session.autostart import caller_refusal, start_hint, uses_host_node
-from sotbus.comm.session.node_presence import why_out_of_reach
+from sotbus.client.session.autostart import caller_refusal, start_hint, uses_host_node
+from sotbus.client.session.node_presence import why_out_of_reach
 from sotbus.config.loader import load_own, setup_record
-from sotbus.display import caller
 from sotbus.errors import EX_FAILED, NeedsNode, SotbusError, UsageError
-from sotbus.files import error_reason
 from sotbus.machine import NO_NODE, system
+from sotbus.machine.files import error_reason
 from sotbus.plugin.entry_points import skipped_among
+from sotbus.terminal import caller, output
 from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
@@ -67,22 +66,22 @@ def run_node(given: Namespace) -> int:
 
 
 def _revive() -> int:
-    from sotbus.setup.keeper import revive
+    from sotbus.node.keeper import revive
 
     return 0 if revive(open_client()) else EX_FAILED
 
 
 def _control(action: str, box: Box) -> int:
-    from sotbus.cli.watchdog import watchdog
-    from sotbus.setup import node_steps
-    from sotbus.setup.control import NodeControl
+    from sotbus.admin.setup import node_steps
+    from sotbus.admin.setup.control import NodeControl
+    from sotbus.terminal.watchdog import watchdog
 
     if action == "restart" and not system.may_run_node():
         raise SotbusError(NO_NODE)
     watchdog.stop()  # stopping and starting have their own deadlines
     node = NodeControl(box)
     if action == "restart" and not node.record.node:
-        from sotbus.link.pool import ensure_enrolled
+        from sotbus.admin.link.pool import ensure_enrolled
 
         ensure_enrolled(box)
         if (node := NodeControl(box)).is_recorded:
@@ -94,7 +93,7 @@ def _control(action: str, box: Box) -> int:
             hint="run 'sotbus setup'; or 'sotbus node stop', then 'sotbus serve'",
         )
     if action == "restart":  # a running node keeps its last valid files, and could not start again with invalid ones
-        from sotbus.node.config import read
+        from sotbus.state.config import read
 
         read(node.record.node["environ"], None)
         if not node.record.unit and (refused := caller_refusal(node.client)):

@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 import shlex
 
-from sotbus.comm.session import self_file
-from sotbus.comm.session.former_hosts import former_hosts
-from sotbus.comm.session.session import ROOT_SUFFIX
+from sotbus.client.session import self_file
+from sotbus.client.session.former_hosts import former_hosts
+from sotbus.client.session.session import ROOT_SUFFIX
 from sotbus.config.loader import config_folder
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.session.self_file import SelfFile
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.self_file import SelfFile
 
 NAMED_AT_MOST = 3
 

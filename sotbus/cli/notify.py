@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import this_box
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.served_folder import OtherFolderError
-from sotbus.comm.session.autostart import start_hint
+from sotbus.client.session.autostart import start_hint
 from sotbus.config.loader import setup_record
 from sotbus.errors import EX_FAILED, ConfigError, NeedsNode, SotbusError, UsageError
+from sotbus.terminal import output
 from sotbus.wire.operations import NotifyRequest
 
 TYPE_CHECKING = False
@@ -62,8 +62,8 @@ def _send_test(given: Namespace) -> int:
 
 
 def _compare_variables(record_path: str) -> None:
-    from sotbus.setup.node_variables import differing
-    from sotbus.setup.record import SetupRecord
+    from sotbus.admin.setup.node_variables import differing
+    from sotbus.admin.setup.record import SetupRecord
 
     if names := differing(SetupRecord.load(record_path)):
         output.err(f"note: the node lacks this shell's {', '.join(names)}; 'sotbus node restart' passes them on")

@@ -7,18 +7,18 @@ import signal
 from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
+from sotbus.admin.link.own_boxes import OwnBoxes
+from sotbus.admin.link.remote_command import Call, Route, decode, ssh_line
+from sotbus.admin.setup.record import SetupRecord
 from sotbus.cli import context
 from sotbus.cli.bridge import own_node
 from sotbus.cli.main import main
-from sotbus.cli.watchdog import watchdog
 from sotbus.config.loader import load_own, setup_record
-from sotbus.display import caller
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.link.own_boxes import OwnBoxes
-from sotbus.link.remote_command import Call, Route, decode, ssh_line
 from sotbus.machine import harnesses
 from sotbus.plugin.own_node import own_node_name
-from sotbus.setup.record import SetupRecord
+from sotbus.terminal import caller
+from sotbus.terminal.watchdog import watchdog
 
 if TYPE_CHECKING:
     from argparse import Namespace

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.cli import output
 from sotbus.client.connection import NoResponse
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.display import caller
+from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import SotbusError
-from sotbus.top.needs import listing
+from sotbus.terminal import caller, output
+from sotbus.terminal.screen.needs import listing
 from sotbus.wire.boxes import MAIL, Needs, NeedsRequest, command_on
 
 if TYPE_CHECKING:
@@ -17,7 +16,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.client.own_boxes import Answer
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 ASK_S, WAIT_S = 0.5, 0.7
 """Seconds that the node waits for the other boxes, and that the command waits for the node."""

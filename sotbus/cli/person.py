@@ -7,16 +7,16 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from sotbus.cli.not_joined import list_self_files
-from sotbus.comm.session import autostart
-from sotbus.comm.session.job_identity import list_agent_variables
-from sotbus.comm.session.mail import SERVICE_VARIABLE
-from sotbus.comm.session.record import Records
+from sotbus.client.session import autostart
+from sotbus.client.session.job_identity import list_agent_variables
+from sotbus.client.session.mail import SERVICE_VARIABLE
+from sotbus.client.session.record import Records
 from sotbus.errors import NeedsNode
 from sotbus.machine import confinement, shells
 from sotbus.machine.runtime_folder import peer_credentials
 
 if TYPE_CHECKING:
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 
 def is_plain_terminal(client: Client) -> bool:

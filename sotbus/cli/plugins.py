@@ -5,15 +5,14 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import output
 from sotbus.cli.context import this_box
-from sotbus.comm.folder import Folder
 from sotbus.config import loader as configuration
-from sotbus.display import layout
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
+from sotbus.folder.folder import Folder
 from sotbus.plugin import unused_locks
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, entry_points, offers
 from sotbus.plugin.manager import LOCK_MANAGER_HOOK, Plugins
+from sotbus.terminal import layout, output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import gc
 import json
 
-from sotbus.cli import messages, output, poll_page
+from sotbus.cli import messages, poll_page
 from sotbus.cli.context import open_caller, open_client
-from sotbus.cli.watchdog import watchdog
-from sotbus.comm.session.mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
-from sotbus.comm.session.outbox import touch
+from sotbus.client.session.mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
+from sotbus.client.session.outbox import touch
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError, UsageError
+from sotbus.terminal import output
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
@@ -18,8 +19,8 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from typing import Any
 
-    from sotbus.comm.mailbox.reader import Snapshot
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
+    from sotbus.folder.mailbox.reader import Snapshot
     from sotbus.wire.results import InboxPage
 
 
@@ -39,7 +40,7 @@ def run_poll(given: Namespace) -> int:
 def _finish_for_person(client: Client, given: Namespace) -> None:
     """Say where else the person has mail. The first request also has the node tell the inbox what was read here."""
     from sotbus.cli import other_boxes
-    from sotbus.comm.session.person_mail import find_inbox
+    from sotbus.client.session.person_mail import find_inbox
 
     inbox = find_inbox(client)
     if not given.json:
@@ -73,7 +74,7 @@ def _show_rest(client: Client, given: Namespace) -> int:
 
 
 def run_inbox(given: Namespace) -> int:
-    from sotbus.comm.session.subagent_mail import child_mailboxes
+    from sotbus.client.session.subagent_mail import child_mailboxes
 
     client = open_client()
     return show(client, child_mailboxes(client, given.child), given)
@@ -117,7 +118,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     output.flush()
 
     if client.session.harness:
-        from sotbus.comm.session.questions import note_questions
+        from sotbus.client.session.questions import note_questions
 
         note_questions(client, page)
     boxes.advance(page)  # only after the flush, so that a failure to print loses no mail
@@ -135,7 +136,7 @@ def _hide_ended_requests(boxes: Mailboxes, snapshots: list[Snapshot]) -> None:
     """Keep a registered service from seeing the requests whose time has ended."""
     for box, seen in zip(boxes, snapshots, strict=True):
         if box.is_service and seen.has_lines:
-            from sotbus.comm.mailbox.withdrawals import Withdrawals  # slow to import
+            from sotbus.folder.mailbox.withdrawals import Withdrawals  # slow to import
 
             Withdrawals(box.client.folder, box.key).hide_ended(seen)
 
@@ -143,7 +144,7 @@ def _hide_ended_requests(boxes: Mailboxes, snapshots: list[Snapshot]) -> None:
 def _wait_for_mail(client: Client, boxes: Mailboxes, wait_s: float, warnings: _Warnings) -> list[Snapshot] | None:
     """Wait for a new message, and return a snapshot of each mailbox, or None if none arrives in ``wait_s`` seconds."""
     from sotbus.cli.watch import first_mail
-    from sotbus.comm.session.autostart import ensure_node
+    from sotbus.client.session.autostart import ensure_node
 
     gc.enable()  # commands start without the collector, but this one may run for long
     ensure_node(client, 0)  # notices and the mail of other boxes need it
@@ -289,7 +290,7 @@ def _acknowledge(client: Client, message_ids: list[str]) -> None:
 
     *Errors*: Refused if the request fails. The messages stay marked as read, so no later poll shows them again.
     """
-    from sotbus.comm.session.autostart import make_node_client
+    from sotbus.client.session.autostart import make_node_client
     from sotbus.wire.operations import AckRequest
 
     try:

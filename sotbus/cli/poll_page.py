@@ -10,8 +10,8 @@ the limit depends only on the options, and output that it shortens is also repor
 from __future__ import annotations
 
 from sotbus.cli import messages
-from sotbus.comm.session.mail import merged
-from sotbus.config.nicknames import Nicknames
+from sotbus.client.nicknames import Nicknames
+from sotbus.client.session.mail import merged
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.bus.values import Message
-    from sotbus.comm.mailbox.reader import Snapshot
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
+    from sotbus.folder.mailbox.reader import Snapshot
 
     Render = Callable[[dict[str, Any]], str]
 

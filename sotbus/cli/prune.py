@@ -16,19 +16,14 @@ from collections import Counter
 from contextlib import ExitStack, suppress
 
 from sotbus.bus.values import parse_message
-from sotbus.cli import messages, output
+from sotbus.cli import messages
 from sotbus.cli.context import open_client
 from sotbus.cli.message_ids import whole_id
-from sotbus.cli.watchdog import watchdog
-from sotbus.comm.mailbox import prune
-from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder, moved_id
-from sotbus.comm.registry import handles
-from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session import old_rows
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.mail import Mailbox, own_mailboxes
-from sotbus.comm.session.subagent_mail import subagent_mailboxes
-from sotbus.display import layout
+from sotbus.client.session import old_rows
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.mail import Mailbox, own_mailboxes
+from sotbus.client.session.subagent_mail import subagent_mailboxes
+from sotbus.client.state_folder import StateMail, find_state_folder, moved_id
 from sotbus.errors import (
     EX_FAILED,
     FolderError,
@@ -39,12 +34,17 @@ from sotbus.errors import (
     SotbusError,
     UsageError,
 )
-from sotbus.label import HUMAN
+from sotbus.folder.mailbox import prune
+from sotbus.folder.registry import handles
+from sotbus.folder.registry.entry import Entry
 from sotbus.machine import system
-from sotbus.node.messages.lines import canonical_id
-from sotbus.resolve.local import INSTANCE, SERVICE
-from sotbus.text import ago, bounded, counted
+from sotbus.machine.text import ago, bounded, counted
+from sotbus.state.messages.lines import canonical_id
+from sotbus.terminal import layout, output
+from sotbus.terminal.watchdog import watchdog
+from sotbus.wire.label import HUMAN
 from sotbus.wire.operations import PruneRequest, ThreadRequest
+from sotbus.wire.resolve.local import INSTANCE, SERVICE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -52,9 +52,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from sotbus.comm.mailbox.prune import Plan, Progress
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.session.mail import Mailboxes
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.mail import Mailboxes
+    from sotbus.folder.mailbox.prune import Plan, Progress
     from sotbus.wire.results import Pruned, PrunedMailbox
 
 
@@ -372,8 +372,8 @@ def _prune_ended_page(client: Client, request: PruneRequest) -> Pruned:
         try:
             return make_node_client(client).call(request, PAGE_WAIT_S)
         except NeedsNode:
-            from sotbus.node.pruning.offline import prune_offline
-            from sotbus.node.store.database import StoreHeld
+            from sotbus.state.store.database import StoreHeld
+            from sotbus.supervision.pruning.offline import prune_offline
 
         time.sleep(OFFLINE_PAUSE_S)
         try:

@@ -6,19 +6,19 @@ import os
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from sotbus.cli import context, messages, output
-from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, find_state_folder, is_foreign_state
-from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.session.mailboxes import HANDLE
-from sotbus.comm.session.node_presence import is_contained
-from sotbus.config.nicknames import Nicknames
-from sotbus.display import caller
+from sotbus.bus.feed import scope as scopes
+from sotbus.bus.feed.entry import parse_stored
+from sotbus.bus.feed.filters import build_filter
+from sotbus.bus.feed.reader import BoxReader
+from sotbus.cli import context, messages
+from sotbus.client.nicknames import Nicknames
+from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.mailboxes import HANDLE
+from sotbus.client.session.node_presence import is_contained
+from sotbus.client.state_folder import FOLDERS, StateMail, find_state_folder, is_foreign_state
 from sotbus.errors import Refused, SotbusError
-from sotbus.feed import scope as scopes
-from sotbus.feed.entry import parse_stored
-from sotbus.feed.filters import build_filter
-from sotbus.feed.reader import BoxReader
-from sotbus.text import bounded
+from sotbus.machine.text import bounded
+from sotbus.terminal import caller, output
 from sotbus.wire import message, quotations
 from sotbus.wire.history import BearersRequest, SessionNameRequest, StoredLine
 
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import Any
 
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.session.mail import Mailbox
-    from sotbus.feed.entry import FeedEntry
-    from sotbus.feed.naming import Naming
-    from sotbus.feed.reader import MailReader
-    from sotbus.feed.selection import NameMatcher
+    from sotbus.bus.feed.entry import FeedEntry
+    from sotbus.bus.feed.naming import Naming
+    from sotbus.bus.feed.reader import MailReader
+    from sotbus.bus.feed.selection import NameMatcher
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.mail import Mailbox
     from sotbus.wire.feed import FeedEvent, FeedQuery
     from sotbus.wire.fields import R, Request
     from sotbus.wire.history import Bearer
@@ -112,7 +112,7 @@ class MailView:
             reader = self.open_box()
             thread = reader.find_thread(typed)
             if not thread:
-                from sotbus.resolve.errors import NotFound
+                from sotbus.wire.resolve.errors import NotFound
 
                 hint = f"to search all your boxes, {feed_hints.format_advice('--thread', typed)}"
                 raise NotFound(f"no message on this box has an ID that ends with {bounded(typed)}", hint=hint) from None
@@ -124,7 +124,7 @@ class MailView:
 
     def search_box(self, reader: BoxReader, query: FeedQuery) -> Iterator[FeedEvent]:
         """Search everybody's mail for the feed; see :meth:`BoxSearch.run`."""
-        from sotbus.feed.search import BoxSearch  # slow to import
+        from sotbus.bus.feed.search import BoxSearch  # slow to import
 
         return BoxSearch(query, reader, self.naming.here, self._find_name, self._find_bearers).run()
 
@@ -135,7 +135,7 @@ class MailView:
         return build_filter(since=format_since(given), grep=given.grep, threads=threads, sender=sender)
 
     def _build_matcher(self, typed: str) -> NameMatcher:
-        from sotbus.feed.selection import NameMatcher, split_name  # slow to import
+        from sotbus.bus.feed.selection import NameMatcher, split_name  # slow to import
 
         return NameMatcher(self.naming, self.nicknames.expand(typed), self._find_bearers(split_name(typed)[0]))
 
@@ -145,7 +145,7 @@ class MailView:
 
     @cached_property
     def naming(self) -> Naming:
-        from sotbus.feed.naming import Naming  # slow to import
+        from sotbus.bus.feed.naming import Naming  # slow to import
         from sotbus.plugin.own_node import own_node_name
 
         return Naming(own_node_name(self.client), self._find_name, self.nicknames.of)
@@ -209,7 +209,7 @@ def _with_pasteable_commands(value: dict[str, Any]) -> dict[str, Any]:
     fields = value.get("sotbus")
     if not (isinstance(fields, dict) and message.is_from_node(fields) and isinstance(value.get("msg"), str)):
         return value
-    from sotbus.top.needs import point_commands  # slow to import
+    from sotbus.terminal.screen.needs import point_commands  # slow to import
 
     box = str(fields["origin"].get("node")) if "via" in fields else caller.called_as
     return value | {"msg": point_commands(value["msg"], box)}

@@ -12,15 +12,15 @@ import os
 import socket
 
 from sotbus.cli import context
-from sotbus.comm.session import record
+from sotbus.client.session import record
 from sotbus.errors import NeedsNode, NotJoined, SotbusError
 from sotbus.machine import harnesses
 from sotbus.plugin.installed import is_shell_only
-from sotbus.plugin.wording import TOOLS
+from sotbus.wire.wording import TOOLS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
 
 DENIED = (errno.EROFS, errno.EPERM, errno.EACCES)
 

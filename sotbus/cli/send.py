@@ -11,10 +11,8 @@ import sys
 import time
 
 from sotbus.bus.mailer import Mailer, may_be_plain
-from sotbus.cli import context, output
+from sotbus.cli import context
 from sotbus.cli.context import open_client
-from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
-from sotbus.comm.registry.handles import is_handle
 from sotbus.errors import (
     EX_FAILED,
     EX_TRY_AGAIN,
@@ -26,7 +24,10 @@ from sotbus.errors import (
     RegistryUnreadable,
     SotbusError,
 )
-from sotbus.text import UndecodableTextError, decode_text, did_you_mean, quoted, similar_names
+from sotbus.folder.registry.handles import is_handle
+from sotbus.machine.text import UndecodableTextError, decode_text, did_you_mean, quoted, similar_names
+from sotbus.terminal import output
+from sotbus.terminal.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -34,8 +35,8 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Sequence
 
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.session.outbox import Outbox
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.outbox import Outbox
     from sotbus.wire.sending import RecipientNote, SendRequest, SendResult
 
 UNKNOWN = "the outcome is unknown"
@@ -110,7 +111,7 @@ def _send_to_each(client: Client, mailer: Mailer, given: Namespace, results: Res
         for note in _list_notes(client, given, sent):
             output.err(output.shown(f"note: {note}"))
     if given.expect and filed and not given.json:
-        from sotbus.comm.session import advice
+        from sotbus.client.session import advice
 
         output.err(f"note: {advice.for_answer(client, is_subagent=bool(given.child))}")
 
@@ -163,7 +164,7 @@ def choose_sender(client: Client, given: Namespace) -> None:
     if given.sender is None:
         client.as_person = given.subcommand == "human" or context.is_person(client)
         return
-    from sotbus.label import clean_script_name
+    from sotbus.wire.label import clean_script_name
 
     given.sender = clean_script_name(given.sender)
     client.session.check_named()
@@ -228,7 +229,7 @@ def _describe_holder(client: Client, handle: str, *, only_unwakeable: bool) -> s
         entry = client.registry.find(handle)
         if entry is None or (only_unwakeable and not (entry.harness or entry.is_service)):
             return ""
-        from sotbus.comm.session.recipient_note import handle_note
+        from sotbus.client.session.recipient_note import handle_note
 
         return handle_note(client, handle, entry, only_unwakeable=only_unwakeable)
     except (SotbusError, OSError):
@@ -251,7 +252,7 @@ def format_result(client: Client, sent: SendResult) -> str:
 
 def _send_as_script(client: Client, given: Namespace, to: str, text: str) -> SendResult:
     """Send anonymously for a caller that is in no session and has not chosen a name, and say so."""
-    from sotbus.comm.session.anonymous import default_name
+    from sotbus.client.session.anonymous import default_name
 
     name = default_name(client)
     sent = send_request(client, given, to, text, name)
@@ -273,8 +274,8 @@ def _hint_without_node(client: Client, given: Namespace, to: str, start_hint: st
 
     A box that was never set up, such as a cluster's compute node, is not told to start a node for another box's handle.
     """
-    from sotbus.comm.registry.entry import Entry
-    from sotbus.comm.session.anonymous import handle_for
+    from sotbus.client.session.anonymous import handle_for
+    from sotbus.folder.registry.entry import Entry
 
     agents = client.entries()
     if not is_handle(handle := handle_for(to, agents)):
@@ -354,7 +355,7 @@ def _check_recipients(client: Client, given: Namespace) -> None:
     All words before ``--`` are recipients. Without this check, an unquoted text that contains ``--`` would be sent to
     those of its first words that happen to be addresses. A recipient that a hub must look up is not checked.
     """
-    from sotbus.comm.session.autostart import make_node_client
+    from sotbus.client.session.autostart import make_node_client
     from sotbus.wire.operations import ResolveRequest
 
     if given.id is not None:

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import os
 
-from sotbus.cli import output
-from sotbus.comm.folder import remove_quietly
-from sotbus.comm.session.autostart import is_stopped, stop_marker
+from sotbus.client.session.autostart import is_stopped, stop_marker
 from sotbus.errors import EX_FAILED, SotbusError
+from sotbus.folder.folder import remove_quietly
 from sotbus.machine import NO_NODE, system
 from sotbus.machine.user_manager import FINAL_STATUS, FINAL_VARIABLE
-from sotbus.node.log.log import Sink
-from sotbus.node.process import Notifier
 from sotbus.node.sockets.node_lock import NodeRunsError
+from sotbus.state.log.log import Sink
+from sotbus.state.process import Notifier
+from sotbus.terminal import output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 
-    from sotbus.node.config import Setup
+    from sotbus.state.config import Setup
 
 
 GC_OBJECTS = 20_000
@@ -34,7 +34,7 @@ def run_serve(given: Namespace) -> int:
         raise SotbusError(NO_NODE)
     if given.check:
         return _check()
-    from sotbus.node.config import read
+    from sotbus.state.config import read
 
     warnings: list[SotbusError] = []
     _prepare_start(warnings)
@@ -50,8 +50,8 @@ def run_serve(given: Namespace) -> int:
                 raise
             output.report(error)
             return FINAL_STATUS
-    from sotbus.setup.detached import RotatingLog, StartLock
-    from sotbus.setup.keeper import Keeper
+    from sotbus.node.detached import RotatingLog, StartLock
+    from sotbus.node.keeper import Keeper
 
     keeper = Keeper(_record_path(), os.path.dirname(given.detached))
     lock, status = StartLock(keeper.start), EX_FAILED
@@ -74,8 +74,8 @@ def _record_path() -> str:
 
 def _prepare_start(warnings: list[SotbusError]) -> None:
     """Load the saved variables, unless the node is started from a shell. A unit's start also ends a ``node stop``."""
-    from sotbus.node.environment import load_saved
-    from sotbus.setup.launch import FINGERPRINT
+    from sotbus.node.launch import FINGERPRINT
+    from sotbus.state.environment import load_saved
 
     if FINAL_VARIABLE in os.environ:
         remove_quietly(stop_marker(_record_path()))
@@ -92,13 +92,13 @@ def _final(status: int) -> int:
 
 
 def _prepare_pool(warnings: list[SotbusError]) -> None:
-    from sotbus.comm.session.pool import card_path
     from sotbus.config.loader import config_folder
+    from sotbus.config.pool import card_path
     from sotbus.machine.box import Box
 
     box = Box.here(os.environ)
     if os.path.lexists(card_path(config_folder(os.environ), box.declared_host)):
-        from sotbus.link.pool import prepare_start
+        from sotbus.admin.link.pool import prepare_start
 
         try:
             prepare_start(box)
@@ -112,10 +112,10 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
     import trio
 
     from sotbus.machine.pinned_code import pin_code
-    from sotbus.node.log.formatter import RepeatLimiter
-    from sotbus.node.log.log import EventLog, causes
     from sotbus.node.node import Node
-    from sotbus.node.process import limit_arenas
+    from sotbus.state.log.formatter import RepeatLimiter
+    from sotbus.state.log.log import EventLog, causes
+    from sotbus.state.process import limit_arenas
 
     pin_code()
     limit_arenas()

@@ -8,23 +8,12 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.cli import output
-from sotbus.cli.context import this_box
-from sotbus.cli.doctor import place_here
-from sotbus.cli.init import find_scripts, initialise
-from sotbus.cli.watchdog import watchdog
-from sotbus.comm.folder import remove_quietly
-from sotbus.comm.session.autostart import hosts_set_up, stop_marker, uses_host_node
-from sotbus.config import loader
-from sotbus.config.documents import ManualEditError
-from sotbus.doctor.check import FAULT, OK, NotChecked
-from sotbus.doctor.checks.agents import after_upgrade
-from sotbus.doctor.checks.targets import targets
-from sotbus.doctor.prove import round_trip
-from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.link import guest_steps, pool, pool_steps, unlink_steps
-from sotbus.machine import system
-from sotbus.setup import (
+from sotbus.admin.doctor.check import FAULT, OK, NotChecked
+from sotbus.admin.doctor.checks.agents import after_upgrade
+from sotbus.admin.doctor.checks.targets import targets
+from sotbus.admin.doctor.prove import round_trip
+from sotbus.admin.link import guest_steps, pool, pool_steps, unlink_steps
+from sotbus.admin.setup import (
     agent_steps,
     cluster_steps,
     kept_host_name,
@@ -34,10 +23,21 @@ from sotbus.setup import (
     own_callers,
     trial_steps,
 )
-from sotbus.setup.control import NodeControl
-from sotbus.setup.notifier import running_notifiers
-from sotbus.setup.plan import SetupPlan
-from sotbus.setup.record import SetupRecord
+from sotbus.admin.setup.control import NodeControl
+from sotbus.admin.setup.notifier import running_notifiers
+from sotbus.admin.setup.plan import SetupPlan
+from sotbus.admin.setup.record import SetupRecord
+from sotbus.cli.context import this_box
+from sotbus.cli.doctor import place_here
+from sotbus.cli.init import find_scripts, initialise
+from sotbus.client.session.autostart import hosts_set_up, stop_marker, uses_host_node
+from sotbus.config import loader
+from sotbus.config.documents import ManualEditError
+from sotbus.errors import EX_FAILED, SotbusError, UsageError
+from sotbus.folder.folder import remove_quietly
+from sotbus.machine import system
+from sotbus.terminal import output
+from sotbus.terminal.watchdog import watchdog
 
 if TYPE_CHECKING:
     from sotbus.plugin.installer import Installer

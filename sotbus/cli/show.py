@@ -8,28 +8,27 @@ import shlex
 import time
 from typing import TYPE_CHECKING, NoReturn
 
-from sotbus.cli import last_words, output
 from sotbus.cli.context import open_client
 from sotbus.cli.other_boxes import report_missing
-from sotbus.cli.watchdog import watchdog
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.client.own_boxes import ask_box
+from sotbus.client.session.autostart import ensure_node, make_node_client
+from sotbus.client.session.record import BLOCKED
+from sotbus.client.session.status import SETTLE_S
 from sotbus.client.show import Found, find
 from sotbus.client.waiting import is_temporary
-from sotbus.comm.session.autostart import ensure_node, make_node_client
-from sotbus.comm.session.record import BLOCKED
-from sotbus.comm.session.status import SETTLE_S
-from sotbus.display import caller
 from sotbus.errors import EX_TRY_AGAIN, SotbusError
 from sotbus.machine.terminals import attach_command
-from sotbus.node.status_fields import read_status
-from sotbus.resolve.errors import Unavailable
-from sotbus.text import counted, duration
-from sotbus.top.tables import age, remedy
+from sotbus.machine.text import counted, duration
+from sotbus.state.status_fields import read_status
+from sotbus.terminal import caller, last_words, output
+from sotbus.terminal.screen.tables import age, remedy
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.boxes import command_on, is_plain_word
 from sotbus.wire.listing import PARKED
 from sotbus.wire.message import shown as escaped
 from sotbus.wire.message import shown_line
+from sotbus.wire.resolve.errors import Unavailable
 from sotbus.wire.show import ShowRequest
 
 if TYPE_CHECKING:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 
-from sotbus.cli import output
 from sotbus.cli.context import open_client
-from sotbus.comm.session import work_state
+from sotbus.client.session import work_state
+from sotbus.terminal import output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ def run_status(given: Namespace) -> int:
     summary = work_state.check_summary(" ".join(given.summary))
     changed: dict[str, object] = {}
     if given.topics is not None:
-        from sotbus.comm.session.topics import set_topics
+        from sotbus.client.session.topics import set_topics
 
         handle, topics = set_topics(client, given.topics)
         changed.update(handle=handle, topics=topics)

@@ -14,16 +14,17 @@ import trio
 from sotbus.bus.blocking import MailboxReader, keep_live
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, get_worker, read_when_free
-from sotbus.cli import feed_hints, messages, output
+from sotbus.cli import feed_hints, messages
 from sotbus.cli.context import open_caller
-from sotbus.cli.watchdog import watchdog
-from sotbus.comm.mailbox.reader import Snapshot
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.mail import Mailbox
+from sotbus.client.session.client import Client
+from sotbus.client.session.mail import Mailbox
+from sotbus.client.watch import MailWatch
 from sotbus.errors import GateRefused, NotJoined
+from sotbus.folder.mailbox.reader import Snapshot
 from sotbus.machine.pinned_code import pin_code
-from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
-from sotbus.runtime.watch import MailWatch
+from sotbus.machine.threads import DISK_S, Worker, mount_limiter
+from sotbus.terminal import output
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ def run_watch(given: Namespace) -> int:
 
 async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace) -> None:
     """Print messages as they arrive. *Errors*: those of :func:`follow`; OSError if printing fails."""
-    from sotbus.feed.scope import list_followed_mailboxes
+    from sotbus.bus.feed.scope import list_followed_mailboxes
 
     client = view.client
     worker = await get_worker(client)

@@ -13,8 +13,8 @@ import time
 
 from sotbus.errors import FILE_HINT, BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
 from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_credentials
+from sotbus.machine.text import bounded
 from sotbus.package import __version__
-from sotbus.text import bounded
 from sotbus.wire import message, sot_comm_errors, subcodes
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
-from sotbus.address import Address, parse_target
 from sotbus.errors import Refused, SotbusError
-from sotbus.resolve.errors import Ambiguous, NotFound, UnknownNode
 from sotbus.wire import subcodes
+from sotbus.wire.address import Address, parse_target
 from sotbus.wire.oversight import OverseeRequest, OwnBox, OwnBoxesRequest
+from sotbus.wire.resolve.errors import Ambiguous, NotFound, UnknownNode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

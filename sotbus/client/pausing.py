@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.own_boxes import Answer, ask_about, ask_boxes, list_boxes
 from sotbus.errors import SotbusError
-from sotbus.resolve.nodes import may_select
 from sotbus.wire.boxes import is_plain_word
 from sotbus.wire.operations import PauseRequest
 from sotbus.wire.oversight import OwnBox
+from sotbus.wire.resolve.nodes import may_select
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

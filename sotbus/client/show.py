@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.address import AtHandle, parse_target
 from sotbus.client.own_boxes import ask_about, ask_boxes, list_boxes
 from sotbus.errors import NoLiveSession, NotHere, Refused, SotbusError
-from sotbus.resolve.directory import HANDLE
-from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
-from sotbus.text import bounded
+from sotbus.machine.text import bounded
 from sotbus.wire import subcodes
+from sotbus.wire.address import AtHandle, parse_target
 from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.listing import DOWN, PARKED
+from sotbus.wire.resolve.directory import HANDLE
+from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
 from sotbus.wire.show import ShowRequest, WordsRequest
 
 if TYPE_CHECKING:

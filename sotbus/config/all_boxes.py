@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
+from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

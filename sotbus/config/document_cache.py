@@ -9,8 +9,8 @@ import json
 import os
 import stat
 
-from sotbus.comm.folder import make_folder, replace_file
-from sotbus.files import open_regular, read_to_end
+from sotbus.folder.folder import make_folder, replace_file
+from sotbus.machine.files import open_regular, read_to_end
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

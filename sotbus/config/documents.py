@@ -11,15 +11,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from sotbus.comm.folder import remove_quietly, sync_folder
 from sotbus.config.baseline import Baseline
 from sotbus.config.syntax.json_text import JsonSyntax
 from sotbus.config.syntax.patch import Syntax, added, patch, plain
 from sotbus.config.syntax.toml_text import TomlSyntax
 from sotbus.errors import ConfigError
-from sotbus.files import read_regular
+from sotbus.folder.folder import remove_quietly, sync_folder
 from sotbus.machine import system
-from sotbus.text import decode_text, encode_like, syntax_error
+from sotbus.machine.files import read_regular
+from sotbus.machine.text import decode_text, encode_like, syntax_error
 
 T = TypeVar("T")
 

@@ -6,11 +6,11 @@ import os
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from sotbus.comm.folder import remove_quietly
 from sotbus.config import documents
 from sotbus.config.config_file import value_at
 from sotbus.config.loader import DEFAULT_PLUGINS, Config
 from sotbus.config.schema import PLUGIN
+from sotbus.folder.folder import remove_quietly
 
 T = TypeVar("T")
 

@@ -12,11 +12,11 @@ import os
 import stat
 import time
 
-from sotbus.comm.folder import remove_quietly, sync_folder, write_synced
 from sotbus.config.peers import KEY_CHARACTERS, is_public_key
 from sotbus.errors import BadRequest
-from sotbus.files import read_to_end
-from sotbus.text import UndecodableTextError, decode_text
+from sotbus.folder.folder import remove_quietly, sync_folder, write_synced
+from sotbus.machine.files import read_to_end
+from sotbus.machine.text import UndecodableTextError, decode_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

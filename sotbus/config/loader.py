@@ -7,7 +7,12 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.settings import (
+from sotbus.config import key, migrations
+from sotbus.config.config_file import ConfigFile, merge
+from sotbus.config.key import Key, setting
+from sotbus.config.table import Problem, parse
+from sotbus.errors import ConfigError
+from sotbus.folder.settings import (
     COMMON_LEAF,
     INBOX_LOCK_WAIT_S,
     INBOX_READ_WAIT_S,
@@ -17,14 +22,9 @@ from sotbus.comm.settings import (
     WAKE_TEXT,
     config_pair,
 )
-from sotbus.config import key, migrations
-from sotbus.config.config_file import ConfigFile, merge
-from sotbus.config.key import Key, setting
-from sotbus.config.table import Problem, parse
-from sotbus.errors import ConfigError
-from sotbus.files import read_whole
-from sotbus.label import HUMAN
+from sotbus.machine.files import read_whole
 from sotbus.package import bundled_plugins
+from sotbus.wire.label import HUMAN
 from sotbus.wire.message import MAX_TEXT_BYTES
 
 TYPE_CHECKING = False

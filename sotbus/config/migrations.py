@@ -1,15 +1,16 @@
 """Reading a stored supplement, ``<host>.supplement.toml``, as part of the config.
 
 Commands once wrote their settings to that file. It is read below the config file that it supplemented, its unknown keys
-are ignored, and its ``plugins`` are extra ones. :mod:`sotbus.setup.config_migrations` merges it into the host's file.
+are ignored, and its ``plugins`` are extra ones. :mod:`sotbus.admin.setup.config_migrations` merges it into the host's
+file.
 """
 
 from __future__ import annotations
 
 import os
 
-from sotbus.comm.settings import COMMON_LEAF
 from sotbus.config.config_file import ConfigFile
+from sotbus.folder.settings import COMMON_LEAF
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -21,16 +21,16 @@ import os
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 
-from sotbus.address import UUID, Instance, is_service
-from sotbus.address import parse as parse_address
-from sotbus.comm.registry.handles import is_handle
-from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key import Key, is_dotted, text
 from sotbus.config.loader import peers_file as peers_file
 from sotbus.config.table import Problem, TableReader, parse, quoted, shown
 from sotbus.errors import BadRequest, ConfigError
-from sotbus.files import open_regular, read_to_end
-from sotbus.times import DAY_S, duration_s, with_plain_units
+from sotbus.folder.registry.handles import is_handle
+from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
+from sotbus.machine.files import open_regular, read_to_end
+from sotbus.machine.times import DAY_S, duration_s, with_plain_units
+from sotbus.wire.address import UUID, Instance, is_service
+from sotbus.wire.address import parse as parse_address
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -243,7 +243,7 @@ class Peer:
 
     @property
     def sees_private(self) -> bool:
-        """Whether this peer gets more than the public fields; see :mod:`sotbus.node.peers.public`.
+        """Whether this peer gets more than the public fields; see :mod:`sotbus.links.public`.
 
         A hub or spoke without ``allow`` exchanges only mail for handles, as sot-comm does between one user's boxes.
         """

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from sotbus.comm.lock.flock import FileLock, LockTimeoutError
-from sotbus.comm.lock.managers import acquire
 from sotbus.config import documents
 from sotbus.config.peers import KEYS, TABLE, Peer, read_bytes, validate
 from sotbus.errors import ConfigError
-from sotbus.text import decode_text, encode_like
+from sotbus.folder.lock.flock import FileLock, LockTimeoutError
+from sotbus.folder.lock.managers import acquire
+from sotbus.machine.text import decode_text, encode_like
 
 LOCK_WAIT_S = 5.0
 """How long an edit waits for the file's lock, in seconds. Another edit holds it for milliseconds."""

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from sotbus.comm.session.pool import card_path, members
-from sotbus.comm.settings import HUB
 from sotbus.config import peers, peers_edit
 from sotbus.config.peers import OVERSEE, Peer
+from sotbus.config.pool import card_path, members
 from sotbus.errors import ConfigError, SotbusError
+from sotbus.folder.settings import HUB
 
 
 def read_card(config_folder: str, host: str) -> Peer | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import tomli
 
 from sotbus.config.key import MAX_SHOWN, NAME_CHARACTERS
-from sotbus.text import UndecodableTextError, decode_text, lookalike_note, similar_names, syntax_error
+from sotbus.machine.text import UndecodableTextError, decode_text, lookalike_note, similar_names, syntax_error
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,10 +10,10 @@ import json
 import os
 from collections.abc import Iterable, Mapping
 
-from sotbus.comm.folder import remove_quietly
 from sotbus.errors import ConfigError
-from sotbus.files import read_whole
-from sotbus.text import decode_text
+from sotbus.folder.folder import remove_quietly
+from sotbus.machine.files import read_whole
+from sotbus.machine.text import decode_text
 
 
 def variables_file(record_path: str) -> str:

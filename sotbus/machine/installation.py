@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 LAUNCHERS = ".local/share/sotbus/bin"
-"""The folder in the home with the scripts that :mod:`sotbus.setup.libraries` writes. ssh commands look there too."""
+"""The folder in the home with the scripts of :mod:`sotbus.admin.setup.libraries`. ssh commands look there too."""
 
 LIBRARY_PATH, ADDED_LIBRARIES = "LD_LIBRARY_PATH", "SOTBUS_LIBRARY_PATH"
 """The variable that a launcher extends, and the one in which it says what it has put first."""

@@ -40,7 +40,7 @@ class System(Protocol):
     """The third-party packages that the back end uses."""
 
     IS_EXPERIMENTAL: bool
-    """Whether a node needs a passed self-test; see :mod:`sotbus.setup.self_test`."""
+    """Whether a node needs a passed self-test; see :mod:`sotbus.node.self_test`."""
 
     IGNORES_CASE: bool
     """Whether file names that differ only in case usually name the same file."""

@@ -80,14 +80,14 @@ def keep_host_name(name: str) -> None:
 
 
 def machine_id() -> str | None:
-    from sotbus.files import first_line
+    from sotbus.machine.files import first_line
 
     found = first_line(MACHINE_ID_SOURCE)
     return None if found == UNINITIALIZED else found
 
 
 def boot_id() -> str | None:
-    from sotbus.files import first_line
+    from sotbus.machine.files import first_line
 
     return first_line("/proc/sys/kernel/random/boot_id")
 

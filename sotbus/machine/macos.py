@@ -1,6 +1,6 @@
 """The macOS back end of :class:`sotbus.machine.interface.System`, where its functions are documented.
 
-It has run only in a simulation on Linux. :mod:`sotbus.setup.self_test` checks it on the user's Mac.
+It has run only in a simulation on Linux. :mod:`sotbus.node.self_test` checks it on the user's Mac.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ import fcntl
 import os
 import signal
 
-from sotbus.files import open_regular
+from sotbus.machine.files import open_regular
 
 F_SETSIG = getattr(fcntl, "F_SETSIG", 10)
 """The fcntl command that chooses which signal a lease holder gets. Some Python builds do not define it.

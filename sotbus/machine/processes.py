@@ -27,7 +27,7 @@ Claude Code gives a subagent's shell the same ancestors and variables as its par
 does not change which permission rules match the command.
 """
 
-SUPERVISOR_SCRIPT = "/sotbus/jobs/supervisor.py"
+SUPERVISOR_SCRIPT = "/sotbus/bus/jobs/supervisor.py"
 """The end of the path of the script that is the parent of a local job."""
 
 ANCESTRY_ATTEMPTS = 3

@@ -12,8 +12,8 @@ import os
 import stat
 
 from sotbus.errors import FolderError
-from sotbus.files import open_regular
 from sotbus.machine import system
+from sotbus.machine.files import open_regular
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

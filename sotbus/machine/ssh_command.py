@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from sotbus.errors import EX_USAGE
 from sotbus.machine.installation import LAUNCHERS
-from sotbus.text import bounded
+from sotbus.machine.text import bounded
 
 OPTIONS = (
     "-T",

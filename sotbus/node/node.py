@@ -17,53 +17,54 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.lock.gate import WriterGate
-from sotbus.comm.mailbox.state_folder import open_work_path
+from sotbus.client.state_folder import open_work_path
 from sotbus.config.loader import setup_record
+from sotbus.core.send.admission import Rates
 from sotbus.errors import FilingFailed, NoThread, PluginError, SotbusError
-from sotbus.node import config, preflight
-from sotbus.node.environment import LoginVariables
-from sotbus.node.filing.batch import WriteTarget
-from sotbus.node.filing.settling import settle_open
-from sotbus.node.filing.unread_limit import UnreadLimit
-from sotbus.node.filing.writer import FolderWriter, Workers, WriterStatistics
+from sotbus.folder.lock.gate import WriterGate
+from sotbus.links.first_prompts import FirstPrompts
+from sotbus.links.links import OFFER_MORE_S, Links
+from sotbus.links.pool import PoolFollower
+from sotbus.links.reloading import Reloading
+from sotbus.links.routing import Router
+from sotbus.links.status import link_statistics, link_statuses
+from sotbus.machine.threads import Worker, mount_limiter, run_in_thread
+from sotbus.node import preflight
 from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.node.handlers.table import NodeService
-from sotbus.node.peers.links import OFFER_MORE_S, Links
-from sotbus.node.peers.pool import PoolFollower
-from sotbus.node.peers.reloading import Reloading
-from sotbus.node.peers.status import link_statistics, link_statuses
 from sotbus.node.plugin_hangs import HangWatch
-from sotbus.node.process import release_free_pages
-from sotbus.node.send.admission import Rates
-from sotbus.node.send.first_prompts import FirstPrompts
-from sotbus.node.send.routing import Router
-from sotbus.node.sessions.registry_view import FolderView
-from sotbus.node.sessions.rows import Heartbeat, Rows
 from sotbus.node.sockets.connection import Clients, SocketServer
 from sotbus.node.sockets.listener import AgentListening, Listening
 from sotbus.node.sockets.node_lock import NodeLock
-from sotbus.node.stalls.lost_work import note_loss
-from sotbus.node.standstill import Standstill
 from sotbus.node.state import State, build_sessions, load_state
-from sotbus.node.store.cleaners import mark_state
-from sotbus.node.store.database import make_folder
-from sotbus.node.store.store import Store
-from sotbus.node.tasks import Step
 from sotbus.node.wiring import Parts, build_parts
 from sotbus.package import __version__
 from sotbus.plugin import unused_locks
-from sotbus.runtime.threads import Worker, mount_limiter, run_in_thread
+from sotbus.state import config
+from sotbus.state.environment import LoginVariables
+from sotbus.state.filing.batch import WriteTarget
+from sotbus.state.filing.settling import settle_open
+from sotbus.state.filing.unread_limit import UnreadLimit
+from sotbus.state.filing.writer import FolderWriter, Workers, WriterStatistics
+from sotbus.state.process import release_free_pages
+from sotbus.state.sessions.registry_view import FolderView
+from sotbus.state.sessions.rows import Heartbeat, Rows
+from sotbus.state.standstill import Standstill
+from sotbus.state.store.cleaners import mark_state
+from sotbus.state.store.database import make_folder
+from sotbus.state.store.store import Store
+from sotbus.state.tasks import Step
+from sotbus.supervision.stalls.lost_work import note_loss
 from sotbus.wire.results import NodeStatus
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
-    from sotbus.comm.session.client import Client
-    from sotbus.node.config import Setup
-    from sotbus.node.log.log import EventLog
-    from sotbus.node.process import Notifier
-    from sotbus.plugin.protocols import Delivery
+    from sotbus.client.session.client import Client
+    from sotbus.protocols import Delivery
+    from sotbus.state.config import Setup
+    from sotbus.state.log.log import EventLog
+    from sotbus.state.process import Notifier
     from sotbus.wire.results import PluginFault
 
 DRAIN_S = 5.0

@@ -16,22 +16,22 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.address import Address
+from sotbus.bus.feed.entry import read_origin, read_text
 from sotbus.errors import Refused, SotbusError
-from sotbus.feed.entry import read_origin, read_text
-from sotbus.node.notices import MOVES
-from sotbus.node.values import ANONYMOUS, Outgoing
-from sotbus.runtime.threads import run_in_thread
+from sotbus.machine.threads import run_in_thread
+from sotbus.state.values import ANONYMOUS, Outgoing
+from sotbus.supervision.notices import MOVES
 from sotbus.wire import message, quotations
+from sotbus.wire.address import Address
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.node.messages.receipts import Receipts
-    from sotbus.node.notices import Notices
-    from sotbus.node.send.pipeline import File
-    from sotbus.node.sessions.person import PersonInbox
-    from sotbus.node.values import Dispatch
+    from sotbus.core.send.pipeline import File
+    from sotbus.state.messages.receipts import Receipts
+    from sotbus.state.sessions.person import PersonInbox
+    from sotbus.state.values import Dispatch
+    from sotbus.supervision.notices import Notices
 
 RECALL = "recall"
 """The kind of notice which says that a passed-on message was read on its first box. It is not filed."""

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.folder import remove_quietly, replace_file
-from sotbus.files import read_whole
+from sotbus.folder.folder import remove_quietly, replace_file
+from sotbus.machine.daemon_thread import start_daemon_thread
+from sotbus.machine.files import read_whole
+from sotbus.machine.text import seconds
 from sotbus.plugin import locations
 from sotbus.plugin.faults import HANGS_HINT, Fault
-from sotbus.runtime.daemon_thread import start_daemon_thread
-from sotbus.text import seconds
 from sotbus.wire.results import PluginFault
 
 if TYPE_CHECKING:

@@ -14,16 +14,16 @@ import stat
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.node import NodeClient
-from sotbus.comm.folder import MADE_FOLDERS
-from sotbus.comm.lock import declared, gate
-from sotbus.comm.lock.managers import inbox_lock_manager
-from sotbus.comm.session.former_hosts import former_hosts
-from sotbus.comm.session.relay import has_boxes
-from sotbus.comm.settings import ENDPOINT, GUEST, HUB, LINKED
+from sotbus.client.session.former_hosts import former_hosts
+from sotbus.client.session.relay import has_boxes
 from sotbus.config.loader import config_folder
 from sotbus.config.peers import BOTH_LINKED
 from sotbus.errors import FolderError, RegistryUnreadable, SotbusError
-from sotbus.files import is_there, open_regular
+from sotbus.folder.folder import MADE_FOLDERS
+from sotbus.folder.lock import declared, gate
+from sotbus.folder.lock.managers import inbox_lock_manager
+from sotbus.folder.settings import ENDPOINT, GUEST, HUB, LINKED
+from sotbus.machine.files import is_there, open_regular
 from sotbus.machine.runtime_folder import (
     check_private_folder,
     check_socket_path,
@@ -31,21 +31,21 @@ from sotbus.machine.runtime_folder import (
     is_locked,
     lock_path,
 )
-from sotbus.node.config import NEEDED_HOOKS, own_lock, read
 from sotbus.node.http.settings import check_http
 from sotbus.node.sockets.listener import LOOK_S, check_listener, is_left_over, is_listening
 from sotbus.node.sockets.node_lock import NodeRunsError, check_unlocked, folder_lock_paths, read_running
-from sotbus.node.store import database
-from sotbus.node.store.database import StoreError, check_folder, check_unheld
-from sotbus.node.store.migrations import MIGRATIONS
+from sotbus.state.config import NEEDED_HOOKS, own_lock, read
+from sotbus.state.store import database
+from sotbus.state.store.database import StoreError, check_folder, check_unheld
+from sotbus.state.store.migrations import MIGRATIONS
 from sotbus.wire.operations import StatusRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-    from sotbus.comm.session.client import Client
-    from sotbus.node.config import Setup
+    from sotbus.client.session.client import Client
     from sotbus.node.sockets.node_lock import RunningNode
+    from sotbus.state.config import Setup
 
 
 WILL_BE_MADE = "(will be created)"

@@ -9,63 +9,63 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from sotbus.address import PROGRAM_MARK
-from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, find_state_folder, open_work_path
-from sotbus.comm.session import node_presence
-from sotbus.comm.settings import Settings
+from sotbus.bus.jobs.folder import JobFolder
+from sotbus.client.session import node_presence
+from sotbus.client.state_folder import FOLDERS, StateMail, announce_state, find_state_folder, open_work_path
+from sotbus.core.wake.attempts import Attempts
+from sotbus.core.wake.history import WakeHistory
 from sotbus.errors import SotbusError
-from sotbus.jobs.folder import JobFolder
+from sotbus.folder.settings import Settings
 from sotbus.machine.harnesses import make_harness_kind, register
 from sotbus.machine.process_watch import Processes
-from sotbus.node.expect.table import ExpectationTable
-from sotbus.node.filing.batch import WriteTarget
-from sotbus.node.filing.settling import settle_open
-from sotbus.node.filing.unread_limit import UnreadLimit
-from sotbus.node.jobs.late import LateJobs
-from sotbus.node.jobs.local import LocalJobs
-from sotbus.node.jobs.scheduled import ScheduledJobs
-from sotbus.node.jobs.submitted import SubmittedJobs
-from sotbus.node.jobs.table import JobTable
-from sotbus.node.messages.index import MessageIndex, Writes
-from sotbus.node.messages.mutes import MuteLists
-from sotbus.node.messages.receipts import Receipts
-from sotbus.node.messages.shared_mutes import SharedMutes
-from sotbus.node.notices import Notices
-from sotbus.node.notify.table import AlertTable
-from sotbus.node.pruning.ended_programs import EndedPrograms
-from sotbus.node.pruning.job_logs import JobLogs
-from sotbus.node.pruning.probes import Probes
-from sotbus.node.pruning.pruner import Pruner
-from sotbus.node.sessions.directory import LocalRecipients
-from sotbus.node.sessions.endings import Endings
-from sotbus.node.sessions.hand_over import HandOver
-from sotbus.node.sessions.instances import Instances
-from sotbus.node.sessions.moves import Moves
-from sotbus.node.sessions.person import PersonInbox, is_name_taken
-from sotbus.node.sessions.reconciler import Reconciler
-from sotbus.node.sessions.renames import Renames
-from sotbus.node.sessions.services import ServiceTable
-from sotbus.node.sessions.subagents import Children
-from sotbus.node.sessions.successors import Successors
-from sotbus.node.stalls.lost_work import LossStalls, OpenWork
-from sotbus.node.stalls.table import StallTable
-from sotbus.node.store.cleaners import keep_folder
-from sotbus.node.store.database import LOST
-from sotbus.node.wake.attempts import Attempts
-from sotbus.node.wake.history import WakeHistory
+from sotbus.machine.times import DAY_S
 from sotbus.plugin.harnesses import sessions_in_all_profiles
-from sotbus.resolve.local import HANDLE, INSTANCE
-from sotbus.times import DAY_S
+from sotbus.state.filing.batch import WriteTarget
+from sotbus.state.filing.settling import settle_open
+from sotbus.state.filing.unread_limit import UnreadLimit
+from sotbus.state.messages.index import MessageIndex, Writes
+from sotbus.state.messages.mutes import MuteLists
+from sotbus.state.messages.receipts import Receipts
+from sotbus.state.messages.shared_mutes import SharedMutes
+from sotbus.state.sessions.directory import LocalRecipients
+from sotbus.state.sessions.endings import Endings
+from sotbus.state.sessions.hand_over import HandOver
+from sotbus.state.sessions.instances import Instances
+from sotbus.state.sessions.moves import Moves
+from sotbus.state.sessions.person import PersonInbox, is_name_taken
+from sotbus.state.sessions.reconciler import Reconciler
+from sotbus.state.sessions.renames import Renames
+from sotbus.state.sessions.services import ServiceTable
+from sotbus.state.sessions.subagents import Children
+from sotbus.state.sessions.successors import Successors
+from sotbus.state.store.cleaners import keep_folder
+from sotbus.state.store.database import LOST
+from sotbus.supervision.expect.table import ExpectationTable
+from sotbus.supervision.jobs.late import LateJobs
+from sotbus.supervision.jobs.local import LocalJobs
+from sotbus.supervision.jobs.scheduled import ScheduledJobs
+from sotbus.supervision.jobs.submitted import SubmittedJobs
+from sotbus.supervision.jobs.table import JobTable
+from sotbus.supervision.notices import Notices
+from sotbus.supervision.notify.table import AlertTable
+from sotbus.supervision.pruning.ended_programs import EndedPrograms
+from sotbus.supervision.pruning.job_logs import JobLogs
+from sotbus.supervision.pruning.probes import Probes
+from sotbus.supervision.pruning.pruner import Pruner
+from sotbus.supervision.stalls.lost_work import LossStalls, OpenWork
+from sotbus.supervision.stalls.table import StallTable
+from sotbus.wire.address import PROGRAM_MARK
+from sotbus.wire.resolve.local import HANDLE, INSTANCE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.settings import Settings
-    from sotbus.node.config import Setup
-    from sotbus.node.log.log import EventLog
-    from sotbus.node.store.store import Store
+    from sotbus.client.session.client import Client
+    from sotbus.folder.settings import Settings
     from sotbus.plugin.guards import GuardedHarness
+    from sotbus.state.config import Setup
+    from sotbus.state.log.log import EventLog
+    from sotbus.state.store.store import Store
 
 LOOK_WAIT_S = 0.25
 """Seconds that a message search waits for a locked mailbox before skipping it. The next search tries it again."""

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.core.send.repeats import Repeats
+from sotbus.core.wake.loop import LOOK_S
 from sotbus.errors import SotbusError
-from sotbus.node.send.repeats import Repeats
-from sotbus.node.store.store import KEPT_S
-from sotbus.node.tasks import Step
-from sotbus.node.wake.loop import LOOK_S
-from sotbus.resolve.local import SUBAGENT
-from sotbus.runtime.threads import run_in_thread
-from sotbus.runtime.ticks import tick
-from sotbus.times import DAY_S
+from sotbus.machine.threads import run_in_thread
+from sotbus.machine.ticks import tick
+from sotbus.machine.times import DAY_S
+from sotbus.state.store.store import KEPT_S
+from sotbus.state.tasks import Step
+from sotbus.wire.resolve.local import SUBAGENT
 
 if TYPE_CHECKING:
     from sotbus.node.state import State

@@ -9,19 +9,23 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.session.budget import pause_reason
-from sotbus.comm.session.mail import Mailbox
-from sotbus.comm.session.pool import members
+from sotbus.client.session.budget import pause_reason
+from sotbus.client.session.mail import Mailbox
 from sotbus.config.loader import config_folder
+from sotbus.config.pool import members
+from sotbus.core.send.admission import Admission, Rates
+from sotbus.core.send.deadlines import Deadlines
+from sotbus.core.send.deliveries import Deliveries
+from sotbus.core.send.held import HeldMail
+from sotbus.core.send.pipeline import Counters, Pipeline, Waiters
+from sotbus.core.send.repeats import Repeats
+from sotbus.core.wake.loop import WakeLoop, build_wake_loop
+from sotbus.core.wake.mail import Changes, SessionMail
+from sotbus.core.wake.reach import WakerReach
+from sotbus.core.wake.status import MailFacts, SessionFacts, Statuses, TurnFacts
+from sotbus.core.wake.wakers import COMMAND, CommandWaker, Wakers
 from sotbus.errors import SotbusError
-from sotbus.node.expect.asks import OpenAsks, Waits
-from sotbus.node.expect.expectations import Expectations
-from sotbus.node.expect.open_questions import OpenQuestions
-from sotbus.node.expect.recipient import RecipientStates
-from sotbus.node.expect.turn_ends import TurnEnds
-from sotbus.node.failed_turns import FailedTurns
-from sotbus.node.filing.writer import FolderWriter
-from sotbus.node.following import Forwarder
+from sotbus.links.name_hints import NameHints
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.asked import AskedQuestions
 from sotbus.node.handlers.authentication import Authenticator, Callers
@@ -34,12 +38,9 @@ from sotbus.node.handlers.held import HeldService
 from sotbus.node.handlers.inbox import InboxService
 from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.moved import MovedService
-from sotbus.node.handlers.name_hints import NameHints
 from sotbus.node.handlers.needs import NeedsService
 from sotbus.node.handlers.oversight import Oversight
 from sotbus.node.handlers.overview import OverviewService
-from sotbus.node.handlers.overview_jobs import JobsBySession
-from sotbus.node.handlers.overview_rows import LocalSessions
 from sotbus.node.handlers.own_work import OwnWork
 from sotbus.node.handlers.peers import PeerService
 from sotbus.node.handlers.recipient_note import RecipientNotes
@@ -49,56 +50,55 @@ from sotbus.node.handlers.sessions import SessionService
 from sotbus.node.handlers.show import ShowService
 from sotbus.node.handlers.show_questions import SessionQuestions
 from sotbus.node.handlers.table import Handlers
-from sotbus.node.held.courier import Courier
-from sotbus.node.held.returns import Returns
-from sotbus.node.messages.fates import Fates
-from sotbus.node.messages.messages import MessageQueries
-from sotbus.node.notify.mail import MailAlerts
-from sotbus.node.notify.notifications import Notifications
-from sotbus.node.notify.switch import NotifierSwitch
 from sotbus.node.passing_on import PassingOn
-from sotbus.node.pauses import Pauses
-from sotbus.node.pruning.probes import is_probe
-from sotbus.node.send.admission import Admission, Rates
-from sotbus.node.send.deadlines import Deadlines
-from sotbus.node.send.deliveries import Deliveries
-from sotbus.node.send.held import HeldMail
-from sotbus.node.send.pipeline import Counters, Pipeline, Waiters
-from sotbus.node.send.repeats import Repeats
-from sotbus.node.stalls.copies import NoticeCopies
-from sotbus.node.stalls.disk import DiskStalls
-from sotbus.node.stalls.inspector import SessionInspector
-from sotbus.node.stalls.links import LinkStalls
-from sotbus.node.stalls.mailboxes import SessionMailboxes
-from sotbus.node.stalls.pending import PendingWork
-from sotbus.node.stalls.schedulers import SchedulerStalls
-from sotbus.node.stalls.services import ServiceStalls
-from sotbus.node.stalls.sessions import SessionStalls, Watchlist
-from sotbus.node.stalls.spawns import SpawnStalls
-from sotbus.node.stalls.tasks import TaskStalls
-from sotbus.node.stalls.unread import UnreadReader
-from sotbus.node.stalls.watch import StallWatch
-from sotbus.node.tasks import TaskFailures
 from sotbus.node.upkeep import Upkeep
-from sotbus.node.wake.loop import WakeLoop, build_wake_loop
-from sotbus.node.wake.mail import Changes, SessionMail
-from sotbus.node.wake.reach import WakerReach
-from sotbus.node.wake.status import MailFacts, SessionFacts, Statuses, TurnFacts
-from sotbus.node.wake.wakers import COMMAND, CommandWaker, Wakers
-from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
+from sotbus.state.filing.writer import FolderWriter
+from sotbus.state.messages.fates import Fates
+from sotbus.state.messages.messages import MessageQueries
+from sotbus.state.tasks import TaskFailures
+from sotbus.supervision.expect.asks import OpenAsks, Waits
+from sotbus.supervision.expect.expectations import Expectations
+from sotbus.supervision.expect.open_questions import OpenQuestions
+from sotbus.supervision.expect.recipient import RecipientStates
+from sotbus.supervision.expect.turn_ends import TurnEnds
+from sotbus.supervision.failed_turns import FailedTurns
+from sotbus.supervision.following import Forwarder
+from sotbus.supervision.held.courier import Courier
+from sotbus.supervision.held.returns import Returns
+from sotbus.supervision.notify.mail import MailAlerts
+from sotbus.supervision.notify.notifications import Notifications
+from sotbus.supervision.notify.switch import NotifierSwitch
+from sotbus.supervision.overview_jobs import JobsBySession
+from sotbus.supervision.overview_rows import LocalSessions
+from sotbus.supervision.pauses import Pauses
+from sotbus.supervision.pruning.probes import is_probe
+from sotbus.supervision.stalls.copies import NoticeCopies
+from sotbus.supervision.stalls.disk import DiskStalls
+from sotbus.supervision.stalls.inspector import SessionInspector
+from sotbus.supervision.stalls.links import LinkStalls
+from sotbus.supervision.stalls.mailboxes import SessionMailboxes
+from sotbus.supervision.stalls.pending import PendingWork
+from sotbus.supervision.stalls.schedulers import SchedulerStalls
+from sotbus.supervision.stalls.services import ServiceStalls
+from sotbus.supervision.stalls.sessions import SessionStalls, Watchlist
+from sotbus.supervision.stalls.spawns import SpawnStalls
+from sotbus.supervision.stalls.tasks import TaskStalls
+from sotbus.supervision.stalls.unread import UnreadReader
+from sotbus.supervision.stalls.watch import StallWatch
+from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-    from sotbus.node.filing.writer import Workers
-    from sotbus.node.log.log import EventLog
-    from sotbus.node.send.routing import Router
-    from sotbus.node.sessions.registry_view import RegistrySnapshot
+    from sotbus.links.routing import Router
     from sotbus.node.state import State
-    from sotbus.node.values import Outgoing
     from sotbus.plugin.guards import GuardedWaker
-    from sotbus.plugin.protocols import Waker
-    from sotbus.resolve.directory import RegisteredSession
+    from sotbus.protocols import Waker
+    from sotbus.state.filing.writer import Workers
+    from sotbus.state.log.log import EventLog
+    from sotbus.state.sessions.registry_view import RegistrySnapshot
+    from sotbus.state.values import Outgoing
+    from sotbus.wire.resolve.directory import RegisteredSession
 
 LOOK_AT_FOLDER_S = 5.0
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.folder import Folder
-from sotbus.comm.session.client import Client
-from sotbus.comm.settings import Settings, Topology
+from sotbus.client.session.client import Client
 from sotbus.config import loader as configuration
+from sotbus.folder.folder import Folder
+from sotbus.folder.settings import Settings, Topology
 from sotbus.plugin import harnesses
 from sotbus.plugin.lock_managers import resolve
 

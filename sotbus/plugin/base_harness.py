@@ -9,18 +9,18 @@ import json
 import os
 
 from sotbus.machine.harnesses import runs_program
-from sotbus.plugin import wording
-from sotbus.plugin.hook_events import HOOK_EVENTS
+from sotbus.wire import wording
 from sotbus.wire.compact_json import encode_json
+from sotbus.wire.hook_events import HOOK_EVENTS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from sotbus.comm.session.failure import TurnEvent
+    from sotbus.client.session.failure import TurnEvent
     from sotbus.errors import SotbusError
     from sotbus.plugin.installer import Installer
-    from sotbus.plugin.protocols import HarnessSession, Prompt, Screen
+    from sotbus.protocols import HarnessSession, Prompt, Screen
 
 CALLER_FIELDS = ("session_id", "agent_id", "tool_use_id")
 

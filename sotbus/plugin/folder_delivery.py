@@ -11,18 +11,18 @@ from contextvars import ContextVar
 
 import trio
 
-from sotbus.comm.folder import Folder
-from sotbus.comm.lock.gate import WriterGate
-from sotbus.comm.lock.managers import inbox_lock_manager
-from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.mailbox.search import append_once
-from sotbus.comm.registry import handles
-from sotbus.comm.settings import NO_TOPOLOGY, Topology
 from sotbus.errors import FILE_HINT, BadRequest, FilingFailed, NoThread
+from sotbus.folder.folder import Folder
+from sotbus.folder.lock.gate import WriterGate
+from sotbus.folder.lock.managers import inbox_lock_manager
+from sotbus.folder.mailbox.inbox import Inbox
+from sotbus.folder.mailbox.search import append_once
+from sotbus.folder.registry import handles
+from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.machine.box import Box
-from sotbus.plugin.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt
-from sotbus.runtime.threads import run_in_thread
-from sotbus.text import seconds
+from sotbus.machine.text import seconds
+from sotbus.machine.threads import run_in_thread
+from sotbus.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt
 from sotbus.wire import message
 
 TYPE_CHECKING = False

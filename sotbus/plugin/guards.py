@@ -19,13 +19,14 @@ from functools import partial
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.errors import BadRequest, ConfigError, PluginError, SotbusError
+from sotbus.folder.lock.flock import LockTimeoutError
+from sotbus.machine.text import bounded, seconds
 from sotbus.plugin import locations
 from sotbus.plugin.base_harness import BaseHarness
 from sotbus.plugin.error_text import error_hint, flatten, one_line
 from sotbus.plugin.faults import HANGS_HINT, UNKNOWN, Fault, PluginFaults, Report, kind_of
-from sotbus.plugin.protocols import (
+from sotbus.protocols import (
     BoxFacts,
     Delivery,
     Destination,
@@ -48,13 +49,12 @@ from sotbus.plugin.protocols import (
     Waker,
     member,
 )
-from sotbus.text import bounded, seconds
 from sotbus.wire.message import to_valid_unicode
 
 if TYPE_CHECKING:
     import trio
 
-    from sotbus.comm.session.failure import TurnEvent
+    from sotbus.client.session.failure import TurnEvent
     from sotbus.config.peers import Peer
     from sotbus.plugin.installer import Installer
     from sotbus.plugin.link_delivery import LinkDelivery
@@ -644,7 +644,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
         return busy
 
     def turn_events(self, transcript: str) -> Iterator[TurnEvent]:
-        from sotbus.comm.session.failure import TurnEvent
+        from sotbus.client.session.failure import TurnEvent
 
         def events() -> Iterator[object]:
             yield from self._optional("turn_events")(transcript) or ()

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from sotbus.errors import SotbusError
     from sotbus.plugin.base_harness import BaseHarness
     from sotbus.plugin.installer import Installer
-    from sotbus.plugin.protocols import HarnessSession
+    from sotbus.protocols import HarnessSession
 
 
 def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Callable[[SotbusError], object]) -> None:
@@ -136,8 +136,8 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHar
     from sotbus.config import loader
     from sotbus.errors import PluginError
     from sotbus.machine.box import Box
+    from sotbus.machine.text import quoted
     from sotbus.plugin.manager import Plugins
-    from sotbus.text import quoted
 
     config = loader.load_own(environ, Box.here(environ).declared_host, lenient=True)
     errors: list[SotbusError] = []

@@ -21,11 +21,11 @@ from sotbus.config import documents
 from sotbus.errors import SotbusError
 from sotbus.machine import installation, system
 from sotbus.package import __version__
-from sotbus.plugin.hook_events import BOUNDS_S
 from sotbus.plugin.installed import installer_folder, is_shell_only
 from sotbus.plugin.ledger import Ledger
 from sotbus.plugin.migrations import derive_profiles
 from sotbus.plugin.skill import read_skill
+from sotbus.wire.hook_events import BOUNDS_S
 
 T = TypeVar("T")
 

@@ -10,9 +10,9 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from sotbus.comm.folder import remove_quietly
 from sotbus.config import documents
 from sotbus.config.baseline import Baseline
+from sotbus.folder.folder import remove_quietly
 
 FILES = "files.json"
 """The name of the JSON file that lists the installed files.

@@ -1,4 +1,4 @@
-"""Delivery to other nodes: the node-to-node operations, over any :class:`~sotbus.plugin.protocols.Transport`."""
+"""Delivery to other nodes: the node-to-node operations, over any :class:`~sotbus.protocols.Transport`."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from typing import Any
 import trio
 
 from sotbus.errors import BadRequest, Busy, SotbusError
+from sotbus.machine.text import seconds
 from sotbus.plugin.error_text import error_hint
-from sotbus.plugin.protocols import (
+from sotbus.protocols import (
     BoxFacts,
     Destination,
     Filing,
@@ -22,7 +23,6 @@ from sotbus.plugin.protocols import (
     Transport,
     member,
 )
-from sotbus.text import seconds
 from sotbus.wire import link_frames
 from sotbus.wire.operations import FileRequest
 from sotbus.wire.response import read_response

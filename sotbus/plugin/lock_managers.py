@@ -16,9 +16,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from sotbus.comm.lock.managers import Factory
     from sotbus.config.loader import Config
     from sotbus.errors import SotbusError
+    from sotbus.folder.lock.managers import Factory
     from sotbus.plugin.manager import Plugins
 
 

@@ -15,14 +15,15 @@ from typing import Any
 
 import pluggy
 
-from sotbus.comm.lock.managers import identity_of, is_fallback
+from sotbus import hookspecs
 from sotbus.config.schema import PLUGIN
 from sotbus.config.table import Problem, TableReader
 from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError, PluginError, SotbusError
+from sotbus.folder.lock.managers import identity_of, is_fallback
 from sotbus.machine import harnesses, mounts
 from sotbus.machine.mounts import Mount
-from sotbus.plugin import hookspecs, locations
+from sotbus.plugin import locations
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, not_installed, offers
 from sotbus.plugin.error_text import flatten, one_line
 from sotbus.plugin.faults import Fault, PluginFaults, Report, kind_of
@@ -37,7 +38,7 @@ from sotbus.plugin.guards import (
     GuardedWaker,
     with_guarded_functions,
 )
-from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Identity, LinkMethod, LockManager
+from sotbus.protocols import Addresses, BoxFacts, Delivery, Identity, LinkMethod, LockManager
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -14,11 +14,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from sotbus.comm.context import Context
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
+    from sotbus.folder.context import Context
     from sotbus.plugin.manager import Plugins
-    from sotbus.plugin.protocols import Identity
+    from sotbus.protocols import Identity
 
 WITHOUT_IDENTITY = frozenset(BUNDLED_PLUGINS).difference(bundled_plugins("identity"))
 """The bundled plugins that never provide the node's name. An agent's hook can find the name without loading them."""
@@ -106,7 +106,7 @@ class OwnNode:
         """
         from dataclasses import replace
 
-        from sotbus.comm.settings import PEER
+        from sotbus.folder.settings import PEER
 
         identity, own = plugins.identify(self._declared_host, peer.address), self.identity
         if identity is None:

@@ -13,8 +13,8 @@ from typing import NamedTuple
 import trio
 
 from sotbus.errors import SotbusError
-from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
-from sotbus.text import seconds
+from sotbus.machine.text import seconds
+from sotbus.protocols import NotSentError, OutcomeUnknownError
 from sotbus.wire.frames import JSONError, parse_json
 from sotbus.wire.stream_frames import PREAMBLE, FrameKind, StreamDecoder, StreamFrame, encode
 

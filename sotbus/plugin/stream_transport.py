@@ -12,11 +12,11 @@ import trio
 
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
+from sotbus.machine.text import bounded, duration, seconds
 from sotbus.plugin.error_text import error_hint
-from sotbus.plugin.protocols import THEN, BoxFacts, DialError, Inbound, NotSentError
 from sotbus.plugin.stream_connection import STREAM_ERRORS, Greeting, StreamConnection
 from sotbus.plugin.stream_settings import StreamSettings
-from sotbus.text import bounded, duration, seconds
+from sotbus.protocols import THEN, BoxFacts, DialError, Inbound, NotSentError
 
 GOOD_AFTER_S = 60.0
 """A connection that lasted this many seconds resets the delay before redialling."""

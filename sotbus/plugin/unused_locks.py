@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.comm.lock.managers import choose, identity_of, is_fallback
 from sotbus.errors import SotbusError
+from sotbus.folder.lock.managers import choose, identity_of, is_fallback
 from sotbus.machine import mounts, system
 from sotbus.package import BUNDLED_PLUGINS
 from sotbus.plugin import lock_managers

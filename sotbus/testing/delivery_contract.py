@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import trio
 
-from sotbus.comm.folder import Folder
 from sotbus.errors import SotbusError
-from sotbus.plugin.protocols import BoxFacts, Delivery, Destination, Filing, Receipt
+from sotbus.folder.folder import Folder
+from sotbus.protocols import BoxFacts, Delivery, Destination, Filing, Receipt
 from sotbus.testing.blocking import REMEDY, watch_blocking
 from sotbus.testing.failures import in_time, trio_test
 from sotbus.testing.fakes import FakeInbound

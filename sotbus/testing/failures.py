@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from sotbus.text import seconds
+from sotbus.machine.text import seconds
 
 
 @contextmanager

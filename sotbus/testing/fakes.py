@@ -10,9 +10,10 @@ from typing import Any, NamedTuple
 
 import trio
 
-from sotbus.comm.registry import handles
 from sotbus.errors import Conflict, FilingFailed, SotbusError
-from sotbus.plugin.protocols import (
+from sotbus.folder.registry import handles
+from sotbus.machine.text import seconds
+from sotbus.protocols import (
     HOOK_EVENTS,
     BoxFacts,
     Destination,
@@ -28,7 +29,6 @@ from sotbus.plugin.protocols import (
     Screen,
     WakeOutcome,
 )
-from sotbus.text import seconds
 
 DELIVERED, QUEUED = "delivered", "queued"
 

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from sotbus.comm.session.failure import ERRORS, TurnEvent
-from sotbus.plugin.hook_events import BOUNDS_S
-from sotbus.plugin.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt, Screen, member
+from sotbus.client.session.failure import ERRORS, TurnEvent
+from sotbus.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt, Screen, member
 from sotbus.testing.io_watch import record_io
+from sotbus.wire.hook_events import BOUNDS_S
 
 FOREIGN_COMMANDS: Sequence[Sequence[str]] = ([], [""], ["/bin/sh"], ["-bash"], ["/usr/sbin/sshd", "-D"])
 """Command lines that must not be recognised as any agent's session. An exiting process has an empty command line."""

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from sotbus.comm.lock.flock import LockTimeoutError
-from sotbus.plugin.protocols import LockManager
+from sotbus.folder.lock.flock import LockTimeoutError
+from sotbus.protocols import LockManager
 from sotbus.testing.forks import Fork, JsonChannel
 from sotbus.testing.other_box import pose_as_another_box
 

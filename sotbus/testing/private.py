@@ -17,9 +17,9 @@ from pathlib import Path
 
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import NodeClient
-from sotbus.comm.settings import COMMON_LEAF
 from sotbus.config import loader
 from sotbus.errors import ConfigError, NeedsNode
+from sotbus.folder.settings import COMMON_LEAF
 from sotbus.machine import system
 from sotbus.machine.box import Box, host_problem
 from sotbus.package import bundled_plugins

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from sotbus.errors import SotbusError
-from sotbus.plugin.protocols import JobOutcome, JobStatus
+from sotbus.protocols import JobOutcome, JobStatus
 
 
 class FakeScheduler:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from sotbus.errors import SotbusError
-from sotbus.plugin.protocols import JobOutcome, JobStatus, Scheduler, Submitter
+from sotbus.protocols import JobOutcome, JobStatus, Scheduler, Submitter
 from sotbus.testing.io_watch import record_io
 
 LONG_S = 120.0

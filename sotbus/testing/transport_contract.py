@@ -11,11 +11,11 @@ import pytest
 import trio
 import trio.testing
 
-from sotbus.plugin.protocols import BoxFacts, NotSentError, OutcomeUnknownError, Transport, member
+from sotbus.machine.text import seconds
+from sotbus.protocols import BoxFacts, NotSentError, OutcomeUnknownError, Transport, member
 from sotbus.testing.failures import in_time, trio_test
 from sotbus.testing.fakes import Answer, FakeInbound
 from sotbus.testing.io_watch import record_io
-from sotbus.text import seconds
 
 LONG_S = 30.0
 """A deadline, in seconds, that only a faulty transport reaches."""

@@ -13,7 +13,7 @@ import trio
 
 from sotbus.errors import PluginError, SotbusError
 from sotbus.plugin.guards import GuardedWaker
-from sotbus.plugin.protocols import WakeOutcome, Waker
+from sotbus.protocols import WakeOutcome, Waker
 from sotbus.testing.blocking import REMEDY, watch_blocking
 from sotbus.testing.failures import in_time, trio_test
 

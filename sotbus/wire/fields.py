@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 from sotbus.errors import BadRequest
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

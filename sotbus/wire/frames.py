@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from sotbus.errors import BadRequest
-from sotbus.text import bounded
+from sotbus.machine.text import bounded
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
 from sotbus.wire.message import is_deeper

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sotbus.errors import Refused
-from sotbus.text import bounded
+from sotbus.machine.text import bounded
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

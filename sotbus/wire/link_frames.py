@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from sotbus.errors import FILE_HINT, BadRequest
+from sotbus.machine.text import quoted
 from sotbus.package import __version__
-from sotbus.text import quoted
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.frames import JSONError, parse_json
 

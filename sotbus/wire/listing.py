@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sotbus.errors import BadRequest
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
 from sotbus.wire.message import shown, to_valid_unicode
 from sotbus.wire.topics import read_topic, topic_key
 

@@ -11,7 +11,7 @@ import time
 from functools import lru_cache
 
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
 from sotbus.wire.compact_json import encode_json
 
 TYPE_CHECKING = False
@@ -352,7 +352,7 @@ def check_fields(given: object) -> dict[str, Any]:
     is_notice = is_from_node(given)
     fields = {key: read(given[key]) for key, read in FIELDS.items() if key in given and (key != "notice" or is_notice)}
     if "exp" in fields and TIME_LEFT in given:
-        from sotbus.times import LAST_S
+        from sotbus.machine.times import LAST_S
 
         left_s = given[TIME_LEFT]
         if type(left_s) not in (int, float) or not abs(left_s) <= 2 * LAST_S:
@@ -365,7 +365,7 @@ def check_fields(given: object) -> dict[str, Any]:
 
 def expiry_after(length_s: float) -> str:
     """Return the time stamp at which a message expires after some seconds. It is rounded up, so it is never early."""
-    from sotbus.times import LAST_S
+    from sotbus.machine.times import LAST_S
 
     whole_s = -(-(time.time() + length_s) // 1)
     return stamp(min(max(whole_s, 0), LAST_S))
@@ -505,8 +505,8 @@ def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = s
     origin = more.get("origin") if isinstance(more, dict) else None
     if not isinstance(origin, dict):
         return ""
-    from sotbus.label import clean
-    from sotbus.label import shown as labelled
+    from sotbus.wire.label import clean
+    from sotbus.wire.label import shown as labelled
 
     return labelled(clean(origin.get("label")), shown(f"{origin.get('id')}@{nickname(str(origin.get('node')))}"))
 

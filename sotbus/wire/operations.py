@@ -4,7 +4,7 @@ Payloads are the same on sockets and on links. Error responses are in :mod:`sotb
 """
 
 from sotbus.errors import BadRequest, Refused
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
 from sotbus.wire import results
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.message import NO_FIELDS, check_fields, check_sender

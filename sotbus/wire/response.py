@@ -7,7 +7,7 @@ payload in the same way (docs/protocol.md).
 from __future__ import annotations
 
 from sotbus.errors import Refused
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
 from sotbus.wire.message import to_valid_unicode
 
 TYPE_CHECKING = False

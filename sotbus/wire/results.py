@@ -1,6 +1,6 @@
 """The results of node operations (docs/protocol.md). The MCP and OpenAPI schemas are derived from these classes."""
 
-from sotbus.text import ago, counted
+from sotbus.machine.text import ago, counted
 from sotbus.wire.fields import Result
 from sotbus.wire.sending import Addressed as Addressed
 from sotbus.wire.sending import NameCheck as NameCheck

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, get_args, get_origin
 
 from sotbus.errors import BadRequest
-from sotbus.text import quoted
-from sotbus.times import whole_seconds
+from sotbus.machine.text import quoted
+from sotbus.machine.times import whole_seconds
 from sotbus.wire import operations, results
 from sotbus.wire.fields import TYPE_NAMES
 from sotbus.wire.message import MAX_ID_BYTES

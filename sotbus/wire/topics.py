@@ -6,7 +6,7 @@ import re
 import unicodedata
 
 from sotbus.errors import BadRequest, TooLarge
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

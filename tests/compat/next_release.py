@@ -8,7 +8,7 @@ import tomlkit
 from compat.installation import packages_of
 from compat.releases import WORKING_TREE, Version
 
-RENAMED = ("config", "comm.session", "comm.mailbox", "comm.registry", "hook", "client", "wire", "node", "runtime")
+RENAMED = ("config", "folder", "agents", "client", "wire", "state", "core", "node")
 
 EDITS = {
     "sotbus/package.py": ('__version__ = "', '__version__ = "9'),

@@ -11,7 +11,7 @@ from support.world import until
 from support.zmq_ends import reserved
 
 from sotbus.config import pool_cards
-from sotbus.node.peers.known_spokes import KnownSpokes
+from sotbus.links.known_spokes import KnownSpokes
 
 
 @pytest.fixture

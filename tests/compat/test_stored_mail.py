@@ -11,10 +11,10 @@ from compat.releases import FIRST
 from support.http_client import HttpClient
 from support.world import until
 
-from sotbus.comm.folder import Folder
-from sotbus.node.messages import index
-from sotbus.node.sessions.moves import Moves
-from sotbus.node.store.store import Store
+from sotbus.folder.folder import Folder
+from sotbus.state.messages import index
+from sotbus.state.sessions.moves import Moves
+from sotbus.state.store.store import Store
 
 STORE_VERSIONS = {FIRST: 2, "3c96f41": 9, "882dd3d": 11, "ebf5243": 14, "b5dc04f": 18, "a83383a": 19, "eefc4f33": 20}
 INDEX_VERSIONS = {"3c96f41": 1, "882dd3d": 3, "ebf5243": 3, "b5dc04f": 3, "a83383a": 3, "eefc4f33": 4}

@@ -25,12 +25,12 @@ from faults.full_disk import FullDisk
 from support.tools import require_module, require_tool
 from support.world import MACHINE, World
 
-from sotbus.comm.mailbox import reader
-from sotbus.comm.registry.registry import Registry
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox, touch
-from sotbus.comm.settings import Settings
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox, touch
 from sotbus.errors import RegistryUnreadable, SotbusError
+from sotbus.folder.mailbox import reader
+from sotbus.folder.registry.registry import Registry
+from sotbus.folder.settings import Settings
 from sotbus.wire import message
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]

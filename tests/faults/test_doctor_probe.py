@@ -18,11 +18,11 @@ from faults.faultfs import MountedFaultFS
 from support.system import pidfd_open
 from support.world import ENTRY, World
 
-from sotbus.comm.lock import gate
-from sotbus.doctor.check import FAULT, OK, SKIPPED, Check
-from sotbus.doctor.place import Place
-from sotbus.doctor.prove import probe
-from sotbus.doctor.prove.contender import Contender
+from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check
+from sotbus.admin.doctor.place import Place
+from sotbus.admin.doctor.prove import probe
+from sotbus.admin.doctor.prove.contender import Contender
+from sotbus.folder.lock import gate
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from support.world import MACHINE, World
 
-from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.mailbox import cursor
-from sotbus.comm.mailbox.cursor import Cursor
-from sotbus.comm.mailbox.inbox import Batch, Inbox
-from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.errors import FilingFailed
+from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.mailbox import cursor
+from sotbus.folder.mailbox.cursor import Cursor
+from sotbus.folder.mailbox.inbox import Batch, Inbox
+from sotbus.folder.mailbox.reader import take_snapshot
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 

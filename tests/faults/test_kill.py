@@ -29,21 +29,21 @@ from faults.killpoints import KillPoint, answer, kill_at_each_call
 from support.world import LOCAL, MACHINE, World
 
 from sotbus.cli.main import main
-from sotbus.comm.lock import gate
-from sotbus.comm.lock.holder import DEAD, check_holder, link_record, own_record, parse
-from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.mailbox import cursor, reader
-from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.mailbox.reader import take_snapshot
-from sotbus.comm.registry import json_text
-from sotbus.comm.registry.lock import RegistryLock
-from sotbus.comm.registry.registry import Registry
-from sotbus.comm.session import join
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.outbox import Outbox
-from sotbus.comm.session.session import Session
-from sotbus.comm.settings import Topology
+from sotbus.client.session import join
+from sotbus.client.session.client import Client
+from sotbus.client.session.outbox import Outbox
+from sotbus.client.session.session import Session
 from sotbus.errors import NotJoined
+from sotbus.folder.lock import gate
+from sotbus.folder.lock.holder import DEAD, check_holder, link_record, own_record, parse
+from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.mailbox import cursor, reader
+from sotbus.folder.mailbox.inbox import Inbox
+from sotbus.folder.mailbox.reader import take_snapshot
+from sotbus.folder.registry import json_text
+from sotbus.folder.registry.lock import RegistryLock
+from sotbus.folder.registry.registry import Registry
+from sotbus.folder.settings import Topology
 from sotbus.machine.processes import ancestry, start_ticks
 from sotbus.wire import message
 
@@ -681,7 +681,7 @@ def session(world: World, monkeypatch: pytest.MonkeyPatch) -> Client:
     monkeypatch.chdir(world.project("a"))
     client = client_of(world, "a")
     client.clock = time.time
-    monkeypatch.setattr("sotbus.comm.session.client.session_here", lambda *_: client.session)
+    monkeypatch.setattr("sotbus.client.session.client.session_here", lambda *_: client.session)
     return client
 
 

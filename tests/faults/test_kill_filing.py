@@ -21,14 +21,14 @@ from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.world import MACHINE, World
 
-from sotbus.comm.lock.gate import WriterGate
-from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.settings import NO_TOPOLOGY, Settings
-from sotbus.node.filing.batch import WriteTarget, body_hash, line_of
-from sotbus.node.filing.settling import Settled, line_hash, settle_open
-from sotbus.node.filing.writer import FolderWriter, Workers
-from sotbus.node.store.store import FILED, NOT_FILED, Intent, Store
-from sotbus.plugin.protocols import Filing
+from sotbus.folder.lock.gate import WriterGate
+from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.settings import NO_TOPOLOGY, Settings
+from sotbus.protocols import Filing
+from sotbus.state.filing.batch import WriteTarget, body_hash, line_of
+from sotbus.state.filing.settling import Settled, line_hash, settle_open
+from sotbus.state.filing.writer import FolderWriter, Workers
+from sotbus.state.store.store import FILED, NOT_FILED, Intent, Store
 from sotbus.wire import message
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]

@@ -32,11 +32,11 @@ from support.paths import TESTS
 from support.phone import with_phone
 from support.world import ENTRY, WAIT_S, World, until
 
-from sotbus.jobs.supervisor import Supervisor
+from sotbus.bus.jobs.supervisor import Supervisor
 from sotbus.machine import system
 from sotbus.machine.processes import stat_fields
-from sotbus.node.jobs.job import RUN
-from sotbus.plugin.protocols import JobStatus
+from sotbus.protocols import JobStatus
+from sotbus.supervision.jobs.job import RUN
 from sotbus.testing import FakeScheduler
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]

@@ -8,12 +8,12 @@ from faults.aftermath import world as world
 from faults.killpoints import TRACELESS, answer
 from faults.survival import survive
 
-from sotbus.comm.session.join import join
-from sotbus.comm.session.mail import own_mailboxes
-from sotbus.comm.settings import Settings
-from sotbus.hook.announce import announce_at_wake
-from sotbus.hook.call import HookCall
-from sotbus.hook.offer import settle
+from sotbus.agents.hook.announce import announce_at_wake
+from sotbus.agents.hook.call import HookCall
+from sotbus.agents.hook.offer import settle
+from sotbus.client.session.join import join
+from sotbus.client.session.mail import own_mailboxes
+from sotbus.folder.settings import Settings
 from sotbus.plugin.base_harness import BaseHarness
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]

@@ -18,13 +18,13 @@ from support import tools
 from support.paths import SUPPORT
 from support.world import LOCAL, MACHINE, World
 
-from sotbus.comm.lock.gate import WriterGate
-from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.mailbox import cursor, prune, reader
-from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.mailbox.reader import Snapshot
-from sotbus.comm.session.client import Client
+from sotbus.client.session.client import Client
 from sotbus.errors import FolderError
+from sotbus.folder.lock.gate import WriterGate
+from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.mailbox import cursor, prune, reader
+from sotbus.folder.mailbox.inbox import Inbox
+from sotbus.folder.mailbox.reader import Snapshot
 from sotbus.wire import message
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]

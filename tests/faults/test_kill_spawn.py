@@ -13,12 +13,12 @@ from faults.killpoints import KillPoint, answer
 from faults.survival import survive
 from support.world import World, entries
 
-from sotbus.comm.mailbox import reader
-from sotbus.comm.registry.entry import LIVE_S
-from sotbus.comm.session import join
-from sotbus.comm.session.session import find_project
-from sotbus.comm.session.spawn import Spawn
+from sotbus.client.session import join
+from sotbus.client.session.session import find_project
+from sotbus.client.session.spawn import Spawn
 from sotbus.errors import SlotTaken
+from sotbus.folder.mailbox import reader
+from sotbus.folder.registry.entry import LIVE_S
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 

@@ -17,7 +17,7 @@ from faults.survival import survive
 from support.address_node import AddressNode
 from support.world import World
 
-from sotbus.address import Instance
+from sotbus.wire.address import Instance
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 

@@ -11,7 +11,7 @@ from support.node_world import NodeWorld
 from support.paths import TESTS
 from support.world import WAIT_S
 
-from sotbus.comm.session import record as records
+from sotbus.client.session import record as records
 
 pytestmark = [pytest.mark.faults, pytest.mark.never_rerun]
 

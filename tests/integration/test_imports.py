@@ -57,7 +57,7 @@ def test_a_cold_send_imports_nothing_that_it_does_not_need(world: World, setting
     done = send()
     assert done.stdout == "  filed -> @b-vm\n"
     loaded = {line.rsplit("|", 1)[1].strip() for line in done.stderr.splitlines() if line.startswith("import time:")}
-    assert "sotbus.comm.session.outbox" in loaded
+    assert "sotbus.client.session.outbox" in loaded
     assert loaded & SLOW == set()
     assert not [name for name in loaded if name.endswith(".harness")]
 
@@ -119,10 +119,10 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
         "sender",
         TEXT,
         expect="delivered",
-        without=("sotbus.comm.registry.registry", "sotbus_nfs", "sotbus.wire.results"),
+        without=("sotbus.folder.registry.registry", "sotbus_nfs", "sotbus.wire.results"),
     )
     run("send", "--quiet", "--expires", "2h", "--json", "sender", "-", expect="delivered")
-    run("send", "@sender", TEXT, expect="filed", without=("sotbus.comm.registry.registry", "sotbus.wire.results"))
+    run("send", "@sender", TEXT, expect="filed", without=("sotbus.folder.registry.registry", "sotbus.wire.results"))
     run("comm", "send", "@sender", TEXT, expect="filed", without=("socket",))
     run(*TURN_END, without=("socket",))
     for poll in (["poll"], ["comm", "poll"], ["poll", "--json"], ["poll", "--ack"]):
@@ -161,11 +161,11 @@ def test_only_a_new_question_makes_the_end_of_a_turn_ask_the_node(desk, cold):
     assert "sotbus reply" in reminder
     assert reminding & SLOW == set()
     for _ in ("the reminder's end", "a later turn"):
-        assert cold.run(*TURN_END)[1] & {*SLOW, "socket", "sotbus.hook.reminder"} == set()
+        assert cold.run(*TURN_END)[1] & {*SLOW, "socket", "sotbus.agents.hook.reminder"} == set()
 
 
 def test_the_watcher_imports_nothing_slow():
-    program = "import sys, sotbus.hook.watcher; print(*sys.modules)"
+    program = "import sys, sotbus.agents.hook.watcher; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-S", "-c", program], env={"PYTHONPATH": PYTHONPATH}, text=True)
     assert set(loaded.split()) & SLOW == set()
 

@@ -7,8 +7,8 @@ import pytest
 from support import fork_server, patience
 from support.paths import TESTS
 
-from sotbus.node import values
 from sotbus.node.handlers import table
+from sotbus.state import values
 
 SHOW = """
 from support.sotbus_command import use_test_machine

@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from sotbus import times
 from sotbus.cli import commands
+from sotbus.machine import times
 from sotbus.wire import message, surface
 
 pytestmark = pytest.mark.quick

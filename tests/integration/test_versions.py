@@ -14,7 +14,7 @@ import trio
 import versions
 from support.world import World
 
-from sotbus.runtime.threads import OLDEST_TRIO
+from sotbus.machine.threads import OLDEST_TRIO
 
 PROJECT = tomli.loads((versions.ROOT / "pyproject.toml").read_text())["project"]
 

@@ -23,17 +23,17 @@ from lab.driver import note
 from sotbus import open_bus
 from sotbus.cli.commands import COMMANDS
 from sotbus.cli.main import main
-from sotbus.cli.watchdog import watchdog
-from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.mailbox.inbox import Batch, Inbox
-from sotbus.comm.mailbox.reader import look_at
-from sotbus.comm.session import join as membership
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.outbox import Outbox, touch
+from sotbus.client.session import join as membership
+from sotbus.client.session.client import Client
+from sotbus.client.session.outbox import Outbox, touch
 from sotbus.config.loader import Config
 from sotbus.errors import FilingFailed, SotbusError
+from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.mailbox.inbox import Batch, Inbox
+from sotbus.folder.mailbox.reader import look_at
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
+from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.message import encode, parse, stamp
 
 LOCKED = "locked"

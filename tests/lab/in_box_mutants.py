@@ -13,12 +13,12 @@ from contextlib import nullcontext
 from typing import Any
 from unittest.mock import patch
 
-from sotbus.comm.lock import holder
-from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.mailbox import inbox
-from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.registry import reclaim, registry
-from sotbus.comm.registry.lock import RegistryLock
+from sotbus.folder.lock import holder
+from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.mailbox import inbox
+from sotbus.folder.mailbox.inbox import Inbox
+from sotbus.folder.registry import reclaim, registry
+from sotbus.folder.registry.lock import RegistryLock
 
 _append = Inbox.append
 

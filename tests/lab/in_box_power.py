@@ -19,12 +19,12 @@ from unittest.mock import patch
 
 from support.world import World
 
-from sotbus.comm.lock import gate
-from sotbus.comm.mailbox import cursor, reader
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.join import join, leave
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session.client import Client
+from sotbus.client.session.join import join, leave
+from sotbus.client.session.outbox import Outbox
 from sotbus.errors import InboxBusy, InboxLockHeld, SotbusError
+from sotbus.folder.lock import gate
+from sotbus.folder.mailbox import cursor, reader
 from sotbus.machine.box import Box
 from sotbus.wire import message
 

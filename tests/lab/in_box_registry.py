@@ -16,12 +16,12 @@ from unittest.mock import patch
 from lab.in_box_mutants import MUTANTS
 from lab.in_box_sharing import Notes, client_of, told
 
-from sotbus.comm.folder import close_quietly
-from sotbus.comm.registry import registry
-from sotbus.comm.registry.registry import Registry
-from sotbus.comm.session import outbox
-from sotbus.comm.session.join import join, leave
+from sotbus.client.session import outbox
+from sotbus.client.session.join import join, leave
 from sotbus.errors import RegistryLockFailed, SotbusError
+from sotbus.folder.folder import close_quietly
+from sotbus.folder.registry import registry
+from sotbus.folder.registry.registry import Registry
 
 TURN_PAUSE_S = 0.01
 """One tick of the guest's clock."""

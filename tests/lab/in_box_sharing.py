@@ -23,16 +23,16 @@ from lab.job import Job
 from lab.lab import Lab
 from lab.server import EXPORT
 
-from sotbus.comm import folder
-from sotbus.comm.folder import replace_file
-from sotbus.comm.lock import gate, holder
-from sotbus.comm.mailbox import cursor, inbox, reader
-from sotbus.comm.mailbox.reader import open_history
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.join import join
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session.client import Client
+from sotbus.client.session.join import join
+from sotbus.client.session.outbox import Outbox
 from sotbus.config.loader import Config
 from sotbus.errors import InboxBusy, InboxLockHeld, SotbusError
+from sotbus.folder import folder
+from sotbus.folder.folder import replace_file
+from sotbus.folder.lock import gate, holder
+from sotbus.folder.mailbox import cursor, inbox, reader
+from sotbus.folder.mailbox.reader import open_history
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
 from sotbus.wire import message

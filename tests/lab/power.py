@@ -33,7 +33,7 @@ class PowerBox:
     what it has not flushed is not shown.
     """
 
-    def __init__(self, disk: Path, *, memory_mib: int = 256, preload: str = "sotbus.comm.session.client") -> None:
+    def __init__(self, disk: Path, *, memory_mib: int = 256, preload: str = "sotbus.client.session.client") -> None:
         self.disk, self.memory_mib, self.preload = disk, memory_mib, preload
         self.box = Box("power", uuid.uuid4().hex)
         self._machine: Machine | None = None

@@ -40,7 +40,7 @@ from lab.job import Job
 from lab.lab import Lab
 from lab.server import EXPORT
 
-from sotbus.comm.settings import MOUNT_WAIT_S, TOUCH_WAIT_S
+from sotbus.folder.settings import MOUNT_WAIT_S, TOUCH_WAIT_S
 
 pytestmark = pytest.mark.lab
 

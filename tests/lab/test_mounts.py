@@ -33,9 +33,9 @@ UNDECIDED = ("inconclusive", "the test did not finish", "timed out after", "not 
 
 FACTS = """
 from sotbus.machine.box import Box
-from sotbus.comm.lock.holder import own_record
-from sotbus.comm.lock.managers import fresh_read_doubt
-from sotbus.comm.lock.managers import inbox_lock_manager
+from sotbus.folder.lock.holder import own_record
+from sotbus.folder.lock.managers import fresh_read_doubt
+from sotbus.folder.lock.managers import inbox_lock_manager
 
 os.makedirs(path, exist_ok=True)
 box = Box.here({})

@@ -17,8 +17,8 @@ from lab.in_box_faults import DONE, FAILED, Answer, contradictions, unknown
 from lab.job import Job
 from lab.lab import Lab
 
-from sotbus.comm.settings import MOUNT_WAIT_S, TOUCH_WAIT_S
-from sotbus.runtime.threads import DISK_S
+from sotbus.folder.settings import MOUNT_WAIT_S, TOUCH_WAIT_S
+from sotbus.machine.threads import DISK_S
 
 pytestmark = pytest.mark.lab
 
@@ -32,7 +32,7 @@ WAIT_S = 0.5
 """Every wait for a lock, of the commands that hang."""
 
 WITHIN_S = WAIT_S + TOUCH_WAIT_S + MOUNT_WAIT_S
-"""When such a command ends (sotbus.cli.watchdog)."""
+"""When such a command ends (sotbus.terminal.watchdog)."""
 
 SLACK_S = 15.0
 """How much later than its bound something may end, on a machine that is slow or stands still for seconds."""
@@ -44,7 +44,7 @@ PATIENCE_S = 1.0
 """The deadline that a program gives its send, and its leave."""
 
 GRACE_S = WAIT_S + DISK_S
-"""How much longer a cancelled send waits for the answer of work that has begun (sotbus.runtime.threads)."""
+"""How much longer a cancelled send waits for the answer of work that has begun (sotbus.machine.threads)."""
 
 WAITS = dict.fromkeys(("SOT_INBOX_LOCK_WAIT_SECS", "SOT_INBOX_READ_WAIT_SECS", "SOT_LOCK_WAIT_SECS"), f"{WAIT_S:g}")
 

@@ -22,8 +22,8 @@ from layouts.layouts import Layout, People
 from layouts.sessions import COMMAND_S, Agent
 from support.world import until
 
-from sotbus.node.expect.contact import FORWARDED_S
-from sotbus.node.expect.turn_ends import QUIET_S
+from sotbus.supervision.expect.contact import FORWARDED_S
+from sotbus.supervision.expect.turn_ends import QUIET_S
 
 
 def list_json(printed):
@@ -343,7 +343,7 @@ def person(sender, recipient, target, text):
 
 SPEND_BUDGET = """
 import os, sys, time
-from sotbus.comm.session import budget, record
+from sotbus.client.session import budget, record
 for path in record.paths_in(os.path.expanduser(sys.argv[1])):
     if (found := record.read(path)) and found.instance == sys.argv[2]:
         found.paused, found.paused_at = budget.SPENT, time.time()

@@ -19,9 +19,9 @@ REPORT_S = 120
 IMPATIENT = """
 import sys
 if "serve" in sys.orig_argv:
-    from sotbus.node.stalls import stall
+    from sotbus.supervision.stalls import stall
     stall.DOWN_S = stall.LOGIN_S = 4.0
-    from sotbus.node.stalls import watch
+    from sotbus.supervision.stalls import watch
     watch.BACKLOG_S = 0.0
 """
 

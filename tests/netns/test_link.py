@@ -87,7 +87,7 @@ def test_a_slow_password_is_awaited_but_a_shell_that_ignores_the_command_is_not(
     desk.write("askpass", f"#!/bin/sh\nsleep 2; touch ~/typed; echo {PASSWORD}")
     desk.write(
         "impatient",
-        "from sotbus.link import ssh\nssh.NOTICE_S = ssh.START_S = 0.3\n"
+        "from sotbus.admin.link import ssh\nssh.NOTICE_S = ssh.START_S = 0.3\n"
         "import runpy\nrunpy.run_module('sotbus', run_name='__main__')",
     )
     asking = "chmod +x ~/askpass; SSH_ASKPASS=~/askpass SSH_ASKPASS_REQUIRE=force"

@@ -16,7 +16,7 @@ NEEDS_NODE = "sotbus recipients"
 AS_HOOK = """
 import sys
 from sotbus.cli.context import open_client
-from sotbus.comm.session.autostart import ensure_node
+from sotbus.client.session.autostart import ensure_node
 ensure_node(open_client(), 0)
 print(*sys.modules)
 """
@@ -24,7 +24,7 @@ print(*sys.modules)
 KILLED_SETUP = """
 import os
 from sotbus.machine.box import Box
-from sotbus.setup.control import NodeControl
+from sotbus.admin.setup.control import NodeControl
 NodeControl(Box.here(os.environ)).stop(recorded=True, to_restart=True)
 """
 

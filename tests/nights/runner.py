@@ -19,7 +19,7 @@ COPIED = ("sotbus", "plugins", "tests/nights")
 
 ENTER = f'for part in {" ".join(COPIED)}; do mount --bind "$1/$part" "$2/$part"; done; shift 2; exec "$@"'
 
-SCALED = ("sotbus/node/standstill.py", "LEAST_S = 0.75", "LEAST_S = 5.0")
+SCALED = ("sotbus/state/standstill.py", "LEAST_S = 0.75", "LEAST_S = 5.0")
 """The only change to the product. Its node would otherwise take each step of the clock for a standstill."""
 
 LIMIT_S = 900

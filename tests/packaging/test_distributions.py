@@ -32,8 +32,8 @@ PLUGINS = {path.name for path in (ROOT / "plugins").glob("*/sotbus_*")}
 IMPORT_ALL = """
 import importlib, pkgutil, sotbus
 for found in pkgutil.walk_packages(sotbus.__path__, "sotbus."):
-    extra = found.name.startswith(("sotbus.testing", "sotbus.mcp.", "sotbus.node.http.", "sotbus.machine.macos"))
-    extra = extra or found.name in ("sotbus.top.app", "sotbus.top.driver", "sotbus.top.pages", "sotbus.top.widgets")
+    extra = found.name.startswith(("sotbus.testing", "sotbus.agents.mcp.", "sotbus.node.http.", "sotbus.machine.macos"))
+    extra = extra or found.name.removeprefix("sotbus.terminal.screen.") in ("app", "driver", "pages", "widgets")
     if not found.name.endswith(".__main__") and not extra:
         importlib.import_module(found.name)
 """
@@ -261,7 +261,7 @@ def test_a_type_checker_sees_its_types(installed: Installed) -> None:
         timeout=300,
     )
     said = [line.partition(": ")[2] for line in done.stdout.splitlines()]
-    assert 'note: Revealed type is "sotbus.comm.lock.managers.FlockManager | None"' in said, done.stdout
+    assert 'note: Revealed type is "sotbus.folder.lock.managers.FlockManager | None"' in said, done.stdout
     assert 'note: Revealed type is "str"' in [line.replace("builtins.", "") for line in said]
     errors = [line for line in said if line.startswith("error: ")]
     assert errors == [

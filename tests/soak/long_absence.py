@@ -29,7 +29,7 @@ def main() -> None:
     import trio
 
     from sotbus.node.node import Node
-    from sotbus.node.store.store import KEPT_S, Store
+    from sotbus.state.store.store import KEPT_S, Store
 
     def forget(node: Node, before: float) -> None:
         node.store.kept_s = time.time() - before

@@ -12,35 +12,35 @@ from typing import Any, TypeVar
 
 import trio
 
-from sotbus.address import Instance
-from sotbus.comm.session.client import Client
-from sotbus.comm.settings import Settings
+from sotbus.client.session.client import Client
+from sotbus.core.send.admission import Admission, Rates
+from sotbus.core.send.deadlines import Deadlines
+from sotbus.core.send.deliveries import Deliveries
+from sotbus.core.send.pipeline import Pipeline
+from sotbus.core.send.repeats import Repeats
 from sotbus.errors import SotbusError
+from sotbus.folder.settings import Settings
+from sotbus.links.links import Links
+from sotbus.links.routing import Router
 from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
-from sotbus.node.filing.unread_limit import UnreadLimit
-from sotbus.node.filing.writer import FolderWriter, Workers
-from sotbus.node.messages.index import MessageIndex
-from sotbus.node.messages.mutes import MuteLists
-from sotbus.node.messages.receipts import Receipts
-from sotbus.node.peers.links import Links
-from sotbus.node.send.admission import Admission, Rates
-from sotbus.node.send.deadlines import Deadlines
-from sotbus.node.send.deliveries import Deliveries
-from sotbus.node.send.pipeline import Pipeline
-from sotbus.node.send.repeats import Repeats
-from sotbus.node.send.routing import Router
-from sotbus.node.sessions.directory import LocalRecipients
-from sotbus.node.sessions.hand_over import HandOver
-from sotbus.node.sessions.instances import Instances
-from sotbus.node.sessions.services import ServiceTable
-from sotbus.node.sessions.subagents import Children
 from sotbus.node.state import open_mailboxes
-from sotbus.node.store.store import Store
-from sotbus.node.values import Dispatch, Outgoing, Sender, anonymous
-from sotbus.resolve.directory import RegisteredSession
+from sotbus.state.filing.unread_limit import UnreadLimit
+from sotbus.state.filing.writer import FolderWriter, Workers
+from sotbus.state.messages.index import MessageIndex
+from sotbus.state.messages.mutes import MuteLists
+from sotbus.state.messages.receipts import Receipts
+from sotbus.state.sessions.directory import LocalRecipients
+from sotbus.state.sessions.hand_over import HandOver
+from sotbus.state.sessions.instances import Instances
+from sotbus.state.sessions.services import ServiceTable
+from sotbus.state.sessions.subagents import Children
+from sotbus.state.store.store import Store
+from sotbus.state.values import Dispatch, Outgoing, Sender, anonymous
+from sotbus.wire.address import Instance
 from sotbus.wire.operations import SendRequest
+from sotbus.wire.resolve.directory import RegisteredSession
 
 T = TypeVar("T")
 

@@ -3,9 +3,9 @@
 import runpy
 from pathlib import Path
 
-from sotbus.node import notices
-from sotbus.node.notify import notifications
-from sotbus.node.stalls import watch
+from sotbus.supervision import notices
+from sotbus.supervision.notify import notifications
+from sotbus.supervision.stalls import watch
 
 notifications.GATHER_S, notifications.GAP_S = 0.05, 0.1
 notices.RETRY_MIN_S = notices.RETRY_MAX_S = watch.TICK_S = watch.PASS_S = 0.2

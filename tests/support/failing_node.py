@@ -4,8 +4,9 @@ import os
 import runpy
 from pathlib import Path
 
-from sotbus.node import node, tasks
-from sotbus.node.stalls import tasks as task_stalls
+from sotbus.node import node
+from sotbus.state import tasks
+from sotbus.supervision.stalls import tasks as task_stalls
 
 supervise = tasks.TaskFailures.supervise
 

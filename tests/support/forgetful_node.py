@@ -8,7 +8,7 @@ import runpy
 from pathlib import Path
 
 from sotbus.node import node
-from sotbus.node.store.store import Store
+from sotbus.state.store.store import Store
 
 if __name__ == "__main__":
     Store.kept_s = float(os.environ["TEST_ID_MEMORY_S"])

@@ -12,9 +12,9 @@ import pytest
 from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import ProcessId, start_ticks
-from sotbus.node.sessions.instances import Instances
-from sotbus.node.store.store import Store
-from sotbus.resolve.directory import RegisteredSession
+from sotbus.state.sessions.instances import Instances
+from sotbus.state.store.store import Store
+from sotbus.wire.resolve.directory import RegisteredSession
 from support.world import Clock
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"

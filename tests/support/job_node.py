@@ -10,18 +10,18 @@ from typing import Any
 
 import trio
 
-from sotbus.comm.mailbox import reader
-from sotbus.jobs.folder import JobFolder
-from sotbus.node.jobs.job import RUN, TrackedJob
-from sotbus.node.jobs.local import LocalJobs
-from sotbus.node.jobs.scheduled import ScheduledJobs
-from sotbus.node.jobs.submitted import SubmittedJobs
-from sotbus.node.jobs.table import JobTable
-from sotbus.node.notices import UNREAD, Notices
-from sotbus.node.send.pipeline import Pipeline
-from sotbus.node.sessions.successors import Successors
+from sotbus.bus.jobs.folder import JobFolder
+from sotbus.core.send.pipeline import Pipeline
+from sotbus.folder.mailbox import reader
 from sotbus.plugin.guards import GuardedScheduler
-from sotbus.plugin.protocols import JobStatus, Scheduler
+from sotbus.protocols import JobStatus, Scheduler
+from sotbus.state.sessions.successors import Successors
+from sotbus.supervision.jobs.job import RUN, TrackedJob
+from sotbus.supervision.jobs.local import LocalJobs
+from sotbus.supervision.jobs.scheduled import ScheduledJobs
+from sotbus.supervision.jobs.submitted import SubmittedJobs
+from sotbus.supervision.jobs.table import JobTable
+from sotbus.supervision.notices import UNREAD, Notices
 from support.address_node import AddressNode
 from support.world import WAIT_S, World
 

@@ -6,8 +6,8 @@ import shlex
 import sys
 from contextlib import contextmanager
 
-from sotbus.link.memo import Memo
-from sotbus.link.remote_command import decode
+from sotbus.admin.link.memo import Memo
+from sotbus.admin.link.remote_command import decode
 from support.agents import OWN
 from support.sshd import Sshd
 from support.terminal import Terminal

@@ -14,8 +14,8 @@ def begin() -> None:
 
         listener.LOOK_S = float(os.environ["TEST_LOOK_S"])
     if "TEST_QUIET_S" in os.environ:
-        from sotbus.node.expect import turn_ends
-        from sotbus.node.send import pipeline
+        from sotbus.core.send import pipeline
+        from sotbus.supervision.expect import turn_ends
 
         turn_ends.QUIET_S = pipeline.LOOK_EVERY_S = float(os.environ["TEST_QUIET_S"])
         turn_ends.TICK_S = turn_ends.IDLE_TICK_S = turn_ends.QUIET_S / 4

@@ -18,8 +18,8 @@ from typing import Any
 
 import pytest
 
-from sotbus.comm.registry.registry import Registry
-from sotbus.comm.session import join
+from sotbus.client.session import join
+from sotbus.folder.registry.registry import Registry
 from sotbus.machine.processes import start_ticks
 from support import crashes, fork_server
 from support.raw_client import FILE, HELLO, Wire, request

@@ -10,7 +10,7 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from sotbus.comm.session.client import Client
+from sotbus.client.session.client import Client
 from sotbus.machine import system
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble

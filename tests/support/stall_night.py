@@ -12,19 +12,19 @@ from unittest.mock import Mock
 
 import trio
 
-from sotbus.comm.mailbox import reader
-from sotbus.comm.session import record as records
+from sotbus.client.session import record as records
+from sotbus.folder.mailbox import reader
+from sotbus.links.links import Links
+from sotbus.links.routing import Router
 from sotbus.machine.processes import start_ticks
-from sotbus.node import config, standstill
-from sotbus.node.filing.writer import Workers
 from sotbus.node.handlers.table import NodeService
-from sotbus.node.jobs.job import TrackedJob
-from sotbus.node.peers.links import Links
-from sotbus.node.send.routing import Router
 from sotbus.node.state import build_sessions, load_state
-from sotbus.node.store.store import Store
 from sotbus.node.wiring import build_parts
-from sotbus.plugin.protocols import JobStatus
+from sotbus.protocols import JobStatus
+from sotbus.state import config, standstill
+from sotbus.state.filing.writer import Workers
+from sotbus.state.store.store import Store
+from sotbus.supervision.jobs.job import TrackedJob
 from sotbus.wire import message
 from support.address_node import Folder
 from support.agent_world import conversation

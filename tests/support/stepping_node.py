@@ -10,9 +10,9 @@ import socket
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from sotbus.links.links import Links
 from sotbus.node.handlers.inbound import NodeInbound
-from sotbus.node.peers.links import Links
-from sotbus.node.store.store import Store
+from sotbus.state.store.store import Store
 from sotbus.wire.link_frames import decode_request
 
 transaction, fdatasync, ask, answer = Store._transaction, os.fdatasync, Links.ask, NodeInbound.answer

@@ -7,23 +7,23 @@ from typing import Any
 
 import trio
 
-from sotbus.comm.lock.managers import FlockManager
+from sotbus.core.send.deadlines import Deadlines
+from sotbus.core.send.deliveries import Deliveries
+from sotbus.core.send.pipeline import Counters, Pipeline
+from sotbus.core.send.repeats import Repeats
 from sotbus.errors import SotbusError
+from sotbus.folder.lock.managers import FlockManager
+from sotbus.links.links import Links
+from sotbus.links.routing import Router
 from sotbus.node.handlers.overview import Events
 from sotbus.node.handlers.peers import PeerService
 from sotbus.node.handlers.table import NodeService
-from sotbus.node.messages.mutes import MuteLists
-from sotbus.node.peers.links import Links
-from sotbus.node.send.deadlines import Deadlines
-from sotbus.node.send.deliveries import Deliveries
-from sotbus.node.send.pipeline import Counters, Pipeline
-from sotbus.node.send.repeats import Repeats
-from sotbus.node.send.routing import Router
-from sotbus.node.sessions.person import PersonInbox
-from sotbus.node.sessions.registry_view import RegistrySnapshot
-from sotbus.node.values import Outgoing
-from sotbus.resolve.nodes import KnownNode
+from sotbus.state.messages.mutes import MuteLists
+from sotbus.state.sessions.person import PersonInbox
+from sotbus.state.sessions.registry_view import RegistrySnapshot
+from sotbus.state.values import Outgoing
 from sotbus.wire import message
+from sotbus.wire.resolve.nodes import KnownNode
 from sotbus.wire.response import refusal_payload
 from support.world import World
 

@@ -15,11 +15,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from sotbus.comm.folder import Folder
-from sotbus.comm.registry.registry import Registry
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.session import find_project
-from sotbus.comm.settings import Settings
+from sotbus.client.session.client import Client
+from sotbus.client.session.session import find_project
+from sotbus.folder.folder import Folder
+from sotbus.folder.registry.registry import Registry
+from sotbus.folder.settings import Settings
 from sotbus.machine import system
 from sotbus.machine.box import Box
 from support import fork_server

@@ -5,9 +5,9 @@ import pickle
 import pytest
 
 from sotbus.errors import BadRequest, Refused
+from sotbus.links.outages import RateLimited
 from sotbus.node.handlers.authentication import NoSession
-from sotbus.node.send.outages import RateLimited
-from sotbus.resolve.errors import Ambiguous
+from sotbus.wire.resolve.errors import Ambiguous
 
 
 @pytest.mark.parametrize(

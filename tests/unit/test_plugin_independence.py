@@ -64,4 +64,4 @@ def test_the_core_has_no_list_of_plugin_names():
             found.add(path.relative_to(ROOT))
     # package.py has the generated index. The reserved words of address.py must be the same on every node.
     # descendants.py names the programs ssh and tmux, whether or not their plugins are installed.
-    assert found == {Path("sotbus/package.py"), Path("sotbus/address.py"), Path("sotbus/jobs/descendants.py")}
+    assert found == {Path("sotbus/package.py"), Path("sotbus/wire/address.py"), Path("sotbus/bus/jobs/descendants.py")}

@@ -4,6 +4,7 @@ import ast
 import graphlib
 import re
 import sys
+from collections import Counter
 
 import pytest
 from support.paths import ROOT
@@ -42,50 +43,67 @@ def test_there_is_no_import_cycle(imports):
     assert set(graphlib.TopologicalSorter(imports).static_order()) >= set(SOURCES)
 
 
+ROWS = re.findall(r"^\| (\**`sotbus/.*?) \|", (ROOT / "docs/architecture.md").read_text(), re.MULTILINE)
+ENTRIES = {name: at for at, row in enumerate(ROWS) for name in re.findall(r"sotbus/(\w+)", row)}
+"""The row of each entry of ``sotbus/`` in the documented table."""
+
+
 def test_imports_follow_the_documented_order(imports):
-    rows = re.findall(r"^\| (`sotbus/.*?) \|", (ROOT / "docs/architecture.md").read_text(), re.MULTILINE)
-    depth = {"__main__": -1} | {name: at for at, row in enumerate(rows) for name in re.findall(r"sotbus/(\w+)", row)}
-    assert set(depth) == set(map(package_of, SOURCES)) - {None}
+    row = {**ENTRIES, "__main__": len(ROWS)}
+    assert set(row) == set(map(package_of, SOURCES)) - {None}
     upward = [
         (module, name)
         for module in filter(package_of, imports)
         for name in filter(package_of, imports[module])
-        if depth[package_of(name)] < depth[package_of(module)]
+        if row[package_of(name)] > row[package_of(module)]
     ]
     assert upward == []
 
 
-def test_no_two_packages_import_each_other(imports):
-    """The documented order does not decide between packages that share a row."""
-    pairs = {(package_of(module), package_of(name)) for module in imports for name in imports[module]}
-    between_packages = {(a, b) for a, b in pairs if a and b and a != b}
-    assert {(a, b) for a, b in between_packages if (b, a) in between_packages} == set()
-
-
-@pytest.mark.parametrize("package", ["comm", "node"])
-def test_imports_inside_a_package_follow_the_documented_order(imports, package):
-    def part_of(module):
-        is_inside = module.startswith(f"sotbus.{package}.")
-        return module.split(".")[2] if is_inside else None
-
-    rows = re.findall(rf"^\| (`{package}/.*?) \|", (ROOT / "docs/architecture.md").read_text(), re.MULTILINE)
-    depth = {name: at for at, row in enumerate(rows) for name in re.findall(rf"{package}/(\w+)", row)}
-    assert set(depth) == set(map(part_of, SOURCES)) - {None}
-    edges = {(module, name) for module in filter(part_of, imports) for name in filter(part_of, imports[module])}
-    assert {(module, name) for module, name in edges if depth[part_of(name)] < depth[part_of(module)]} == set()
-    pairs = {(part_of(module), part_of(name)) for module, name in edges}
+@pytest.mark.parametrize("depth", [2, 3])
+def test_no_two_packages_import_each_other(imports, depth):
+    """The documented order does not decide within a row, or between the parts of a package."""
+    own = {module: tuple(module.split(".")[:depth]) for module in SOURCES if module.count(".") >= depth - 1}
+    pairs = {(own[module], own[name]) for module in own for name in imports[module] if name in own}
     assert {(a, b) for a, b in pairs if a != b and (b, a) in pairs} == set()
 
 
+def count_statements(source):
+    """Count as coverage.py does: every statement except docstrings."""
+    statements = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.stmt)]
+    return sum(not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)) for node in statements)
+
+
+def test_the_tree_stays_small():
+    assert count_statements('"""Docstring."""\nimport os\nif os:\n    a = 1; b = 2') == 4
+    sizes = Counter()
+    for module in filter(package_of, SOURCES):
+        sizes[package_of(module)] += count_statements(SOURCES[module].read_text())
+    assert len(ENTRIES) <= 25
+    assert sizes["core"] <= 3500
+    assert {name: size for name, size in sizes.items() if size > 7500} == {}
+
+
+def test_the_core_is_the_pipeline_and_the_wake_loop():
+    assert {module.split(".")[2] for module in SOURCES if module.startswith("sotbus.core.")} == {"send", "wake"}
+
+
+def test_the_unit_tests_mirror_the_tree():
+    unit = ROOT / "tests/unit"
+    folders = {path.parent.relative_to(unit) for path in unit.glob("*/**/test_*.py")}
+    of_source = {folder for folder in folders if folder.parts[0] not in ("docs", "plugins")}
+    assert {folder for folder in of_source if not (ROOT / "sotbus" / folder / "__init__.py").exists()} == set()
+
+
 def test_the_packages_of_a_cold_send_need_only_the_standard_library(imports):
-    cold = [
-        name
-        for name in imports
-        if package_of(name) in ("package", "errors", "text", "files", "machine", "wire", "comm")
-    ]
+    in_trio = {f"sotbus.machine.{name}" for name in ("shared_thread", "threads", "ticks")}
+    cold = {name for name in imports if package_of(name) in ("package", "errors", "machine", "wire", "folder")}
+    cold |= {name for name in imports if name.startswith("sotbus.client.session")}
     allowed = {"sotbus", *sys.stdlib_module_names}
-    foreign = {(module, name) for module in cold for name in imports[module] if name.split(".")[0] not in allowed}
-    assert foreign == {("sotbus.machine.macos", "psutil"), ("sotbus.text", "webencodings")}
+    foreign = {
+        (module, name) for module in cold - in_trio for name in imports[module] if name.split(".")[0] not in allowed
+    }
+    assert foreign == {("sotbus.machine.macos", "psutil"), ("sotbus.machine.text", "webencodings")}
 
 
 def test_only_the_notices_module_has_sql_for_its_table():
@@ -93,8 +111,8 @@ def test_only_the_notices_module_has_sql_for_its_table():
         return {module for module, path in SOURCES.items() if re.search(pattern, path.read_text())}
 
     table = r"""[\s"'f]+notices\b"""  # the statement may continue in the next string literal
-    assert modules_with(rf"\b(FROM|JOIN|INTO|UPDATE( OR \w+)?){table}") == {"sotbus.node.notices"}
-    assert modules_with(rf"\b(TABLE|ON){table}") == {"sotbus.node.store.migrations"}
+    assert modules_with(rf"\b(FROM|JOIN|INTO|UPDATE( OR \w+)?){table}") == {"sotbus.supervision.notices"}
+    assert modules_with(rf"\b(TABLE|ON){table}") == {"sotbus.state.store.migrations"}
 
 
 def searches_of_errors(source):
@@ -174,7 +192,7 @@ def test_only_its_builder_changes_an_outgoing_message():
                 names = {arg.arg for arg in node.args.args + node.args.kwonlyargs if "Outgoing" in ast.unparse(arg)}
             if names:
                 changes |= {(module, name) for name in changed_attributes(node, names)}
-    assert changes == {("sotbus.node.send.pipeline", "deadline")}  # after a suspend; results belong in Dispatch
+    assert changes == {("sotbus.core.send.pipeline", "deadline")}  # after a suspend; results belong in Dispatch
 
 
 RELEASES = re.findall(r"^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)

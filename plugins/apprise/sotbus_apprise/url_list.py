@@ -14,7 +14,7 @@ SCHEME = re.compile(r"[a-z0-9]{1,32}://", re.IGNORECASE)
 
 @dataclass(frozen=True)
 class AppriseUrlList:
-    """An editor of the file's text; see :class:`sotbus.setup.notifier.UrlList`. No error quotes a URL."""
+    """An editor of the file's text; see :class:`sotbus.admin.setup.notifier.UrlList`. No error quotes a URL."""
 
     path: str
     check_installed: Callable[[], None]

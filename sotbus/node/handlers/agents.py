@@ -9,43 +9,43 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.address import AtHandle, parse
 from sotbus.client.questions import has_turn_ended
+from sotbus.core.send.pipeline import LONGEST_WAIT_S, REPLY
 from sotbus.errors import BadRequest, SotbusError
+from sotbus.links.links import FOLLOW_UP_S
+from sotbus.links.reply_path import why_no_reply
 from sotbus.node.handlers.authentication import NoSession, Unattested
 from sotbus.node.handlers.moved import NOT_RECEIVED
-from sotbus.node.messages.lines import ULID
-from sotbus.node.messages.messages import MessageQueries, decode_line
-from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.node.passing_on import aim_at_author
-from sotbus.node.peers.links import FOLLOW_UP_S
-from sotbus.node.pruning.probes import is_probe
-from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
-from sotbus.node.send.reply_path import why_no_reply
-from sotbus.node.values import ANONYMOUS, GRACE_S, HTTP, Outgoing, hung, in_thread
-from sotbus.resolve.errors import Gone, NotFound, Unavailable
-from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
+from sotbus.state.messages.lines import ULID
+from sotbus.state.messages.messages import MessageQueries, decode_line
+from sotbus.state.messages.service_mailbox import ServiceMailbox
+from sotbus.state.values import ANONYMOUS, GRACE_S, HTTP, Outgoing, hung, in_thread
+from sotbus.supervision.pruning.probes import is_probe
 from sotbus.wire import results
+from sotbus.wire.address import AtHandle, parse
 from sotbus.wire.history import WholeId
 from sotbus.wire.listing import Filter
 from sotbus.wire.message import ASK
 from sotbus.wire.questions import OpenQuestionList
+from sotbus.wire.resolve.errors import Gone, NotFound, Unavailable
+from sotbus.wire.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
-    from sotbus.node.expect.asks import OpenAsks
-    from sotbus.node.expect.expectations import Expectations
-    from sotbus.node.expect.open_questions import OpenQuestions
+    from sotbus.core.send.pipeline import Pipeline, Waiters
+    from sotbus.links.name_hints import NameHints
     from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.handlers.moved import MovedService
-    from sotbus.node.handlers.name_hints import NameHints
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
-    from sotbus.node.send.pipeline import Pipeline, Waiters
-    from sotbus.node.values import Caller, Dispatch, Indexed, Sender
+    from sotbus.state.values import Caller, Dispatch, Indexed, Sender
+    from sotbus.supervision.expect.asks import OpenAsks
+    from sotbus.supervision.expect.expectations import Expectations
+    from sotbus.supervision.expect.open_questions import OpenQuestions
     from sotbus.wire import operations as ops
     from sotbus.wire.history import WholeIdRequest
     from sotbus.wire.questions import OpenQuestionsRequest

@@ -9,20 +9,20 @@ import trio
 from sotbus.config.all_boxes import why_not_covered
 from sotbus.config.peers import FORWARD, LIST
 from sotbus.errors import Refused, SotbusError
+from sotbus.links import public, rights
+from sotbus.links.colleague_listing import fetch_page
+from sotbus.links.colleagues import covered_spokes, missing_grant
+from sotbus.links.listing import OK, UNREACHABLE, Listing
+from sotbus.links.spoke_relay import list_spoke
+from sotbus.machine.text import bounded
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
-from sotbus.node.peers import public, rights
-from sotbus.node.peers.colleague_listing import fetch_page
-from sotbus.node.peers.colleagues import covered_spokes, missing_grant
-from sotbus.node.peers.listing import OK, UNREACHABLE, Listing
-from sotbus.node.peers.spoke_relay import list_spoke
-from sotbus.text import bounded
 from sotbus.wire.listing import Filter
 from sotbus.wire.results import NodeAnswer, Recipients
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
+    from sotbus.links.links import Links
     from sotbus.node.handlers.recipients import Roster
-    from sotbus.node.peers.links import Links
     from sotbus.wire.peer_operations import PeerAllRecipients
 
 BOXES_SHARE = 0.75

@@ -12,21 +12,21 @@ import trio
 
 from sotbus.client.questions import has_turn_ended
 from sotbus.errors import SotbusError
-from sotbus.node.messages.crossings import Crossing
-from sotbus.node.messages.messages import unknown
-from sotbus.node.messages.receipts import REPLIED
-from sotbus.node.store.store import FILED, NOT_FILED
-from sotbus.node.values import FEDERATED_S, in_thread
-from sotbus.resolve.local import SERVICE
+from sotbus.state.messages.crossings import Crossing
+from sotbus.state.messages.messages import unknown
+from sotbus.state.messages.receipts import REPLIED
+from sotbus.state.store.store import FILED, NOT_FILED
+from sotbus.state.values import FEDERATED_S, in_thread
 from sotbus.wire import results
 from sotbus.wire.deadline import Moment
+from sotbus.wire.resolve.local import SERVICE
 
 if TYPE_CHECKING:
+    from sotbus.core.send.pipeline import Pipeline
     from sotbus.machine.process_watch import CallingProcess, Processes
-    from sotbus.node.messages.fates import Fates
-    from sotbus.node.messages.messages import MessageQueries
-    from sotbus.node.send.pipeline import Pipeline
-    from sotbus.node.values import Dispatch, Outgoing, Sender
+    from sotbus.state.messages.fates import Fates
+    from sotbus.state.messages.messages import MessageQueries
+    from sotbus.state.values import Dispatch, Outgoing, Sender
 
 LOOK_S = 0.2
 """Seconds between two checks of the askers' processes, while any question is open."""

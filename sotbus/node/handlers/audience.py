@@ -10,23 +10,23 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
-from sotbus.comm.settings import GUEST
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.node.peers.listing import OK, TIMEOUT, UNREACHABLE, BoxQuery, Listing, failed, list_node
-from sotbus.node.peers.spokes import describe_missing_spokes
-from sotbus.resolve.local import HANDLE, INSTANCE
-from sotbus.resolve.nodes import may_select
-from sotbus.text import seconds
+from sotbus.folder.settings import GUEST
+from sotbus.links.listing import OK, TIMEOUT, UNREACHABLE, BoxQuery, Listing, failed, list_node
+from sotbus.links.spokes import describe_missing_spokes
+from sotbus.machine.text import seconds
 from sotbus.wire.listing import LIVE, SERVICE_STATES, Filter
+from sotbus.wire.resolve.local import HANDLE, INSTANCE
+from sotbus.wire.resolve.nodes import may_select
 from sotbus.wire.results import NodeAnswer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from sotbus.config.peers import Peer
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.recipients import Roster
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Sender
+    from sotbus.state.values import Sender
     from sotbus.wire.fan_out import SendManyRequest
     from sotbus.wire.results import Listed
 

@@ -21,13 +21,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-from sotbus.address import Name
-from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.conversation import named_above
-from sotbus.comm.session.mail import FOREVER, SERVICE_VARIABLE
-from sotbus.comm.session.session import SHARED_PID
+from sotbus.client.session.conversation import named_above
+from sotbus.client.session.mail import FOREVER, SERVICE_VARIABLE
+from sotbus.client.session.session import SHARED_PID
 from sotbus.errors import BadRequest, Refused, SotbusError
-from sotbus.label import USER, clean_script_name
+from sotbus.folder.registry.entry import Entry
 from sotbus.machine.harnesses import is_shared
 from sotbus.machine.namespaces import has_folder, inner_pid
 from sotbus.machine.processes import (
@@ -39,27 +37,29 @@ from sotbus.machine.processes import (
     pid_namespace,
     read_process,
 )
-from sotbus.node.sessions.directory import own_entry, public_label
-from sotbus.node.values import OVERSEER, SAID, TOOL, Sender, anonymous, in_thread
-from sotbus.resolve.errors import NotFound
-from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
+from sotbus.state.sessions.directory import own_entry, public_label
+from sotbus.state.values import OVERSEER, SAID, TOOL, Sender, anonymous, in_thread
+from sotbus.wire.address import Name
+from sotbus.wire.label import USER, clean_script_name
 from sotbus.wire.message import stamp
+from sotbus.wire.resolve.errors import NotFound
+from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from sotbus.core.wake.mail import SessionMail
+    from sotbus.links.routing import Router
     from sotbus.machine.process_watch import Processes
     from sotbus.machine.processes import ProcessId
-    from sotbus.node.send.routing import Router
-    from sotbus.node.sessions.directory import LocalRecipients
-    from sotbus.node.sessions.instances import Instances
-    from sotbus.node.sessions.services import ServiceTable
-    from sotbus.node.sessions.subagents import Children
-    from sotbus.node.sessions.successors import Successors
-    from sotbus.node.values import Caller
-    from sotbus.node.wake.mail import SessionMail
-    from sotbus.resolve.directory import Child, RegisteredSession
+    from sotbus.state.sessions.directory import LocalRecipients
+    from sotbus.state.sessions.instances import Instances
+    from sotbus.state.sessions.services import ServiceTable
+    from sotbus.state.sessions.subagents import Children
+    from sotbus.state.sessions.successors import Successors
+    from sotbus.state.values import Caller
+    from sotbus.wire.resolve.directory import Child, RegisteredSession
 
 T = TypeVar("T")
 

@@ -1,7 +1,7 @@
 """The handlers that collect the state of the user's boxes, for ``sotbus doctor`` and ``sotbus top``.
 
-They only gather facts, for :mod:`sotbus.doctor.boxes` and :mod:`sotbus.node.handlers.needs`. Other users' nodes are
-neither asked nor answered.
+They only gather facts, for :mod:`sotbus.admin.doctor.boxes` and :mod:`sotbus.node.handlers.needs`. Other users' nodes
+are neither asked nor answered.
 """
 
 from __future__ import annotations
@@ -13,22 +13,21 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.lock import gate
-from sotbus.comm.settings import HUB, PEER
 from sotbus.config.peers import LIST
 from sotbus.errors import Refused, SotbusError
-from sotbus.files import error_reason
-from sotbus.node.peers import rights
-from sotbus.node.peers.listing import failed
-from sotbus.node.peers.spoke_relay import other_spokes
-from sotbus.node.peers.status import contact_peer, link_remedy, transport_fault, why_down
-from sotbus.node.send.routing import appender
-from sotbus.node.sessions.registry_view import UNREADABLE
+from sotbus.folder.lock import gate
+from sotbus.folder.settings import HUB, PEER
+from sotbus.links import rights
+from sotbus.links.listing import failed
+from sotbus.links.routing import appender
+from sotbus.links.spoke_relay import other_spokes
+from sotbus.links.status import contact_peer, link_remedy, transport_fault, why_down
+from sotbus.machine.files import error_reason
+from sotbus.machine.text import seconds
+from sotbus.machine.threads import run_in_thread
 from sotbus.package import __version__
-from sotbus.plugin.protocols import Destination
-from sotbus.resolve.local import HERE
-from sotbus.runtime.threads import run_in_thread
-from sotbus.text import seconds
+from sotbus.protocols import Destination
+from sotbus.state.sessions.registry_view import UNREADABLE
 from sotbus.wire.boxes import (
     ANSWERED,
     DOWN,
@@ -41,14 +40,15 @@ from sotbus.wire.boxes import (
     PeerBox,
     PeerSpokeBoxes,
 )
+from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from sotbus.config.peers import Peer
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.own_work import OwnWork
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Caller
+    from sotbus.state.values import Caller
     from sotbus.wire.boxes import BoxesRequest
 
 ASK_S = 4.0

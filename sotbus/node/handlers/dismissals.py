@@ -11,23 +11,23 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.session.resume import MIN_PREFIX
+from sotbus.client.session.resume import MIN_PREFIX
 from sotbus.errors import BadRequest, Busy
-from sotbus.node.sessions.names import name_or_id
-from sotbus.node.values import in_thread
-from sotbus.resolve.errors import Ambiguous, NotFound
-from sotbus.text import quoted, suggest
+from sotbus.machine.text import quoted, suggest
+from sotbus.state.sessions.names import name_or_id
+from sotbus.state.values import in_thread
 from sotbus.wire.boxes import command_on, is_plain_word
+from sotbus.wire.resolve.errors import Ambiguous, NotFound
 from sotbus.wire.results import Dismissal
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.authentication import Authenticator
-    from sotbus.node.send.routing import Router
-    from sotbus.node.stalls.stall import Stall
-    from sotbus.node.stalls.watch import StallWatch
-    from sotbus.node.values import Caller
+    from sotbus.state.values import Caller
+    from sotbus.supervision.stalls.stall import Stall
+    from sotbus.supervision.stalls.watch import StallWatch
     from sotbus.wire.operations import DismissRequest
 
 

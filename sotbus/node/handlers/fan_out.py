@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.core.send.repeats import IdempotencyKey
 from sotbus.errors import BadRequest, Refused, SotbusError
+from sotbus.links.links import LIST_S
 from sotbus.node.handlers.audience import Audience
-from sotbus.node.peers.links import LIST_S
-from sotbus.node.send.repeats import IdempotencyKey
-from sotbus.node.values import FEDERATED_S, GRACE_S, hung
+from sotbus.state.values import FEDERATED_S, GRACE_S, hung
 from sotbus.wire.fan_out import UNASKED, Copies, CopyResult
 from sotbus.wire.message import MANY, TOPIC, check_text
 from sotbus.wire.operations import SendRequest
@@ -26,11 +26,11 @@ from sotbus.wire.response import refusal_payload
 from sotbus.wire.topics import read_topic
 
 if TYPE_CHECKING:
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.agents import AgentService
     from sotbus.node.handlers.audience import Addressee
     from sotbus.node.handlers.recipients import Roster
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Caller, Outgoing
+    from sotbus.state.values import Caller, Outgoing
     from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
     from sotbus.wire.results import NodeAnswer
 

@@ -15,25 +15,25 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
+from sotbus.bus.feed.naming import Naming
+from sotbus.bus.feed.reader import BoxReader
+from sotbus.bus.feed.search import BoxSearch, TooLongError, encode_event
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.feed.naming import Naming
-from sotbus.feed.reader import BoxReader
-from sotbus.feed.search import BoxSearch, TooLongError, encode_event
+from sotbus.machine.threads import run_in_thread
 from sotbus.node.handlers.feed_workers import PAGE_BYTES
-from sotbus.node.messages.stored_mail import read_page
-from sotbus.node.values import in_thread
-from sotbus.runtime.threads import run_in_thread
+from sotbus.state.messages.stored_mail import read_page
+from sotbus.state.values import in_thread
 from sotbus.wire.feed import FeedPage, FeedQuery
 from sotbus.wire.history import SessionName
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.handlers.feed_workers import FeedWorkers
-    from sotbus.node.messages.receipts import Receipts
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Caller
+    from sotbus.state.messages.receipts import Receipts
+    from sotbus.state.values import Caller
     from sotbus.wire.feed import FeedRequest
     from sotbus.wire.history import SessionNameRequest, StoredMailRequest, StoredPage
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.errors import BadRequest, Busy, SotbusError
-from sotbus.files import error_reason
+from sotbus.machine.files import error_reason
 from sotbus.wire.feed import FeedPage
 
 if TYPE_CHECKING:

@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.errors import BadRequest
-from sotbus.node.held import wording
-from sotbus.node.messages.lines import canonical_id, id_on_links
-from sotbus.node.values import in_thread
-from sotbus.resolve.errors import NotFound
-from sotbus.text import bounded
-from sotbus.times import DAY_S
+from sotbus.machine.text import bounded
+from sotbus.machine.times import DAY_S
+from sotbus.state.messages.lines import canonical_id, id_on_links
+from sotbus.state.values import in_thread
+from sotbus.supervision.held import wording
 from sotbus.wire import message, results
+from sotbus.wire.resolve.errors import NotFound
 
 if TYPE_CHECKING:
+    from sotbus.core.send.held import HeldMail, HeldQueue
+    from sotbus.links.view import View
     from sotbus.node.handlers.authentication import Authenticator
-    from sotbus.node.held.returns import Returns
-    from sotbus.node.messages.held_table import HeldLetter, ReturnRecord
-    from sotbus.node.messages.receipts import Receipts
-    from sotbus.node.peers.view import View
-    from sotbus.node.send.held import HeldMail, HeldQueue
-    from sotbus.node.values import Caller
+    from sotbus.state.messages.held_table import HeldLetter, ReturnRecord
+    from sotbus.state.messages.receipts import Receipts
+    from sotbus.state.values import Caller
+    from sotbus.supervision.held.returns import Returns
     from sotbus.wire.operations import CancelHeldRequest, HeldRequest
 
 PAGE = 100

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-from sotbus.comm.settings import PEER
+from sotbus.core.send.admission import PeerCharge
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
-from sotbus.node.peers import public
-from sotbus.node.peers.status import why_down
-from sotbus.node.send.admission import PeerCharge
-from sotbus.node.send.outages import RateLimited
-from sotbus.node.standstill import Standstill
-from sotbus.node.values import FILE_S, LINK_S, Caller
-from sotbus.text import bounded
+from sotbus.folder.settings import PEER
+from sotbus.links import public
+from sotbus.links.outages import RateLimited
+from sotbus.links.status import why_down
+from sotbus.machine.text import bounded
+from sotbus.state.standstill import Standstill
+from sotbus.state.values import FILE_S, LINK_S, Caller
 from sotbus.wire import link_frames, subcodes
 from sotbus.wire.operations import HelloRequest
 from sotbus.wire.peer_operations import PeerSend
@@ -27,8 +27,8 @@ from sotbus.wire.response import refusal_payload
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from sotbus.core.send.admission import Rates
     from sotbus.node.handlers.table import NodeService
-    from sotbus.node.send.admission import Rates
     from sotbus.wire.link_frames import LinkRequest
 
 T = TypeVar("T")

@@ -12,22 +12,22 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.mailbox import reader
 from sotbus.errors import BadRequest
-from sotbus.node.messages.messages import PAGE_BYTES
-from sotbus.node.values import in_thread
-from sotbus.resolve.errors import NotFound
+from sotbus.folder.mailbox import reader
+from sotbus.state.messages.messages import PAGE_BYTES
+from sotbus.state.values import in_thread
+from sotbus.wire.resolve.errors import NotFound
 from sotbus.wire.results import InboxMessage, InboxPage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from sotbus.comm.session.client import Client
-    from sotbus.feed.naming import Naming
+    from sotbus.bus.feed.naming import Naming
+    from sotbus.client.session.client import Client
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.passing_on import PassingOn
-    from sotbus.node.sessions.person import PersonInbox
-    from sotbus.node.values import Caller
+    from sotbus.state.sessions.person import PersonInbox
+    from sotbus.state.values import Caller
     from sotbus.wire import operations as ops
 
 MAX_TEXT_JSON = 900_000

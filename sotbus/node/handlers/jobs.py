@@ -12,37 +12,37 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import Instance, Subagent
-from sotbus.comm.registry import handles
-from sotbus.comm.registry.entry import Entry
+from sotbus.bus.jobs import source
 from sotbus.errors import BadRequest, Refused, SotbusError
-from sotbus.jobs import source
-from sotbus.label import SCRIPT
+from sotbus.folder.registry import handles
+from sotbus.folder.registry.entry import Entry
+from sotbus.machine.text import quoted
 from sotbus.node.handlers.authentication import NoSession
-from sotbus.node.jobs.job import PID, RUN, TrackedJob, describe
-from sotbus.node.notices import GONE, UNDELIVERED, UNREAD
-from sotbus.node.values import FEDERATED_S, Dispatch, Outgoing, in_thread
-from sotbus.plugin.protocols import JobStatus
-from sotbus.resolve.errors import Unavailable
-from sotbus.resolve.local import HANDLE, INSTANCE, REMOTE
-from sotbus.text import quoted
+from sotbus.protocols import JobStatus
+from sotbus.state.values import FEDERATED_S, Dispatch, Outgoing, in_thread
+from sotbus.supervision.jobs.job import PID, RUN, TrackedJob, describe
+from sotbus.supervision.notices import GONE, UNDELIVERED, UNREAD
 from sotbus.wire import operations as ops
 from sotbus.wire import results
+from sotbus.wire.address import Instance, Subagent
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.fields import Result
+from sotbus.wire.label import SCRIPT
 from sotbus.wire.message import PERSON
+from sotbus.wire.resolve.errors import Unavailable
+from sotbus.wire.resolve.local import HANDLE, INSTANCE, REMOTE
 
 if TYPE_CHECKING:
+    from sotbus.core.send.pipeline import Pipeline
     from sotbus.machine.processes import ProcessId
     from sotbus.node.handlers.authentication import Authenticator
-    from sotbus.node.jobs.late import LateJobs
-    from sotbus.node.jobs.local import LocalJobs
-    from sotbus.node.jobs.scheduled import ScheduledJobs
-    from sotbus.node.jobs.table import JobTable
-    from sotbus.node.notices import Notice, Notices
-    from sotbus.node.send.pipeline import Pipeline
-    from sotbus.node.stalls.watch import StallWatch
-    from sotbus.node.values import Caller, Sender
+    from sotbus.state.values import Caller, Sender
+    from sotbus.supervision.jobs.late import LateJobs
+    from sotbus.supervision.jobs.local import LocalJobs
+    from sotbus.supervision.jobs.scheduled import ScheduledJobs
+    from sotbus.supervision.jobs.table import JobTable
+    from sotbus.supervision.notices import Notice, Notices
+    from sotbus.supervision.stalls.watch import StallWatch
 
 PAGE = 250
 PAGE_BYTES = 1 << 18

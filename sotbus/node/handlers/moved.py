@@ -11,27 +11,26 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.settings import HUB
 from sotbus.config.peers import SEND
 from sotbus.errors import BadRequest, Refused, SotbusError
-from sotbus.node.following import FILE
-from sotbus.node.peers import rights
-from sotbus.node.send import folder_nodes
-from sotbus.node.values import Sender, in_thread
-from sotbus.resolve.errors import NotFound, UnknownNode
-from sotbus.resolve.local import INSTANCE
-from sotbus.text import bounded
+from sotbus.folder.settings import HUB
+from sotbus.links import folder_nodes, rights
+from sotbus.machine.text import bounded
+from sotbus.state.values import Sender, in_thread
+from sotbus.supervision.following import FILE
 from sotbus.wire.operations import AckRequest, SendRequest
 from sotbus.wire.peer_operations import PeerMoved
+from sotbus.wire.resolve.errors import NotFound, UnknownNode
+from sotbus.wire.resolve.local import INSTANCE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.node.following import Forwarder
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.authentication import Authenticator
-    from sotbus.node.send.routing import Router
-    from sotbus.node.sessions.moves import Moves
-    from sotbus.node.values import Caller
+    from sotbus.state.sessions.moves import Moves
+    from sotbus.state.values import Caller
+    from sotbus.supervision.following import Forwarder
     from sotbus.wire.fields import R, Request, Result
 
 NOT_RECEIVED = (NotFound.code, "not_recipient")

@@ -7,17 +7,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.address import Address, parse
 from sotbus.errors import Busy
-from sotbus.resolve.errors import ServiceDown, Unavailable
-from sotbus.resolve.local import HANDLE, HERE, SERVICE
 from sotbus.wire import subcodes
+from sotbus.wire.address import Address, parse
 from sotbus.wire.message import HELD_FOR
+from sotbus.wire.resolve.errors import ServiceDown, Unavailable
+from sotbus.wire.resolve.local import HANDLE, HERE, SERVICE
 
 if TYPE_CHECKING:
     from sotbus.errors import SotbusError
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Dispatch, Outgoing
+    from sotbus.links.routing import Router
+    from sotbus.state.values import Dispatch, Outgoing
 
 
 def is_addressed(router: Router, new: Outgoing) -> bool:

@@ -5,17 +5,15 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.address import NODE
+from sotbus.bus.jobs import source
 from sotbus.errors import SotbusError
-from sotbus.jobs import source
-from sotbus.label import clean
-from sotbus.node.handlers.overview_jobs import LISTED
-from sotbus.node.handlers.remedies import dismissal, job_remedy, remedy
-from sotbus.node.jobs.job import MAX_NAME, one_line
-from sotbus.node.peers.listing import address_on
-from sotbus.node.peers.status import diagnose
-from sotbus.node.status_fields import add_status, read_status
-from sotbus.resolve.nodes import KnownNode, select
+from sotbus.links.listing import address_on
+from sotbus.links.status import diagnose
+from sotbus.state.status_fields import add_status, read_status
+from sotbus.supervision.jobs.job import MAX_NAME, one_line
+from sotbus.supervision.overview_jobs import LISTED
+from sotbus.supervision.remedies import dismissal, job_remedy, remedy
+from sotbus.wire.address import NODE
 from sotbus.wire.boxes import (
     DOWN,
     JOB,
@@ -31,14 +29,16 @@ from sotbus.wire.boxes import (
     command_on,
     is_plain_word,
 )
+from sotbus.wire.label import clean
+from sotbus.wire.resolve.nodes import KnownNode, select
 from sotbus.wire.results import REFUSED, Need, Session, SessionJob
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator
 
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.boxes import BoxService
     from sotbus.node.handlers.own_work import OwnWork
-    from sotbus.node.send.routing import Router
     from sotbus.wire.boxes import Boxes
 
 ORDER = (STALL, JOB, MAIL, UNCHECKED)

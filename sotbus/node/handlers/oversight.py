@@ -10,26 +10,26 @@ import trio
 
 from sotbus.config.peers import OVERSEE
 from sotbus.errors import Refused, SotbusError
-from sotbus.node.peers import rights
-from sotbus.node.peers.listing import failed
-from sotbus.node.peers.spoke_relay import other_spokes
-from sotbus.node.peers.status import link_remedy, why_down
-from sotbus.node.values import OVERSEER, in_thread
-from sotbus.resolve.errors import Ambiguous, Unavailable, UnknownNode
-from sotbus.resolve.nodes import may_select
-from sotbus.text import bounded, suggest
+from sotbus.links import rights
+from sotbus.links.listing import failed
+from sotbus.links.spoke_relay import other_spokes
+from sotbus.links.status import link_remedy, why_down
+from sotbus.machine.text import bounded, suggest
+from sotbus.state.values import OVERSEER, in_thread
 from sotbus.wire import subcodes
 from sotbus.wire.boxes import DOWN, BoxContact, command_on
 from sotbus.wire.operations import PauseRequest
 from sotbus.wire.oversight import OwnBox, OwnBoxList
+from sotbus.wire.resolve.errors import Ambiguous, Unavailable, UnknownNode
+from sotbus.wire.resolve.nodes import may_select
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.handlers.needs import NeedsService
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Caller
+    from sotbus.state.values import Caller
     from sotbus.wire.oversight import OverseeRequest, OwnBoxesRequest
 
     Perform = Callable[[str, Mapping[str, Any], Caller, float], Awaitable[dict[str, Any]]]

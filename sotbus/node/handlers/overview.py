@@ -11,38 +11,38 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from sotbus.bus.feed.naming import cut_text
 from sotbus.bus.values import as_data, parse_message
-from sotbus.comm.mailbox import reader
-from sotbus.comm.session.mail import filed_at
-from sotbus.comm.settings import LINK
+from sotbus.client.session.mail import filed_at
 from sotbus.errors import FILE_HINT, BadRequest, NotHere
-from sotbus.feed.naming import cut_text
+from sotbus.folder.mailbox import reader
+from sotbus.folder.settings import LINK
+from sotbus.links.listing import OK
+from sotbus.links.spokes import ALSO_MISSING
+from sotbus.machine.text import bounded
 from sotbus.node.handlers.needs import in_order
-from sotbus.node.handlers.overview_remote import with_remote, with_work
-from sotbus.node.messages.messages import PAGE_BYTES
-from sotbus.node.peers.listing import OK
-from sotbus.node.peers.spokes import ALSO_MISSING
-from sotbus.node.values import GRACE_S, in_thread
-from sotbus.resolve.errors import NotFound, Unavailable, UnknownNode
-from sotbus.resolve.local import HANDLE, SERVICE
-from sotbus.text import bounded
+from sotbus.state.messages.messages import PAGE_BYTES
+from sotbus.state.values import GRACE_S, in_thread
+from sotbus.supervision.overview_remote import with_remote, with_work
 from sotbus.wire import message
 from sotbus.wire.listing import LIVE, Filter
 from sotbus.wire.peer_operations import NOT_LIVE
+from sotbus.wire.resolve.errors import NotFound, Unavailable, UnknownNode
+from sotbus.wire.resolve.local import HANDLE, SERVICE
 from sotbus.wire.results import Event, History, Overview, PastMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from sotbus.bus.values import Message
-    from sotbus.comm.session.mail import Mailbox
+    from sotbus.client.session.mail import Mailbox
     from sotbus.errors import SotbusError
+    from sotbus.links.listing import Listing
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.needs import NeedsService
-    from sotbus.node.handlers.overview_rows import LocalSessions
-    from sotbus.node.messages.receipts import Receipts
-    from sotbus.node.peers.listing import Listing
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Dispatch, Outgoing, Sender
+    from sotbus.state.messages.receipts import Receipts
+    from sotbus.state.values import Dispatch, Outgoing, Sender
+    from sotbus.supervision.overview_rows import LocalSessions
     from sotbus.wire.fields import Result
     from sotbus.wire.results import Listed, NodeStatus, Session
 

@@ -8,35 +8,35 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.registry.entry import age_s
 from sotbus.errors import SotbusError
+from sotbus.folder.registry.entry import age_s
+from sotbus.machine.text import counted
 from sotbus.node.handlers.dismissals import dismissal_name
-from sotbus.node.handlers.overview_remote import WORK_FIELDS
-from sotbus.node.handlers.overview_rows import UnreadCounts
-from sotbus.node.handlers.remedies import MAX_DISMISSED
-from sotbus.node.jobs.job import describe
-from sotbus.node.notices import GONE, PENDING, UNDELIVERED, UNREAD
-from sotbus.node.stalls import wording
-from sotbus.node.stalls.schedulers import CLUSTER_LOGIN, SCHEDULER_DOWN, scheduler_subject
-from sotbus.node.stalls.stall import LISTED_S
-from sotbus.node.values import in_thread
-from sotbus.resolve.local import HANDLE
-from sotbus.text import counted
+from sotbus.state.values import in_thread
+from sotbus.supervision.jobs.job import describe
+from sotbus.supervision.notices import GONE, PENDING, UNDELIVERED, UNREAD
+from sotbus.supervision.overview_remote import WORK_FIELDS
+from sotbus.supervision.overview_rows import UnreadCounts
+from sotbus.supervision.remedies import MAX_DISMISSED
+from sotbus.supervision.stalls import wording
+from sotbus.supervision.stalls.schedulers import CLUSTER_LOGIN, SCHEDULER_DOWN, scheduler_subject
+from sotbus.supervision.stalls.stall import LISTED_S
 from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, UNCHECKED, BoxWork
 from sotbus.wire.listing import PARKED
+from sotbus.wire.resolve.local import HANDLE
 from sotbus.wire.results import Need, Session
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
 
-    from sotbus.comm.session.mail import Mailbox
-    from sotbus.node.handlers.overview_rows import LocalSessions
-    from sotbus.node.jobs.job import TrackedJob
-    from sotbus.node.jobs.table import JobTable
-    from sotbus.node.notices import Notices
-    from sotbus.node.send.routing import Router
-    from sotbus.node.stalls.stall import Stall
-    from sotbus.node.stalls.watch import StallWatch
+    from sotbus.client.session.mail import Mailbox
+    from sotbus.links.routing import Router
+    from sotbus.supervision.jobs.job import TrackedJob
+    from sotbus.supervision.jobs.table import JobTable
+    from sotbus.supervision.notices import Notices
+    from sotbus.supervision.overview_rows import LocalSessions
+    from sotbus.supervision.stalls.stall import Stall
+    from sotbus.supervision.stalls.watch import StallWatch
 
 MAX_STALLS, MAX_JOBS = 30, 5
 """The most stalls to describe, and the most failed or stuck jobs. One more entry counts the rest."""

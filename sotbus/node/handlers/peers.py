@@ -8,43 +8,42 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.address import Name, Subagent, parse
-from sotbus.comm.registry.entry import Entry
-from sotbus.comm.registry.handles import is_handle
-from sotbus.comm.settings import GUEST, HUB
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
 from sotbus.errors import BadRequest, Conflict, Refused, SotbusError
-from sotbus.node.expect.asks import CHECK_S
+from sotbus.folder.registry.entry import Entry
+from sotbus.folder.registry.handles import is_handle
+from sotbus.folder.settings import GUEST, HUB
+from sotbus.links import colleagues, folder_nodes, public, rights
+from sotbus.links.reply_path import why_no_reply
+from sotbus.links.spoke_relay import SpokeRelay
+from sotbus.machine.text import bounded
 from sotbus.node.handlers import moved_inbox
 from sotbus.node.handlers.all_recipients import AllRecipients
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
-from sotbus.node.messages.lines import is_made_by
-from sotbus.node.messages.messages import unknown
-from sotbus.node.peers import colleagues, public, rights
-from sotbus.node.peers.spoke_relay import SpokeRelay
-from sotbus.node.send import folder_nodes
-from sotbus.node.send.reply_path import why_no_reply
-from sotbus.node.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread
-from sotbus.resolve.errors import Gone, NotFound
-from sotbus.resolve.local import HANDLE, REMOTE, SERVICE
-from sotbus.text import bounded
+from sotbus.state.messages.lines import is_made_by
+from sotbus.state.messages.messages import unknown
+from sotbus.state.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread
+from sotbus.supervision.expect.asks import CHECK_S
 from sotbus.wire import results
+from sotbus.wire.address import Name, Subagent, parse
 from sotbus.wire.deadline import UNTIL
 from sotbus.wire.listing import Filter
 from sotbus.wire.message import ASK, FROM_SERVICE, HELD_FOR, MANY, NOTIFIED, TOPIC, check_fields, check_sender, stamp
+from sotbus.wire.resolve.errors import Gone, NotFound
+from sotbus.wire.resolve.local import HANDLE, REMOTE, SERVICE
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
-    from sotbus.node.expect.asks import OpenAsks
-    from sotbus.node.expect.expectations import Expectations
-    from sotbus.node.expect.recipient import RecipientStates
-    from sotbus.node.handlers.name_hints import NameHints
+    from sotbus.core.send.pipeline import Pipeline
+    from sotbus.links.name_hints import NameHints
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
-    from sotbus.node.messages.messages import MessageQueries
     from sotbus.node.passing_on import PassingOn
-    from sotbus.node.send.pipeline import Pipeline
-    from sotbus.node.values import Caller
+    from sotbus.state.messages.messages import MessageQueries
+    from sotbus.state.values import Caller
+    from sotbus.supervision.expect.asks import OpenAsks
+    from sotbus.supervision.expect.expectations import Expectations
+    from sotbus.supervision.expect.recipient import RecipientStates
     from sotbus.wire.peer_operations import (
         GuestFile,
         PeerAck,
@@ -231,7 +230,7 @@ class PeerService:
         return sent._replace(kind=SERVICE, address=self._router.recipients.person.own_address).result()
 
     async def file_for_guest(self, request: GuestFile, caller: Caller, bound_s: float) -> None:
-        """Append a message that a guest has resolved and admitted; see :mod:`sotbus.node.send.hub_filing`."""
+        """Append a message that a guest has resolved and admitted; see :mod:`sotbus.links.hub_filing`."""
         guest, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         fields = rights.vouched(_fields(request.sotbus, "id"), guest)
         message_id, via = fields.pop("id"), request.via or guest.name

@@ -9,35 +9,35 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
-from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.recipient_note import NOT_RUNNING, describe, judge_holder
-from sotbus.comm.session.record import WORKING
-from sotbus.comm.session.status import UNWAKEABLE, ServiceRun, Status, judge, judge_service
+from sotbus.client.session.recipient_note import NOT_RUNNING, describe, judge_holder
+from sotbus.client.session.record import WORKING
+from sotbus.client.session.status import UNWAKEABLE, ServiceRun, Status, judge, judge_service
 from sotbus.errors import SotbusError
-from sotbus.label import clean
-from sotbus.node.sessions.directory import public_label, session_label
-from sotbus.node.sessions.names import name_in_commands
-from sotbus.node.sessions.successors import is_same_conversation
-from sotbus.node.status_fields import add_status, read_status
-from sotbus.node.values import hung, in_thread
-from sotbus.resolve.errors import NotFound
-from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
-from sotbus.runtime.shared_thread import SharedThread
-from sotbus.text import bounded
+from sotbus.folder.registry.entry import Entry
+from sotbus.machine.shared_thread import SharedThread
+from sotbus.machine.text import bounded
+from sotbus.state.sessions.directory import public_label, session_label
+from sotbus.state.sessions.names import name_in_commands
+from sotbus.state.sessions.successors import is_same_conversation
+from sotbus.state.status_fields import add_status, read_status
+from sotbus.state.values import hung, in_thread
 from sotbus.wire.deadline import UNTIL
+from sotbus.wire.label import clean
 from sotbus.wire.listing import INBOX, UP
 from sotbus.wire.message import PERSON
+from sotbus.wire.resolve.errors import NotFound
+from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.wire.results import RecipientNote, WakeCheck
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from sotbus.comm.session.client import Client
-    from sotbus.node.following import Forwarder
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Dispatch, Outgoing, Sender
-    from sotbus.node.wake.status import Statuses
-    from sotbus.resolve.directory import RegisteredSession
+    from sotbus.client.session.client import Client
+    from sotbus.core.wake.status import Statuses
+    from sotbus.links.routing import Router
+    from sotbus.state.values import Dispatch, Outgoing, Sender
+    from sotbus.supervision.following import Forwarder
+    from sotbus.wire.resolve.directory import RegisteredSession
     from sotbus.wire.results import SendResult
 
 THREADS = 4

@@ -12,29 +12,29 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import Address, Name
-from sotbus.comm.mailbox import reader
-from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.node.peers import public
-from sotbus.node.peers.listing import OK, Listing, list_nodes
-from sotbus.node.sessions.shortest import ShortestAddresses
-from sotbus.node.values import in_thread
-from sotbus.resolve.local import HANDLE, claims_on, rank
+from sotbus.folder.mailbox import reader
+from sotbus.folder.registry.entry import Entry
+from sotbus.links import public
+from sotbus.links.listing import OK, Listing, list_nodes
+from sotbus.state.sessions.shortest import ShortestAddresses
+from sotbus.state.values import in_thread
+from sotbus.wire.address import Address, Name
 from sotbus.wire.listing import EVERYBODY, LIVE, Filter, live_first, service_state
 from sotbus.wire.message import counts, parse
+from sotbus.wire.resolve.local import HANDLE, claims_on, rank
 from sotbus.wire.results import Listed, NodeAnswer, Recipients
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from sotbus.address import Instance
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.config.peers import Peer
-    from sotbus.node.handlers.overview_rows import LocalSessions
-    from sotbus.node.send.routing import Router
-    from sotbus.node.sessions.registry_view import RegistrySnapshot
-    from sotbus.resolve.directory import Claim
+    from sotbus.links.routing import Router
+    from sotbus.state.sessions.registry_view import RegistrySnapshot
+    from sotbus.supervision.overview_rows import LocalSessions
+    from sotbus.wire.address import Instance
+    from sotbus.wire.resolve.directory import Claim
 
 THREADS = 4
 

@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.session import service_mark
+from sotbus.client.session import service_mark
 from sotbus.errors import BadRequest
-from sotbus.node.values import in_thread
+from sotbus.state.values import in_thread
 from sotbus.wire import results
 
 if TYPE_CHECKING:
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.authentication import Authenticator
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Caller
+    from sotbus.state.values import Caller
     from sotbus.wire.operations import ServiceRequest
 
 THREADS = 4

@@ -8,30 +8,30 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import Name
-from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, MountHung, SotbusError
+from sotbus.folder.registry.entry import Entry
 from sotbus.machine.harnesses import is_shared
+from sotbus.machine.text import seconds
 from sotbus.node.handlers.authentication import Unattested
-from sotbus.node.pruning.probes import Probes
-from sotbus.node.sessions.names import name_in_commands
-from sotbus.node.values import in_thread
-from sotbus.resolve.local import claims_on
-from sotbus.text import seconds
+from sotbus.state.sessions.names import name_in_commands
+from sotbus.state.values import in_thread
+from sotbus.supervision.pruning.probes import Probes
 from sotbus.wire import results
+from sotbus.wire.address import Name
+from sotbus.wire.resolve.local import claims_on
 
 if TYPE_CHECKING:
+    from sotbus.core.wake.loop import WakeLoop
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.handlers.recipient_note import RecipientNotes
-    from sotbus.node.pauses import Pauses
-    from sotbus.node.pruning.pruner import Pruner
-    from sotbus.node.send.routing import Router
-    from sotbus.node.sessions.hand_over import HandOver
-    from sotbus.node.sessions.reconciler import Reconciler
-    from sotbus.node.values import Caller
-    from sotbus.node.wake.loop import WakeLoop
-    from sotbus.resolve.directory import Child, RegisteredSession
+    from sotbus.state.sessions.hand_over import HandOver
+    from sotbus.state.sessions.reconciler import Reconciler
+    from sotbus.state.values import Caller
+    from sotbus.supervision.pauses import Pauses
+    from sotbus.supervision.pruning.pruner import Pruner
     from sotbus.wire import operations as ops
+    from sotbus.wire.resolve.directory import Child, RegisteredSession
 
 THREADS = 8
 """Maximum number of threads that write to the node's database for these requests."""

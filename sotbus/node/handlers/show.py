@@ -14,39 +14,39 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.address import AtHandle, Instance, Name, parse, parse_target
-from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session import record as records
-from sotbus.comm.session.agent_text import read_last_words, read_request
-from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.comm.session.status import DONE, PARKED, PAUSED, STARTING, judge
+from sotbus.client.session import record as records
+from sotbus.client.session.agent_text import read_last_words, read_request
+from sotbus.client.session.record import BLOCKED, IDLE, WORKING
+from sotbus.client.session.status import DONE, PARKED, PAUSED, STARTING, judge
 from sotbus.errors import BadRequest
+from sotbus.folder.registry.entry import Entry
+from sotbus.links.routing import RunsElsewhere
+from sotbus.machine.text import bounded
 from sotbus.node.handlers.overview import escape_surrogates
 from sotbus.node.handlers.show_places import find_places
-from sotbus.node.send.routing import RunsElsewhere
-from sotbus.node.values import in_thread
-from sotbus.resolve.errors import Ambiguous, NotFound
-from sotbus.resolve.local import HANDLE, LIST_HINT, ResolvedTarget, resolve
-from sotbus.text import bounded
+from sotbus.state.values import in_thread
+from sotbus.wire.address import AtHandle, Instance, Name, parse, parse_target
+from sotbus.wire.resolve.errors import Ambiguous, NotFound
+from sotbus.wire.resolve.local import HANDLE, LIST_HINT, ResolvedTarget, resolve
 from sotbus.wire.show import SessionWords, Shown, Words
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from sotbus.address import Recipient
-    from sotbus.comm.session.client import Client
-    from sotbus.comm.session.record import Record
-    from sotbus.comm.session.status import Facts, Status
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.record import Record
+    from sotbus.client.session.status import Facts, Status
+    from sotbus.core.wake.status import Statuses
+    from sotbus.links.name_hints import NameHints
+    from sotbus.links.routing import Router
     from sotbus.node.handlers.authentication import Authenticator
-    from sotbus.node.handlers.name_hints import NameHints
-    from sotbus.node.handlers.overview_rows import Local, LocalSessions
     from sotbus.node.handlers.show_questions import SessionQuestions
-    from sotbus.node.send.routing import Router
-    from sotbus.node.sessions.reconciler import Reconciler
-    from sotbus.node.sessions.successors import Successors
-    from sotbus.node.values import Caller
-    from sotbus.node.wake.status import Statuses
-    from sotbus.resolve.directory import RegisteredSession
+    from sotbus.state.sessions.reconciler import Reconciler
+    from sotbus.state.sessions.successors import Successors
+    from sotbus.state.values import Caller
+    from sotbus.supervision.overview_rows import Local, LocalSessions
+    from sotbus.wire.address import Recipient
+    from sotbus.wire.resolve.directory import RegisteredSession
     from sotbus.wire.show import ShowRequest, WordsRequest
 
     Agents = Mapping[str, Any]

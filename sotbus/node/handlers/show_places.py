@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.comm.session.unprompted import list_terminals
+from sotbus.client.session.unprompted import list_terminals
 from sotbus.machine.processes import ancestry, environ_at_start, read_process
 from sotbus.wire.show import Place
 
 if TYPE_CHECKING:
-    from sotbus.comm.session.client import Client
+    from sotbus.client.session.client import Client
     from sotbus.machine.process_watch import Processes
-    from sotbus.resolve.directory import RegisteredSession
+    from sotbus.wire.resolve.directory import RegisteredSession
 
 MAX_PLACES = 5
 

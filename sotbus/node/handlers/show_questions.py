@@ -5,20 +5,20 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.comm.registry.entry import age_s
+from sotbus.folder.registry.entry import age_s
 from sotbus.wire import message
 from sotbus.wire.show import Question
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from sotbus.node.expect.asks import Waits
-    from sotbus.node.expect.open_questions import OpenQuestions
-    from sotbus.node.expect.table import ExpectationTable
-    from sotbus.node.messages.receipts import Receipts
-    from sotbus.node.sessions.names import SessionNames
-    from sotbus.node.sessions.successors import Successors
-    from sotbus.resolve.directory import RegisteredSession
+    from sotbus.state.messages.receipts import Receipts
+    from sotbus.state.sessions.names import SessionNames
+    from sotbus.state.sessions.successors import Successors
+    from sotbus.supervision.expect.asks import Waits
+    from sotbus.supervision.expect.open_questions import OpenQuestions
+    from sotbus.supervision.expect.table import ExpectationTable
+    from sotbus.wire.resolve.directory import RegisteredSession
 
 MAX_QUESTIONS = 20
 """Maximum number of questions of each direction. The oldest are listed."""

@@ -14,26 +14,28 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-from sotbus.comm.registry.handles import is_handle
-from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import RELAYED
+from sotbus.core.send.admission import is_other_users_peer
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
-from sotbus.node.filing.unread_limit import MailboxFull
+from sotbus.folder.registry.handles import is_handle
+from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
+from sotbus.links import rights
+from sotbus.links.name_hints import NameHints
+from sotbus.links.reply_path import why_no_reply
+from sotbus.links.status import contact_peers
+from sotbus.machine.text import bounded, seconds
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.feed import FeedService
 from sotbus.node.handlers.jobs import JobService
-from sotbus.node.handlers.name_hints import NameHints
 from sotbus.node.handlers.overview import ALERT_TEXTS
 from sotbus.node.handlers.peers import PeerService
 from sotbus.node.handlers.sessions import SessionService
-from sotbus.node.messages.mutes import Muted
-from sotbus.node.peers import rights
-from sotbus.node.peers.status import contact_peers
-from sotbus.node.process import drop_tracebacks
-from sotbus.node.send.admission import is_other_users_peer
-from sotbus.node.send.reply_path import why_no_reply
-from sotbus.node.values import (
+from sotbus.package import __version__
+from sotbus.state.filing.unread_limit import MailboxFull
+from sotbus.state.messages.mutes import Muted
+from sotbus.state.process import drop_tracebacks
+from sotbus.state.values import (
     AGENT,
     ANSWER_S,
     CLIENTS,
@@ -46,8 +48,6 @@ from sotbus.node.values import (
     Outgoing,
     in_thread,
 )
-from sotbus.package import __version__
-from sotbus.text import bounded, seconds
 from sotbus.wire import history, results, subcodes
 from sotbus.wire import operations as ops
 from sotbus.wire import peer_operations as peer_ops
@@ -65,6 +65,7 @@ from sotbus.wire.show import ShowRequest, WordsRequest
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from sotbus.core.send.pipeline import Pipeline
     from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.dismissals import DismissalService
     from sotbus.node.handlers.fan_out import FanOutService
@@ -75,11 +76,10 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.handlers.service_names import ServiceNames
     from sotbus.node.handlers.show import ShowService
-    from sotbus.node.log.log import EventLog
-    from sotbus.node.notify.notifications import Notifications
-    from sotbus.node.send.pipeline import Pipeline
-    from sotbus.node.sessions.rows import Rows
-    from sotbus.node.values import Caller, Handler
+    from sotbus.state.log.log import EventLog
+    from sotbus.state.sessions.rows import Rows
+    from sotbus.state.values import Caller, Handler
+    from sotbus.supervision.notify.notifications import Notifications
 
 R = TypeVar("R", bound="Request[Any]")
 

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Any
 import trio
 from starlette.responses import Response, StreamingResponse
 
-from sotbus.address import Name
+from sotbus.core.send.pipeline import LONGEST_WAIT_S, REPLY
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
-from sotbus.label import clean_from
+from sotbus.machine.text import quoted
 from sotbus.node.http import metrics, openapi
 from sotbus.node.http.errors import STATUSES
 from sotbus.node.http.guard import read_body
 from sotbus.node.http.routes import EVENTS, JSON, SERVICE
-from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
-from sotbus.node.values import ANSWER_S, HTTP, Caller, Sender, anonymous
-from sotbus.resolve import local
-from sotbus.text import quoted
+from sotbus.state.values import ANSWER_S, HTTP, Caller, Sender, anonymous
+from sotbus.wire.address import Name
+from sotbus.wire.label import clean_from
 from sotbus.wire.operations import MailRequest, RecipientsRequest, RepliesRequest
+from sotbus.wire.resolve import local
 from sotbus.wire.response import refusal_payload
 from sotbus.wire.results import Recipients
 
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
+    from sotbus.core.send.pipeline import Waiters
     from sotbus.node.handlers.table import NodeService
     from sotbus.node.http.guard import Guard
     from sotbus.node.http.metrics import Metrics
     from sotbus.node.http.routes import Route
-    from sotbus.node.send.pipeline import Waiters
 
 MOST_WAITERS = 128
 """Maximum number of concurrent long-poll requests. Event streams are not counted."""

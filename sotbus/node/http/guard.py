@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.errors import FILE_HINT, BadRequest, Refused, TooLarge
+from sotbus.machine.text import UndecodableTextError, decode_text, quoted
 from sotbus.node.http.routes import JSON
-from sotbus.text import UndecodableTextError, decode_text, quoted
 from sotbus.wire import frames
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES
 

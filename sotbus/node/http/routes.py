@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import BadRequest
-from sotbus.text import quoted
+from sotbus.machine.text import quoted
 from sotbus.wire.operations import MailRequest, RepliesRequest
 from sotbus.wire.results import Replies
 from sotbus.wire.surface import DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, PublishedOperation, json_schema

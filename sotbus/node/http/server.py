@@ -30,13 +30,13 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
-    from sotbus.node.config import Setup
     from sotbus.node.handlers.table import NodeService
     from sotbus.node.http.routes import Route
-    from sotbus.node.log.log import EventLog
     from sotbus.node.sockets.listener import Listening, UnixListener, UnixStream
     from sotbus.node.sockets.node_lock import NodeLock
     from sotbus.node.wiring import Parts
+    from sotbus.state.config import Setup
+    from sotbus.state.log.log import EventLog
 
 SOCKET = "http.sock"
 SOCKET_NAMES = ("localhost", "sotbus")

@@ -8,10 +8,10 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from sotbus.errors import ConfigError
-from sotbus.files import read_to_end
 from sotbus.machine import system
+from sotbus.machine.files import read_to_end
 from sotbus.machine.installation import install_hint
-from sotbus.text import decode_text
+from sotbus.machine.text import decode_text
 
 if TYPE_CHECKING:
     from sotbus.config.loader import Config

@@ -15,9 +15,9 @@ import trio
 from sotbus.errors import ConfigError
 from sotbus.machine import system
 from sotbus.machine.runtime_folder import PeerProcess
+from sotbus.machine.threads import run_in_thread
 from sotbus.node.http.stream import HttpStream
 from sotbus.node.sockets.listener import SHORTAGE_PAUSE_S, SHORTAGES
-from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.client.kept import enter
-from sotbus.comm.settings import LINK
+from sotbus.folder.settings import LINK
+from sotbus.links.links import WRITE_WAIT_S
 from sotbus.machine.namespaces import is_in_container
+from sotbus.machine.text import quoted, seconds
+from sotbus.machine.ticks import tick
 from sotbus.node.handlers.table import OPERATIONS
-from sotbus.node.peers.links import WRITE_WAIT_S
-from sotbus.node.standstill import Standstill, elapsed_s
-from sotbus.node.values import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
 from sotbus.package import __version__
-from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
-from sotbus.runtime.ticks import tick
-from sotbus.text import quoted, seconds
+from sotbus.protocols import NotSentError, OutcomeUnknownError
+from sotbus.state.standstill import Standstill, elapsed_s
+from sotbus.state.values import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
 from sotbus.wire.frame_lines import PROTOCOLS
 from sotbus.wire.frames import VERSION, Decoder, Frame, FrameError, encode
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
     from sotbus.machine.process_watch import CallingProcess
     from sotbus.node.handlers.table import NodeService
-    from sotbus.node.log.log import EventLog
     from sotbus.node.sockets.listener import AgentListening, Listening, UnixListener, UnixStream
+    from sotbus.state.log.log import EventLog
 
 
 READ_BYTES = 1 << 16

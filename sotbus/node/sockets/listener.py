@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.client.node import agent_socket_beside
-from sotbus.comm.folder import remove_quietly
 from sotbus.errors import FolderError, NoThread, SotbusError
-from sotbus.files import has_no_reader
+from sotbus.folder.folder import remove_quietly
+from sotbus.machine.files import has_no_reader
 from sotbus.machine.process_watch import CallingProcess
 from sotbus.machine.runtime_folder import (
     PeerProcess,
@@ -27,17 +27,17 @@ from sotbus.machine.runtime_folder import (
     peer_credentials,
     runtime_folder,
 )
-from sotbus.node.config import listening_path
+from sotbus.machine.threads import Worker, run_in_thread
+from sotbus.machine.ticks import tick
 from sotbus.node.sockets.node_lock import PRIVATE_FILE, NodeRunsError, file_identity
-from sotbus.runtime.threads import Worker, run_in_thread
-from sotbus.runtime.ticks import tick
+from sotbus.state.config import listening_path
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.node.config import Setup
-    from sotbus.node.log.log import EventLog
     from sotbus.node.sockets.node_lock import NodeLock
+    from sotbus.state.config import Setup
+    from sotbus.state.log.log import EventLog
 
 BACKLOG = 1024
 """The length of the accept queue. When it is full, a client's connect(2) fails at once with EAGAIN."""

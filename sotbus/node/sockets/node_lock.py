@@ -16,10 +16,10 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 
 from sotbus.client.served_folder import SECOND_NODE, is_same_folder, name_folder_locks
-from sotbus.comm.folder import close_quietly, make_folder, remove_quietly
 from sotbus.errors import FolderError, SotbusError
+from sotbus.folder.folder import close_quietly, make_folder, remove_quietly
 from sotbus.machine.runtime_folder import check_socket_path, is_locked, lock_path, make_private_folder
-from sotbus.times import local_stamp
+from sotbus.machine.times import local_stamp
 from sotbus.wire import message
 
 PRIVATE_FILE = 0o600

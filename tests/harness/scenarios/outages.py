@@ -10,7 +10,7 @@ from harness.scenario import scenario
 from harness.scenarios.jobs import start_job
 from harness.terminal import BOUND_S, wait_until
 
-from sotbus.node.wake.attempts import DELAYS_S
+from sotbus.core.wake.attempts import DELAYS_S
 
 
 @scenario(Claude, Codex)

@@ -12,7 +12,7 @@ from harness.scenario import scenario
 from harness.scenarios.editors import call, start_app_server
 from harness.scenarios.jobs import Job
 
-from sotbus.node.expect.turn_ends import QUIET_S
+from sotbus.supervision.expect.turn_ends import QUIET_S
 
 PATIENCE_S = 2 * QUIET_S
 """How long a scenario lets a question wait, to see that the node does not end it."""

@@ -11,7 +11,7 @@ from support import sot07
 from support.paths import SUPPORT
 from support.sot07.stop_hook import HOLD
 
-from sotbus.node.wake.decision import LEFT_TO_SOTD
+from sotbus.core.wake.decision import LEFT_TO_SOTD
 
 ROW = "ws-project-1a2b"
 

@@ -14,7 +14,7 @@ from harness.scenario import scenario
 from harness.scenarios.outages import SHORT
 from harness.terminal import wait_until
 
-from sotbus.comm.session.resume_prompt import RESUMED
+from sotbus.client.session.resume_prompt import RESUMED
 
 
 def spawn(box, *arguments):

@@ -3,11 +3,11 @@
 import sys
 
 if "serve" in sys.orig_argv:
-    from sotbus.comm.session import status
-    from sotbus.comm.session.status import FAILED, LOGIN, OBSTACLES, UNJOINED
-    from sotbus.node import failed_turns
-    from sotbus.node.stalls import sessions, spawns
-    from sotbus.node.wake import attempts
+    from sotbus.client.session import status
+    from sotbus.client.session.status import FAILED, LOGIN, OBSTACLES, UNJOINED
+    from sotbus.core.wake import attempts
+    from sotbus.supervision import failed_turns
+    from sotbus.supervision.stalls import sessions, spawns
 
     attempts.DELAYS_S, attempts.AFTER_RESET_S, failed_turns.SWEEP_S = (6.0,), 4.0, 2.0
     OBSTACLES[LOGIN].patience_s = OBSTACLES[FAILED].patience_s = 10

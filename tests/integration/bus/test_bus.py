@@ -17,9 +17,9 @@ from support.world import World, held
 
 import sotbus
 from sotbus import errors
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox
-from sotbus.runtime import threads
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox
+from sotbus.machine import threads
 
 pytestmark = pytest.mark.quick
 

@@ -17,7 +17,7 @@ from support.world import WAIT_S, until
 
 from sotbus import sync
 from sotbus.errors import NoLiveSession, Refused
-from sotbus.top.sender import UserSender
+from sotbus.terminal.screen.sender import UserSender
 from sotbus.wire.message import stamp
 
 pytestmark = pytest.mark.slow

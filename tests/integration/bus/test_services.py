@@ -19,8 +19,8 @@ from support.world import WAIT_S, until
 
 from sotbus import aio, sync
 from sotbus.bus import bus as native
-from sotbus.comm.mailbox.reader import count_unread_mail
 from sotbus.errors import Refused
+from sotbus.folder.mailbox.reader import count_unread_mail
 
 __all__ = ["serving"]
 

@@ -16,9 +16,9 @@ from support.paths import SUPPORT
 from support.world import WAIT_S, until
 
 from sotbus import aio, sync
-from sotbus.comm.mailbox.withdrawals import Withdrawals
-from sotbus.comm.registry.entry import Entry
 from sotbus.errors import NeedsNode
+from sotbus.folder.mailbox.withdrawals import Withdrawals
+from sotbus.folder.registry.entry import Entry
 
 pytestmark = pytest.mark.never_rerun
 

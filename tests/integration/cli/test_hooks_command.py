@@ -15,8 +15,8 @@ from support import fork_server
 from support.agent_program import install_program
 from support.world import ENTRY, World
 
+from sotbus.agents.hook.presence import Presence
 from sotbus.api import Installer
-from sotbus.hook.presence import Presence
 
 
 class Home:

@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.world import World, files
 
-from sotbus.comm.mailbox import blocks, cursor, reader
-from sotbus.comm.mailbox.reader import open_history, take_snapshot
+from sotbus.folder.mailbox import blocks, cursor, reader
+from sotbus.folder.mailbox.reader import open_history, take_snapshot
 from sotbus.wire import message
 
 STAMP = "2026-01-01T00:00:00Z"
@@ -183,7 +183,7 @@ def test_the_history_is_what_a_poll_would_see(
     seen = take_snapshot(str(world.inbox("a-vm")), cursor.Cursor.parse(text))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(blocks, "BLOCK_BYTES", block)
-        patch.setattr("sotbus.comm.mailbox.blocks.BACKWARD_BLOCK_BYTES", block)
+        patch.setattr("sotbus.folder.mailbox.blocks.BACKWARD_BLOCK_BYTES", block)
         found = open_history(client, "a-vm")
         assert found is not None
         with found:

@@ -6,11 +6,11 @@ import pytest
 from support.world import World
 
 from sotbus.cli.not_joined import explain
-from sotbus.comm.session import self_file
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.join import join
-from sotbus.comm.session.self_file import SelfFile
-from sotbus.comm.session.session import Session
+from sotbus.client.session import self_file
+from sotbus.client.session.client import Client
+from sotbus.client.session.join import join
+from sotbus.client.session.self_file import SelfFile
+from sotbus.client.session.session import Session
 from sotbus.machine.processes import Ancestry
 
 pytestmark = pytest.mark.quick

@@ -22,10 +22,10 @@ from support.jobs import gated as gated
 from support.mcp_client import CLIENT
 from support.world import until
 
+from sotbus.agents.mcp.tools import TOOLS
 from sotbus.bus.long_texts import fingerprint
 from sotbus.bus.values import parse_message
 from sotbus.cli.commands import COMMANDS
-from sotbus.mcp.tools import TOOLS
 from sotbus.node.http.routes import ROUTES
 from sotbus.plugin.harnesses import installers
 

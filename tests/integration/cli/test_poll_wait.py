@@ -17,12 +17,12 @@ from support.world import ENTRY, World, until
 
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.cli.watch import wait_for_mail
-from sotbus.comm.registry.entry import is_live
-from sotbus.comm.session.join import join
-from sotbus.comm.session.mail import Mailbox
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session.join import join
+from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.outbox import Outbox
+from sotbus.client.watch import MailWatch
 from sotbus.errors import NotJoined
-from sotbus.runtime.watch import MailWatch
+from sotbus.folder.registry.entry import is_live
 
 pytestmark = pytest.mark.quick
 

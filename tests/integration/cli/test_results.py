@@ -15,11 +15,12 @@ import pytest
 from support import fork_server
 from support.world import ENTRY, World
 
-from sotbus.cli import main, output, send
+from sotbus.cli import main, send
 from sotbus.client.connection import NoResponse
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session.outbox import Outbox
 from sotbus.errors import FilingFailed
 from sotbus.machine.box import Box
+from sotbus.terminal import output
 
 UNKNOWN = "interrupted while waiting for the result; the outcome is unknown"
 NOTHING = "interrupted; nothing was sent"
@@ -75,7 +76,7 @@ def interrupt() -> None:
 
 @pytest.mark.quick
 def test_an_interrupt_after_filed_changes_neither_the_answer_nor_the_status(sending: Sending) -> None:
-    sending.patch.setattr("sotbus.comm.session.outbox.touch", lambda *_: interrupt())
+    sending.patch.setattr("sotbus.client.session.outbox.touch", lambda *_: interrupt())
     assert sending("@b-vm", "x") == (0, ["  filed -> @b-vm"], [])
     assert sending("@nosuch", "x")[0] == 1
 
@@ -203,7 +204,7 @@ def test_a_touch_that_hangs_is_noted_and_the_answer_stands(
     config = tmp_path / "config.toml"
     config.write_text("[comm]\nmount_wait_s = 0.1\n")
     code = (
-        "import os; from sotbus.cli import poll; from sotbus.comm.session import outbox\n"
+        "import os; from sotbus.cli import poll; from sotbus.client.session import outbox\n"
         f"outbox.touch = poll.touch = lambda *_: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)\n"
         "os.environ.update(SOT_INBOX_LOCK_WAIT_SECS='0', SOT_INBOX_READ_WAIT_SECS='0')"
     )
@@ -221,7 +222,7 @@ def test_a_filing_that_hangs_is_unknown_and_the_rest_of_a_broadcast_was_not_sent
     config = tmp_path / "config.toml"
     config.write_text("[comm]\nmount_wait_s = 0.1\n")
     code = (
-        "import os; from sotbus.comm.session.outbox import Outbox; send = Outbox.send\n"
+        "import os; from sotbus.client.session.outbox import Outbox; send = Outbox.send\n"
         "def hang(self, to, text, **how):\n"
         f"    if to == 'b-vm': os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)\n"
         "    return send(self, to, text, **how)\n"
@@ -240,7 +241,7 @@ def test_a_filing_that_hangs_says_how_to_retry_safely(three: World, tmp_path: Pa
     config = tmp_path / "config.toml"
     config.write_text("[comm]\nmount_wait_s = 0.1\n")
     code = (
-        "import os; from sotbus.comm.session.outbox import Outbox; os.environ.update(SOT_INBOX_LOCK_WAIT_SECS='0')\n"
+        "import os; from sotbus.client.session.outbox import Outbox; os.environ.update(SOT_INBOX_LOCK_WAIT_SECS='0')\n"
         f"Outbox.send = lambda *_, **how: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)"
     )
     _, err = started(three, "a", "--config", str(config), "send", "@b-vm", "x", code=code).communicate(timeout=20)
@@ -253,7 +254,7 @@ def test_a_hung_file_system_is_a_json_error_with_json(three, tmp_path):
     config = tmp_path / "config.toml"
     config.write_text("[comm]\nmount_wait_s = 0.1\nlock_wait_s = 0.1\n")
     code = (
-        "import os; from sotbus.comm.session.client import Client\n"
+        "import os; from sotbus.client.session.client import Client\n"
         f"Client.entries = lambda _: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)"
     )
     process = started(three, "a", "--config", str(config), "list", "--json", code=code)

@@ -21,8 +21,9 @@ ARRAY = """\
 import importlib, os, pkgutil, runpy, sys
 import sotbus.cli.commands, sotbus.cli.main, sotbus.cli.membership, sotbus.cli.send, sotbus.client.node, sotbus.comm
 import sotbus.config.document_cache, sotbus.plugin.assembly, sotbus.wire.operations
-for module in pkgutil.walk_packages(sotbus.comm.__path__, "sotbus.comm."):
-    importlib.import_module(module.name)
+for package in map(importlib.import_module, ("sotbus.folder", "sotbus.client.session")):
+    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        importlib.import_module(module.name)
 
 def sotbus_command(*words):
     if not (pid := os.fork()):

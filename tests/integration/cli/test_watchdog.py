@@ -14,7 +14,7 @@ import pytest
 from support import fork_server
 from support.world import Clock, until
 
-from sotbus.cli.watchdog import SAMPLE_S, BlockedCall
+from sotbus.terminal.watchdog import SAMPLE_S, BlockedCall
 
 pytestmark = pytest.mark.quick
 
@@ -114,8 +114,8 @@ def test_time_in_which_the_process_did_not_run_is_not_counted(pipe: tuple[int, i
 
 COMMAND = """\
 import os, sys, time
-from sotbus.cli.watchdog import Watchdog, watchdog
-from sotbus.comm.settings import Settings
+from sotbus.terminal.watchdog import Watchdog, watchdog
+from sotbus.folder.settings import Settings
 
 watchdog.start("lock_wait_s")
 watchdog.bound(Settings(lock_wait_s=0, touch_wait_s=0.2, mount_wait_s=0.4), "/folder")
@@ -189,7 +189,7 @@ def test_a_busy_command_may_run_past_the_timeout(tmp_path: Path) -> None:
 
 
 IN_LOCK_QUEUE = """\
-from sotbus.comm.lock.managers import LockTimeoutError as Expected, acquire
+from sotbus.folder.lock.managers import LockTimeoutError as Expected, acquire
 held = acquire(fifo + ".lock", exclusive=True, bound_s=0, polling=False)
 wait = lambda: acquire(fifo + ".lock", exclusive=True, bound_s=2, polling=False)
 """

@@ -22,8 +22,8 @@ from sotbus.bus.bus import Bus, open_bus_over
 from sotbus.client import kept
 from sotbus.client.connection import FEDERATED_WAIT_S
 from sotbus.client.node import NodeClient
-from sotbus.comm.settings import Settings
 from sotbus.errors import NeedsNode, Refused
+from sotbus.folder.settings import Settings
 from sotbus.testing.forks import Fork, JsonChannel
 from sotbus.wire.operations import FileRequest
 

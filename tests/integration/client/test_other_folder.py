@@ -10,13 +10,13 @@ from support.bus.bus import enter
 from support.setup_home import setup_home
 
 import sotbus
+from sotbus.agents.mcp.tools import Call
 from sotbus.aio import Monitor
 from sotbus.cli.context import load_client
 from sotbus.client.served_folder import is_served
-from sotbus.comm.session.autostart import make_node_client
+from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import NeedsNode, SotbusError
 from sotbus.machine.processes import start_ticks
-from sotbus.mcp.tools import Call
 from sotbus.sync import open_bus
 from sotbus.wire.operations import ServiceRequest
 

@@ -11,13 +11,13 @@ import pytest
 from support.setup_home import setup_home
 from support.world import until
 
-from sotbus.comm.session import autostart
-from sotbus.comm.session.autostart import ensure_node
+from sotbus.admin.setup.record import SetupRecord
+from sotbus.client.session import autostart
+from sotbus.client.session.autostart import ensure_node
 from sotbus.config import variables
 from sotbus.config.loader import load
 from sotbus.machine.processes import environ_at_start
-from sotbus.setup import launch
-from sotbus.setup.record import SetupRecord
+from sotbus.node import launch
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def test_stop_also_stops_a_node_that_is_still_starting(home):
 @pytest.mark.never_rerun
 def test_a_restart_that_is_killed_halfway_is_no_stop(home):
     halfway = (
-        "import os; from sotbus.machine.box import Box; from sotbus.setup.control import NodeControl;"
+        "import os; from sotbus.machine.box import Box; from sotbus.admin.setup.control import NodeControl;"
         "NodeControl(Box.here(os.environ)).stop(recorded=True, to_restart=True); print(flush=True); input()"
     )
     starts, pipe = counted(home, "true"), subprocess.PIPE
@@ -157,7 +157,7 @@ def test_diagnostics_start_nothing(home, command):
 
 
 def test_the_log_is_bounded(tmp_path):
-    code = "from sotbus.setup.detached import *\nfor _ in range(9): RotatingLog('log').write(bytes(LOG_BYTES // 2))"
+    code = "from sotbus.node.detached import *\nfor _ in range(9): RotatingLog('log').write(bytes(LOG_BYTES // 2))"
     with open(tmp_path / "log", "a") as log:
         subprocess.run([sys.executable, "-c", code], cwd=tmp_path, stderr=log, check=True)
     sizes = {path.name: path.stat().st_size / autostart.LOG_BYTES for path in tmp_path.glob("log*")}
@@ -177,7 +177,7 @@ def test_the_variables_of_plugins_come_from_the_starter_or_else_from_setup(home)
     node = launch.describe(saved, load(str(home.config)), saved["SOT_COMM_HOME"], str(home.state), ["AGENT", "TICKET"])
     variables.write(str(home.record), variables.updated({}, saved, node["renewed"]))
     start = (
-        "import os, sys; from sotbus.node.environment import load_saved; load_saved(sys.argv[1]);"
+        "import os, sys; from sotbus.state.environment import load_saved; load_saved(sys.argv[1]);"
         """os.system('echo "$AGENT $TICKET $OTHER." >"$HOME/seen"')"""
     )
     record(home, **node | {"command": [sys.executable, "-c", start, str(home.record)]})

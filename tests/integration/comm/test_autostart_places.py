@@ -10,7 +10,7 @@ from support.setup_home import setup_home
 from support.tools import require_root, require_tool
 from support.world import until
 
-from sotbus.comm.session.autostart import why_no_node
+from sotbus.client.session.autostart import why_no_node
 
 SANDBOXES = {
     "PID": ("bwrap", "--dev-bind", "/", "/", "--unshare-pid", "--proc", "/proc"),

@@ -12,20 +12,20 @@ import pytest
 import trio
 from support.world import EXT4, MACHINE, World
 
-from sotbus.comm.lock.boots import ALIVE_S, Boots
-from sotbus.comm.registry.lock import RegistryLock
-from sotbus.comm.registry.registry import Registry
-from sotbus.comm.session.former_hosts import other_names
-from sotbus.comm.session.join import join
-from sotbus.comm.session.outbox import Outbox
-from sotbus.doctor.check import FAULT, OK
-from sotbus.doctor.checks import box as box_checks
-from sotbus.doctor.checks import locks as lock_checks
-from sotbus.doctor.place import Place
+from sotbus.admin.doctor.check import FAULT, OK
+from sotbus.admin.doctor.checks import box as box_checks
+from sotbus.admin.doctor.checks import locks as lock_checks
+from sotbus.admin.doctor.place import Place
+from sotbus.client.session.former_hosts import other_names
+from sotbus.client.session.join import join
+from sotbus.client.session.outbox import Outbox
 from sotbus.errors import FilingFailed, RegistryLockFailed, RegistryWriteFailed
+from sotbus.folder.lock.boots import ALIVE_S, Boots
+from sotbus.folder.registry.lock import RegistryLock
+from sotbus.folder.registry.registry import Registry
 from sotbus.machine.box import Box
 from sotbus.machine.processes import ancestry
-from sotbus.node.sessions.registry_view import FolderView
+from sotbus.state.sessions.registry_view import FolderView
 from sotbus.wire.message import stamp
 
 NFS = "22 21 0:50 / {} rw,relatime - nfs4 filer:/home rw,vers=4.2,local_lock=none\n"

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from support.world import World
 
-from sotbus.comm.session.join import join
-from sotbus.comm.session.outbox import Outbox
-from sotbus.comm.settings import Settings
+from sotbus.client.session.join import join
+from sotbus.client.session.outbox import Outbox
+from sotbus.folder.settings import Settings
 from sotbus.wire import message
 
 pytestmark = [

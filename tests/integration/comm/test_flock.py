@@ -15,8 +15,8 @@ from support.comm.flock import _nothing_is_left_open, path, waiters
 from support.system import running
 from support.world import until
 
-from sotbus.comm.lock.flock import FileLock, LockTimeoutError
-from sotbus.comm.lock.managers import acquire
+from sotbus.folder.lock.flock import FileLock, LockTimeoutError
+from sotbus.folder.lock.managers import acquire
 
 __all__ = ["_nothing_is_left_open", "path"]
 

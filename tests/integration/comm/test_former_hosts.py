@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.world import MACHINE, World, entries
 
-from sotbus.comm.session.former_hosts import former_hosts
+from sotbus.client.session.former_hosts import former_hosts
 from sotbus.machine.box import Box
 
 NFS = "21 1 0:44 / / rw - nfs4 srv:/home rw,vers=4.2,local_lock=none\n"

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from support.tools import require_tool
 
-from sotbus.comm.mailbox.cursor import cksum
+from sotbus.folder.mailbox.cursor import cksum
 
 pytestmark = pytest.mark.quick
 

@@ -11,7 +11,7 @@ from support.world import until
 ENVIRONMENT = """\
 import json
 from sotbus.cli.context import open_client
-from sotbus.comm.session.job_identity import job_environment
+from sotbus.client.session.job_identity import job_environment
 print(json.dumps(job_environment(open_client())))
 """
 
@@ -51,7 +51,7 @@ def test_the_environment_loses_only_the_identity(agent):
 
 def test_a_job_that_its_agent_has_adopted_is_not_that_agent(bench, agent):
     marker = {"SOTBUS_JOB": environment(agent)["SOTBUS_JOB"]}
-    supervisor = bench.nodes.base / "sotbus/jobs/supervisor.py"
+    supervisor = bench.nodes.base / "sotbus/bus/jobs/supervisor.py"
     supervisor.parent.mkdir(parents=True)
     supervisor.write_text(SUPERVISOR)
     for start in ((), (sys.executable, "-I", "-S", str(supervisor), "env", "-u", "SOTBUS_JOB")):

@@ -20,7 +20,7 @@ from support.node_world import NodeWorld
 from support.world import World, entries, files, until
 
 from sotbus import errors, open_bus
-from sotbus.comm.session import join
+from sotbus.client.session import join
 from sotbus.errors import SlotTaken
 from sotbus.machine.processes import start_ticks
 

@@ -9,10 +9,10 @@ from support.comm.manager_record import Folder, folder, foreign
 from support.system import running
 from support.world import MACHINE, OTHER
 
-from sotbus.comm.folder import Folder as CommFolder
-from sotbus.comm.lock import gate
-from sotbus.comm.lock.gate import CREATED, CURRENT, ManagerRecord, establish
 from sotbus.errors import FilingFailed
+from sotbus.folder.folder import Folder as CommFolder
+from sotbus.folder.lock import gate
+from sotbus.folder.lock.gate import CREATED, CURRENT, ManagerRecord, establish
 
 __all__ = ["folder"]
 

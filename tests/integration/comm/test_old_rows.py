@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from support.world import World
 
-from sotbus.comm.session import old_rows
-from sotbus.comm.session.join import join
+from sotbus.client.session import old_rows
+from sotbus.client.session.join import join
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
 

@@ -9,8 +9,8 @@ import pytest
 from support.node_world import NodeWorld
 from support.world import World, amend, entries, until
 
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox
 from sotbus.errors import NotHere, SlotTaken
 
 pytestmark = pytest.mark.quick

@@ -11,11 +11,11 @@ import pytest
 from support.tools import require_root
 from support.world import World
 
-from sotbus import files
-from sotbus.comm.folder import Folder
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox
 from sotbus.errors import FilingFailed, FolderError
+from sotbus.folder.folder import Folder
+from sotbus.machine import files
 
 UID = os.geteuid()
 ME = f"{pwd.getpwuid(UID).pw_name} (uid {UID})"

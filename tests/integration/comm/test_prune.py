@@ -16,8 +16,8 @@ from support.comm.prune import NFS, Mailbox, line, lines
 from support.paths import SUPPORT
 from support.world import ENTRY, MACHINE, World, until
 
-from sotbus.comm import folder
-from sotbus.comm.mailbox import cursor, prune
+from sotbus.folder import folder
+from sotbus.folder.mailbox import cursor, prune
 from sotbus.wire import message
 
 FOREIGN = SUPPORT / "foreign_comm.sh"

@@ -12,7 +12,7 @@ from support.comm.registry import leaves, none_yet, registry
 from support.system import running
 from support.world import World
 
-from sotbus.comm.registry.registry import Registry
+from sotbus.folder.registry.registry import Registry
 
 __all__ = ["none_yet", "registry"]
 

@@ -21,10 +21,10 @@ from support.system import refuse, running
 from support.tools import require_root, require_tool, skip_or_fail
 from support.world import EXT4, MACHINE
 
-from sotbus.comm.lock.flock import FileLock
-from sotbus.comm.lock.holder import Holder
-from sotbus.comm.registry import lock
 from sotbus.errors import RegistryLockFailed
+from sotbus.folder.lock.flock import FileLock
+from sotbus.folder.lock.holder import Holder
+from sotbus.folder.registry import lock
 
 __all__ = ["folder"]
 
@@ -307,10 +307,10 @@ HOLDER = """
 import os, sys
 from pathlib import Path
 from support.world import World
-from sotbus.comm.registry.lock import RegistryLock
+from sotbus.folder.registry.lock import RegistryLock
 world = World.__new__(World)
 world.mountinfo = Path({mountinfo!r})
-from sotbus.comm.folder import Folder
+from sotbus.folder.folder import Folder
 RegistryLock(Folder({home!r}), world.box()).hold(0)
 print(Path({home!r}, ".registry.lock").read_text(), end="", flush=True)
 os._exit(0)
@@ -352,8 +352,8 @@ CONTENDER = """
 import os, sys, time
 from pathlib import Path
 from support.world import World
-from sotbus.comm.folder import Folder
-from sotbus.comm.registry.lock import RegistryLock
+from sotbus.folder.folder import Folder
+from sotbus.folder.registry.lock import RegistryLock
 from sotbus.errors import RegistryLockFailed
 world = World.__new__(World)
 world.mountinfo = Path({mountinfo!r})

@@ -16,9 +16,9 @@ from support.paths import SUPPORT
 from support.system import running
 from support.world import World
 
-from sotbus.comm.registry import lock as registry_lock
-from sotbus.comm.registry.lock import RegistryLock
 from sotbus.errors import RegistryLockFailed
+from sotbus.folder.registry import lock as registry_lock
+from sotbus.folder.registry.lock import RegistryLock
 
 pytestmark = [
     pytest.mark.never_rerun,

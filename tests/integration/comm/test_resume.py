@@ -12,16 +12,16 @@ from support.tmux import end_server
 from support.tools import require_tool
 from support.world import entries, until
 
+from sotbus.agents.hook.call import HookCall
 from sotbus.api import harness_named
 from sotbus.cli import commands
-from sotbus.comm.session import record as records
-from sotbus.comm.session import restrictions
-from sotbus.comm.session.recipient_note import judge_holder
-from sotbus.comm.session.resume import Resumable
-from sotbus.comm.session.resume_prompt import RESUMED
-from sotbus.comm.session.spawn import Spawn
+from sotbus.client.session import record as records
+from sotbus.client.session import restrictions
+from sotbus.client.session.recipient_note import judge_holder
+from sotbus.client.session.resume import Resumable
+from sotbus.client.session.resume_prompt import RESUMED
+from sotbus.client.session.spawn import Spawn
 from sotbus.errors import SlotTaken, SotbusError, UsageError
-from sotbus.hook.call import HookCall
 from sotbus.machine.processes import start_ticks
 
 __all__ = ["desk"]

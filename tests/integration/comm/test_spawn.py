@@ -20,12 +20,12 @@ from support.tools import require_tool
 from support.world import ENTRY, World, entries, files, until
 
 from sotbus.api import harness_named
-from sotbus.comm.mailbox import reader
-from sotbus.comm.session import join
-from sotbus.comm.session.outbox import Outbox
-from sotbus.comm.session.session import find_project
-from sotbus.comm.session.spawn import Spawn, Spawned
+from sotbus.client.session import join
+from sotbus.client.session.outbox import Outbox
+from sotbus.client.session.session import find_project
+from sotbus.client.session.spawn import Spawn, Spawned
 from sotbus.errors import RegistryLockFailed, SlotTaken
+from sotbus.folder.mailbox import reader
 from sotbus.machine import terminals
 from sotbus.machine.launcher import TERMINAL_VARIABLES
 from sotbus.machine.processes import is_alive, start_ticks

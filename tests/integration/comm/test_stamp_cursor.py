@@ -7,8 +7,8 @@ import time
 import pytest
 from support.world import World
 
-from sotbus.comm.folder import Folder, replace_file
-from sotbus.comm.mailbox import cursor
+from sotbus.folder.folder import Folder, replace_file
+from sotbus.folder.mailbox import cursor
 from sotbus.wire import message
 
 HOUR_S = 3600

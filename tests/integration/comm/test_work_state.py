@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from support.world import World
 
-from sotbus.comm.session import work_state
-from sotbus.comm.settings import Settings
+from sotbus.client.session import work_state
 from sotbus.errors import BadRequest, GateRefused, NotJoined, RegistryLockFailed, RegistryWriteFailed, TooLarge
+from sotbus.folder.settings import Settings
 from sotbus.machine.processes import Ancestry
 from sotbus.wire import message
 

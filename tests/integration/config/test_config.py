@@ -28,12 +28,12 @@ from support.world import World, held
 
 import sotbus
 from sotbus.cli.main import main
-from sotbus.comm.folder import Folder
-from sotbus.comm.settings import Settings
 from sotbus.config import loader as config
 from sotbus.config.loader import Config
 from sotbus.config.toml_lines import find_line, key_lines
 from sotbus.errors import ConfigError
+from sotbus.folder.folder import Folder
+from sotbus.folder.settings import Settings
 
 pytestmark = pytest.mark.quick
 
@@ -814,7 +814,7 @@ def test_an_unknown_or_missing_action_is_a_usage_error(world: World) -> None:
 
 def test_the_docs_list_every_key_and_variable() -> None:
     from sotbus.cli.config import VARIABLES
-    from sotbus.comm.settings import WAIT_VARIABLES
+    from sotbus.folder.settings import WAIT_VARIABLES
 
     page = (CONF.parent / "docs" / "config.md").read_text()
     for key in config.KEYS:

@@ -8,9 +8,9 @@ import pytest
 import tomli
 from support.setup_home import setup_home
 
-from sotbus.comm.settings import config_pair
 from sotbus.config import editing, loader
 from sotbus.errors import ConfigError
+from sotbus.folder.settings import config_pair
 
 MACHINE = f'[box]\nmachine_id = "{"a" * 32}"\n'
 

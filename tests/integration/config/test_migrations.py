@@ -6,9 +6,9 @@ import pytest
 import tomli
 from support.setup_home import setup_home
 
+from sotbus.admin.setup import config_migrations
 from sotbus.config import loader
 from sotbus.errors import ConfigError
-from sotbus.setup import config_migrations
 
 MACHINE = f'[box]\nmachine_id = "{"a" * 32}"\n'
 

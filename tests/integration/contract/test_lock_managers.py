@@ -11,7 +11,7 @@ from sotbus_nfs import lock_manager as make_nfs
 from support.plugins.leases import Leases
 
 from sotbus.api import LOCAL_FILE_SYSTEMS, FlockManager, LockManager, LockTimeoutError, Mount
-from sotbus.comm.lock.managers import choose
+from sotbus.folder.lock.managers import choose
 from sotbus.plugin.guards import GuardedLockManager
 from sotbus.testing import FakeLockManager, Hold, LockManagerContract
 

@@ -9,8 +9,8 @@ import sys
 import pytest
 from support.installed import run
 
+from sotbus import protocols as contracts
 from sotbus import testing
-from sotbus.plugin import protocols as contracts
 
 WITHOUT_OPTIONAL_FIELDS = """
 import pytest

@@ -15,7 +15,7 @@ from support.paths import ROOT, TESTS
 from support.setup_home import setup_home
 from support.world import until
 
-from sotbus.plugin.wording import READ_MAIL
+from sotbus.wire.wording import READ_MAIL
 
 MINIMAL = """\
 from sotbus.api import hookimpl

@@ -16,8 +16,8 @@ from support.agents import OWN
 from support.paths import ROOT
 from support.world import World
 
-from sotbus.plugin import wording
 from sotbus.plugin.harnesses import harness_named
+from sotbus.wire import wording
 
 PAGE = (ROOT / "docs" / "agents.md").read_text()
 

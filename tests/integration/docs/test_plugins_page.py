@@ -17,7 +17,8 @@ from support.doc_examples import page_section
 from support.paths import ROOT
 from support.plugin_settings import settings_of
 
-from sotbus import api, testing
+from sotbus import api, hookspecs, testing
+from sotbus import protocols as contracts
 from sotbus.api import (
     BoxFacts,
     Harness,
@@ -30,8 +31,6 @@ from sotbus.api import (
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.machine import mounts
 from sotbus.package import bundled_plugins
-from sotbus.plugin import hookspecs
-from sotbus.plugin import protocols as contracts
 from sotbus.plugin.manager import Plugins
 from sotbus.testing import (
     FakeTransport,

@@ -21,23 +21,23 @@ import pytest
 from support.paths import ROOT, SUPPORT
 from support.world import EXT4, MACHINE, World
 
+from sotbus.admin.doctor import checkup
+from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check, ok
+from sotbus.admin.doctor.checks import folder as folder_checks
+from sotbus.admin.doctor.checks import registry as registry_checks
+from sotbus.admin.doctor.checks.access import denied
+from sotbus.admin.doctor.checks.box import loadable
+from sotbus.admin.doctor.place import Place
+from sotbus.admin.doctor.prove import peer, probe, round_trip
 from sotbus.cli.doctor import place_here
-from sotbus.comm.folder import Folder
-from sotbus.comm.lock.holder import own_record
-from sotbus.comm.mailbox.cursor import cksum
-from sotbus.comm.registry import registry
-from sotbus.comm.registry.lock import RegistryLock
-from sotbus.comm.settings import NO_TOPOLOGY, Topology
 from sotbus.config.loader import Config
-from sotbus.doctor import checkup
-from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, ok
-from sotbus.doctor.checks import folder as folder_checks
-from sotbus.doctor.checks import registry as registry_checks
-from sotbus.doctor.checks.access import denied
-from sotbus.doctor.checks.box import loadable
-from sotbus.doctor.place import Place
-from sotbus.doctor.prove import peer, probe, round_trip
 from sotbus.errors import ConfigError, PluginError, RegistryUnreadable
+from sotbus.folder.folder import Folder
+from sotbus.folder.lock.holder import own_record
+from sotbus.folder.mailbox.cursor import cksum
+from sotbus.folder.registry import registry
+from sotbus.folder.registry.lock import RegistryLock
+from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.machine.box import Box
 from sotbus.wire.message import stamp
 
@@ -48,8 +48,8 @@ OTHER_MACHINE = "f" * 32
 HOLDS_AND_DIES = """
 import os, sys
 from sotbus.machine.box import Box
-from sotbus.comm.folder import Folder
-from sotbus.comm.registry.lock import RegistryLock
+from sotbus.folder.folder import Folder
+from sotbus.folder.registry.lock import RegistryLock
 boot = open("/proc/sys/kernel/random/boot_id").read().strip()
 RegistryLock(Folder(sys.argv[1]), Box("vm", "vm", sys.argv[2], boot, sys.argv[3])).hold(5)
 os._exit(0)
@@ -584,7 +584,7 @@ def test_the_remedy_for_an_unreadable_registry_is_chmod(seeded: World, monkeypat
     os.chmod(path, 0o000)
     monkeypatch.setattr(registry_checks, "read_file", denies)
     monkeypatch.setattr(registry, "read_file", denies)
-    monkeypatch.setattr("sotbus.doctor.place.read_file", denies)
+    monkeypatch.setattr("sotbus.admin.doctor.place.read_file", denies)
     with pytest.raises(RegistryUnreadable) as caught:
         seeded.client("a").registry.read()
     assert f"chmod u+rw {path}" in caught.value.hint

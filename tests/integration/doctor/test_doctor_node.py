@@ -19,18 +19,18 @@ from support.guest import NFS3, OTHER_MACHINE, Guest, guest
 from support.node_world import NodeWorld
 from support.world import MACHINE, World, until
 
+from sotbus.admin.doctor import checkup
+from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check
+from sotbus.admin.doctor.checks import node_view
+from sotbus.admin.doctor.checks.node import AGAIN, SERVE
+from sotbus.admin.doctor.checks.node_view import NodeView
+from sotbus.admin.doctor.place import Place
 from sotbus.comm import Outbox, join
-from sotbus.comm.settings import NO_TOPOLOGY, Topology
 from sotbus.config.peers import clash
-from sotbus.doctor import checkup
-from sotbus.doctor.check import FAULT, OK, SKIPPED, Check
-from sotbus.doctor.checks import node_view
-from sotbus.doctor.checks.node import AGAIN, SERVE
-from sotbus.doctor.checks.node_view import NodeView
-from sotbus.doctor.place import Place
 from sotbus.errors import ConfigError
-from sotbus.node.config import own_lock
+from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.node.sockets.node_lock import NodeLock
+from sotbus.state.config import own_lock
 from sotbus.wire.results import LinkStatus, NodeStatus
 
 __all__ = ["guest"]

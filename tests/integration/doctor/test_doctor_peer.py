@@ -22,15 +22,15 @@ from support import fork_server
 from support.comm.cluster_mounts import GPFS, LUSTRE, LUSTRE_LOCAL, mountinfo
 from support.world import ENTRY, World, until
 
+from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check, NotProved
+from sotbus.admin.doctor.place import Place
+from sotbus.admin.doctor.prove import pair, peer, probe, proofs
+from sotbus.admin.doctor.prove.contender import counted_lines, line
+from sotbus.admin.doctor.prove.pair import PEER_FILES, BoxDescription, Pair
+from sotbus.admin.doctor.prove.peer import party_here
 from sotbus.api import FlockManager
-from sotbus.comm.folder import read_file
-from sotbus.comm.lock import gate
-from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, NotProved
-from sotbus.doctor.place import Place
-from sotbus.doctor.prove import pair, peer, probe, proofs
-from sotbus.doctor.prove.contender import counted_lines, line
-from sotbus.doctor.prove.pair import PEER_FILES, BoxDescription, Pair
-from sotbus.doctor.prove.peer import party_here
+from sotbus.folder.folder import read_file
+from sotbus.folder.lock import gate
 
 NFS4 = "21 1 0:2 / / rw,relatime - nfs4 srv:/x rw,vers=4.2,local_lock=none\n"
 A, B, C = "a" * 32, "b" * 32, "c" * 32

@@ -15,7 +15,7 @@ import os, signal, sys
 sys.path.insert(0, {str(ENTRY.parent)!r})
 import sotbus_command
 sotbus_command.use_test_machine()
-from sotbus.doctor.prove import probe, round_trip
+from sotbus.admin.doctor.prove import probe, round_trip
 probe.run = lambda place: (check for check in ())  # the lock proofs take seconds
 """
 MAIN = "\nsys.exit(sotbus_command.main())\n"
@@ -107,7 +107,7 @@ def test_the_callers_identity_and_unread_mail_are_untouched(box, is_own_process)
     script = f"""
 from sotbus.cli.context import open_client
 from sotbus.cli.doctor import place_here
-from sotbus.comm.session import autostart, mail, register
+from sotbus.client.session import autostart, mail, register
 from sotbus.machine.processes import start_ticks
 from sotbus.wire.operations import SendRequest
 client = open_client()
@@ -155,15 +155,15 @@ def test_a_node_of_another_release_gets_no_sessions(box):
     ("step", "bug"),
     [
         ("register", "from sotbus.wire import results\nresults.Registered = lambda **_: {'id': 7}"),
-        ("send", "from sotbus.node.values import Dispatch\nDispatch.result = lambda *_: {'id': 7}"),
+        ("send", "from sotbus.state.values import Dispatch\nDispatch.result = lambda *_: {'id': 7}"),
         (
             "reply",
-            "from sotbus.errors import FilingFailed\nfrom sotbus.node.send.pipeline import Pipeline\n"
+            "from sotbus.errors import FilingFailed\nfrom sotbus.core.send.pipeline import Pipeline\n"
             "def fail(*_):\n    raise FilingFailed('a bug')\nPipeline._resolve_reply = fail",
         ),
         (
             "read",
-            "from sotbus.node.send.deliveries import Deliveries\n"
+            "from sotbus.core.send.deliveries import Deliveries\n"
             "async def lose(_, new, sent, quota):\n    return sent\nDeliveries.deliver = lose",
         ),
     ],

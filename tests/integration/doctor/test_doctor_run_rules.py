@@ -8,8 +8,8 @@ import pytest
 from support.agent_world import conversation, desk
 from support.doc_examples import code_blocks, page_section
 
+from sotbus.admin.doctor.checks.run_rules import admits_any_command
 from sotbus.api import harness_named
-from sotbus.doctor.checks.run_rules import admits_any_command
 
 __all__ = ["desk"]
 

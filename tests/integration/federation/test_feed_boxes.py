@@ -12,9 +12,9 @@ from support.feed import append_plain, exchange, feed, following, notes, said, t
 from support.world import until
 from support.zmq_ends import reserved
 
+from sotbus.bus.feed.box_feed import read_events
 from sotbus.client.node import NodeClient
 from sotbus.errors import SotbusError
-from sotbus.feed.box_feed import read_events
 from sotbus.node.handlers.feed_workers import PAGE_BYTES
 from sotbus.wire.feed import FeedQuery, FeedRequest
 

@@ -154,7 +154,7 @@ def test_a_hub_holds_only_its_own_mail_and_a_spoke_retries_through_it(federation
 IMPATIENT = """
 from sotbus.machine import network
 network.is_online = lambda: True
-from sotbus.node.stalls import links, watch
+from sotbus.supervision.stalls import links, watch
 links.DOWN_S, watch.TICK_S, watch.PASS_S = 1.0, 0.2, 0.2
 """
 

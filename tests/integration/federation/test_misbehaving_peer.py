@@ -15,7 +15,7 @@ from support.zmq_ends import Node, serving, until_up
 
 from sotbus.config import peers, peers_edit
 from sotbus.config.peers import Peer
-from sotbus.node.messages.lines import new_ulid
+from sotbus.state.messages.lines import new_ulid
 from sotbus.testing import FakeInbound
 from sotbus.wire import link_frames
 from sotbus.wire.releases import OLDEST_LINKED

@@ -7,7 +7,7 @@ from sotbus.client.node import NodeClient
 from sotbus.client.own_boxes import ask_box, ask_boxes, list_boxes
 from sotbus.config.peers import Peer
 from sotbus.errors import Refused, SotbusError
-from sotbus.node.peers.rights import require_oversight
+from sotbus.links.rights import require_oversight
 from sotbus.wire import subcodes
 from sotbus.wire.operations import NodeRequest, PauseRequest
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from support.world import until
 
-from sotbus.comm.session.pool import card_path
+from sotbus.config.pool import card_path
 
 
 @pytest.fixture

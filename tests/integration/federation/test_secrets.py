@@ -20,11 +20,11 @@ from support.zmq_ends import Node, serving, until_up
 
 from sotbus.config import peers_edit
 from sotbus.config.peers import Peer
+from sotbus.links import public
 from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers import table
-from sotbus.node.messages.lines import new_ulid
-from sotbus.node.peers import public
-from sotbus.node.values import OVERSEER
+from sotbus.state.messages.lines import new_ulid
+from sotbus.state.values import OVERSEER
 from sotbus.testing import FakeInbound
 from sotbus.wire import link_frames
 from sotbus.wire.releases import OLDEST_LINKED

@@ -10,8 +10,8 @@ from support.agent_world import Claude, conversation, desk, kill
 from support.jobs import read_mail
 from support.world import until
 
-from sotbus.comm.session import record as records
-from sotbus.comm.session.budget import MANUAL
+from sotbus.client.session import record as records
+from sotbus.client.session.budget import MANUAL
 from sotbus.wire.message import stamp
 
 __all__ = ["desk"]

@@ -16,18 +16,18 @@ from typing import Any
 import pytest
 from support.world import ENTRY, World, held, until
 
-from sotbus.comm.mailbox.cursor import Cursor
-from sotbus.comm.mailbox.reader import take_snapshot
-from sotbus.comm.session.join import join
-from sotbus.comm.session.mail import needs_attention
+from sotbus.agents.hook.call import HookCall, HookLog
+from sotbus.agents.hook.events import handle
+from sotbus.agents.hook.presence import KEPT_S, Presence, last_event
+from sotbus.client.session.join import join
+from sotbus.client.session.mail import needs_attention
 from sotbus.config.loader import Config
 from sotbus.errors import FolderError
-from sotbus.hook.call import HookCall, HookLog
-from sotbus.hook.events import handle
-from sotbus.hook.presence import KEPT_S, Presence, last_event
+from sotbus.folder.mailbox.cursor import Cursor
+from sotbus.folder.mailbox.reader import take_snapshot
 from sotbus.plugin.harnesses import harness_named, unknown
-from sotbus.plugin.hook_events import BOUNDS_S
 from sotbus.wire import message
+from sotbus.wire.hook_events import BOUNDS_S
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"

@@ -8,7 +8,7 @@ from support.agent_world import conversation, desk
 from support.scripts import SOTBUS_MAIN
 from support.world import until
 
-from sotbus.comm.session import record as records
+from sotbus.client.session import record as records
 
 __all__ = ["desk"]
 
@@ -37,7 +37,7 @@ def clear_until_start_hook(desk):
 def start_watcher(session, patch):
     """Start the old conversation's watcher after a line of Python, and return the file that gets its exit status."""
     ended = session.desk.nodes.base / "ended"
-    source = f"import time\nfrom sotbus.hook import watcher\n{patch}\n{SOTBUS_MAIN}"
+    source = f"import time\nfrom sotbus.agents.hook import watcher\n{patch}\n{SOTBUS_MAIN}"
     words = (sys.executable, "-c", source, "hook", "wait", "--harness", "claude")
     session.agent.leave_command(ended, ended.with_suffix(".err"), *words, stdin=json.dumps({"session_id": OLD}))
     session.watchers.append(ended)

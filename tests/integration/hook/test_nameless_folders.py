@@ -3,10 +3,10 @@
 import pytest
 from support.agent_world import conversation, desk
 
-from sotbus.comm.registry import handles
-from sotbus.comm.session.project_inboxes import ProjectInboxes
-from sotbus.comm.session.session import find_project
-from sotbus.comm.session.spawn import Spawn
+from sotbus.client.session.project_inboxes import ProjectInboxes
+from sotbus.client.session.session import find_project
+from sotbus.client.session.spawn import Spawn
+from sotbus.folder.registry import handles
 
 __all__ = ["desk"]
 

@@ -11,10 +11,10 @@ from support.agent_world import conversation, desk, kill
 from support.federation import Member, federation
 from support.world import until
 
-from sotbus.comm.mailbox import prune, reader
-from sotbus.comm.session import join, project_inboxes
-from sotbus.comm.session.session import find_project
-from sotbus.comm.session.spawn import Spawn
+from sotbus.client.session import join, project_inboxes
+from sotbus.client.session.session import find_project
+from sotbus.client.session.spawn import Spawn
+from sotbus.folder.mailbox import prune, reader
 
 __all__ = ["desk", "federation"]
 

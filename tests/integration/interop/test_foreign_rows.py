@@ -12,14 +12,14 @@ from support.sot07.stop_hook import stop
 from support.world import amend, entries, files, until
 
 from sotbus import open_bus
-from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session import former_hosts, join
-from sotbus.comm.session.mail import own_mailboxes
-from sotbus.comm.session.outbox import Outbox
-from sotbus.comm.session.spawn import Spawn
+from sotbus.client.session import former_hosts, join
+from sotbus.client.session.mail import own_mailboxes
+from sotbus.client.session.outbox import Outbox
+from sotbus.client.session.spawn import Spawn
+from sotbus.core.wake.decision import LEFT_TO_SOTD
+from sotbus.core.wake.foreign_rows import is_woken_by_sotd
 from sotbus.errors import NotJoined, SlotTaken
-from sotbus.node.wake.decision import LEFT_TO_SOTD
-from sotbus.node.wake.foreign_rows import is_woken_by_sotd
+from sotbus.folder.registry.entry import Entry
 
 __all__ = ["desk"]
 

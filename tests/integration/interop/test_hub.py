@@ -11,7 +11,7 @@ from support import sot07
 from support.federation import Federation
 from support.world import MACHINE, WAIT_S, until
 
-from sotbus.comm.registry.handles import is_handle
+from sotbus.folder.registry.handles import is_handle
 
 
 class SotBox:

@@ -8,9 +8,9 @@ from support import sot07
 from support.bus.bus import enter
 from support.world import MACHINE, until
 
-from sotbus.comm.registry.handles import for_sender, is_handle
+from sotbus.agents.mcp.tools import Call
 from sotbus.errors import SotbusError
-from sotbus.mcp.tools import Call
+from sotbus.folder.registry.handles import for_sender, is_handle
 from sotbus.sync import open_bus
 
 

@@ -69,8 +69,8 @@ runpy.run_path(sys.argv.pop(1), run_name="__main__")
 HOLD_THE_REGISTRY = """
 import os, sys
 from sotbus.machine.box import Box
-from sotbus.comm.folder import Folder
-from sotbus.comm.registry.lock import RegistryLock
+from sotbus.folder.folder import Folder
+from sotbus.folder.registry.lock import RegistryLock
 
 box = Box.here(os.environ)
 box.mountinfo_path, box.machine_id = os.environ["TEST_MOUNTINFO"], os.environ["TEST_MACHINE_ID"]

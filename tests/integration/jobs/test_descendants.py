@@ -17,7 +17,7 @@ from support.sshd import Sshd
 from support.tools import require_root, require_tool
 from support.world import until
 
-from sotbus.jobs import descendants, supervisor
+from sotbus.bus.jobs import descendants, supervisor
 from sotbus.machine import linux, macos, processes
 from sotbus.machine.process_watch import send_signal
 from sotbus.machine.processes import is_alive, start_ticks

@@ -16,17 +16,17 @@ import trio.testing
 from support.stall_night import HOUR, MINUTE, Night
 from support.world import WAIT_S, until
 
-from sotbus.comm.session.budget import SPENT, passes_pause
-from sotbus.doctor.checks.jobs import judge
+from sotbus.admin.doctor.checks.jobs import judge
+from sotbus.bus.jobs import source
+from sotbus.client.session.budget import SPENT, passes_pause
 from sotbus.errors import BadRequest
-from sotbus.jobs import source
-from sotbus.node.jobs import table as table_module
-from sotbus.node.jobs.job import PID, RUN, TrackedJob, describe
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.manager import Plugins
-from sotbus.plugin.protocols import DialError, JobStatus
-from sotbus.resolve.errors import Unavailable
+from sotbus.protocols import DialError, JobStatus
+from sotbus.supervision.jobs import table as table_module
+from sotbus.supervision.jobs.job import PID, RUN, TrackedJob, describe
 from sotbus.testing import FakeScheduler
+from sotbus.wire.resolve.errors import Unavailable
 
 pytestmark = pytest.mark.quick
 

@@ -12,7 +12,7 @@ from support.agents import OWN
 from support.tools import require_tool
 from support.world import WAIT_S, until
 
-from sotbus.jobs.interpreters import does_nothing, reads_script
+from sotbus.bus.jobs.interpreters import does_nothing, reads_script
 
 READERS = """
 bash; /bin/sh -eu; bash -euo pipefail; bash --login; bash +x; bash -s a b; bash -s -- -c; bash -; bash /dev/stdin a

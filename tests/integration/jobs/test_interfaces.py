@@ -122,11 +122,12 @@ def test_only_the_command_line_imports_the_code_that_starts_and_cancels_jobs():
     assert users == {
         "sotbus/cli/job_ids.py",
         "sotbus/cli/jobs.py",
-        "sotbus/jobs/control.py",
-        "sotbus/jobs/submission.py",
-        "sotbus/jobs/cancellation.py",
+        "sotbus/bus/jobs/control.py",
+        "sotbus/bus/jobs/submission.py",
+        "sotbus/bus/jobs/cancellation.py",
     }
-    assert not [path for path in ROOT.glob("sotbus/node/**/*.py") if "scheduler.cancel" in path.read_text()]
+    of_node = [*ROOT.glob("sotbus/node/**/*.py"), *ROOT.glob("sotbus/supervision/**/*.py")]
+    assert not [path for path in of_node if "scheduler.cancel" in path.read_text()]
 
 
 def test_the_next_run_of_a_script_gets_a_notice_for_its_handle(nodes, process, monkeypatch):

@@ -13,7 +13,7 @@ from support.jobs import gated, until_notice
 from support.terminal import Terminal
 from support.world import WAIT_S
 
-from sotbus.jobs.log_text import LogText
+from sotbus.bus.jobs.log_text import LogText
 
 __all__ = ["desk", "gated"]
 

@@ -9,7 +9,7 @@ from support.agent_world import conversation, desk
 from support.jobs import gated
 from support.world import until
 
-from sotbus.jobs import folder, supervisor
+from sotbus.bus.jobs import folder, supervisor
 
 __all__ = ["desk", "gated"]
 

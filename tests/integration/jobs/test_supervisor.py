@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from sotbus.jobs.folder import JobFolder
+from sotbus.bus.jobs.folder import JobFolder
 from sotbus.machine import system
 
 SUPERVISE = """
 import json, os, sys
-from sotbus.jobs.supervisor import Supervisor
+from sotbus.bus.jobs.supervisor import Supervisor
 
 supervisor = Supervisor(json.load(sys.stdin), signals=os.pipe()[0])
 supervisor.start()

@@ -12,21 +12,21 @@ from support.address_node import AddressNode
 from support.agents import U, V
 from support.world import WAIT_S
 
-from sotbus.comm.mailbox.reader import read_marks
-from sotbus.comm.session.budget import MANUAL, SPENT, passes_pause
+from sotbus.bus.jobs.folder import JobFolder
+from sotbus.client.session.budget import MANUAL, SPENT, passes_pause
 from sotbus.errors import BadRequest
-from sotbus.jobs.folder import JobFolder
+from sotbus.folder.mailbox.reader import read_marks
 from sotbus.machine.box import Box
-from sotbus.node import notices as notices_module
-from sotbus.node.jobs import wording
-from sotbus.node.jobs.job import TrackedJob
-from sotbus.node.jobs.scheduled import ScheduledJobs
-from sotbus.node.jobs.table import MAX_JOBS, JobTable
-from sotbus.node.notices import Notices
-from sotbus.node.sessions.successors import Successors
-from sotbus.node.store.database import StoreError
 from sotbus.plugin.guards import GuardedScheduler
-from sotbus.plugin.protocols import JobOutcome, JobStatus
+from sotbus.protocols import JobOutcome, JobStatus
+from sotbus.state.sessions.successors import Successors
+from sotbus.state.store.database import StoreError
+from sotbus.supervision import notices as notices_module
+from sotbus.supervision.jobs import wording
+from sotbus.supervision.jobs.job import TrackedJob
+from sotbus.supervision.jobs.scheduled import ScheduledJobs
+from sotbus.supervision.jobs.table import MAX_JOBS, JobTable
+from sotbus.supervision.notices import Notices
 from sotbus.testing import FakeScheduler
 from sotbus.wire.operations import FileRequest
 
@@ -149,7 +149,7 @@ def test_a_job_passes_a_budget_pause_only_if_its_owner_has_waited_three_minutes_
 
 
 def test_notices_are_not_rate_limited_and_keep_their_order(node, monkeypatch):
-    monkeypatch.setattr("sotbus.node.send.admission.Rates.take", lambda *_: pytest.fail("counted"))
+    monkeypatch.setattr("sotbus.core.send.admission.Rates.take", lambda *_: pytest.fail("counted"))
     send_notices(node, ended(node, *(JobStatus(str(number)) for number in range(20))))
     assert [line["sotbus"]["notice"]["job"] for line in node.mail("instance", U)] == list(range(1, 21))
 
@@ -204,7 +204,7 @@ def test_notice_that_another_node_may_have_filed_long_ago_is_not_sent_again(node
 
 
 def test_only_old_and_surplus_ended_jobs_expire(node, monkeypatch):
-    monkeypatch.setattr("sotbus.node.jobs.table.MAX_JOBS", 2)
+    monkeypatch.setattr("sotbus.supervision.jobs.table.MAX_JOBS", 2)
     running = node.jobs.add(job_for(JobStatus("0")))
     *_, kept, last = (ended(node, JobStatus(str(number)))[0] for number in (1, 2, 3))
     node.jobs.expire(0)

@@ -12,14 +12,14 @@ from support.agent_world import conversation, desk
 from support.jobs import gated, listed, only_notice, until_notice
 from support.world import until
 
-from sotbus.doctor.checks import jobs as job_checks
+from sotbus.admin.doctor.checks import jobs as job_checks
+from sotbus.core.send.pipeline import Counters
 from sotbus.errors import Refused
 from sotbus.node.handlers.overview import Events
-from sotbus.node.handlers.overview_jobs import JobsBySession
-from sotbus.node.jobs.job import TrackedJob
-from sotbus.node.send.pipeline import Counters
-from sotbus.plugin.protocols import JobStatus
-from sotbus.top import tables
+from sotbus.protocols import JobStatus
+from sotbus.supervision.jobs.job import TrackedJob
+from sotbus.supervision.overview_jobs import JobsBySession
+from sotbus.terminal.screen import tables
 from sotbus.wire.message import stamp
 from sotbus.wire.results import Job, Session
 

@@ -8,10 +8,10 @@ from support.config_files import load_config
 from support.setup_home import setup_home
 from support.zmq_ends import reserved
 
+from sotbus.admin.link import invitation
+from sotbus.admin.link.facts import Facts
 from sotbus.config import peers, peers_edit
 from sotbus.config.key_file import KeyPair
-from sotbus.link import invitation
-from sotbus.link.facts import Facts
 
 KEYS = {user: KeyPair.new().public for user in ("bob", "cy")}
 

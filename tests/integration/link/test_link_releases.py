@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from sotbus.admin.link import ssh
 from sotbus.errors import SotbusError
-from sotbus.link import ssh
 from sotbus.machine import ssh_command
 
 pytestmark = pytest.mark.quick

@@ -17,10 +17,10 @@ from support.logins import UNKNOWN_HOST, login, refused_login
 from support.sshd import Sshd
 from support.tools import require_root, require_tool
 
+from sotbus.admin.link.memo import Memo
+from sotbus.admin.link.remote_command import Route, decode, ssh_line
 from sotbus.cli import commands
 from sotbus.errors import UsageError
-from sotbus.link.memo import Memo
-from sotbus.link.remote_command import Route, decode, ssh_line
 
 pytestmark = pytest.mark.quick
 

@@ -11,10 +11,10 @@ PROGRAM = """\
 import pathlib, shutil, sys
 from sotbus.machine.pinned_code import pin_code
 pin_code()
-shutil.rmtree("sotbus/resolve")
-pathlib.Path("sotbus/label.py").write_text("raise SystemExit('the new release')")
-import sotbus.label, sotbus.resolve.errors
-print(sotbus.label.HUMAN, sotbus.resolve.errors.__file__)
+shutil.rmtree("sotbus/wire/resolve")
+pathlib.Path("sotbus/wire/label.py").write_text("raise SystemExit('the new release')")
+import sotbus.wire.label, sotbus.wire.resolve.errors
+print(sotbus.wire.label.HUMAN, sotbus.wire.resolve.errors.__file__)
 """
 
 
@@ -22,4 +22,4 @@ print(sotbus.label.HUMAN, sotbus.resolve.errors.__file__)
 def test_modules_that_were_deleted_or_replaced_are_imported_as_they_were(tmp_path):
     shutil.copytree(ROOT / "sotbus", tmp_path / "sotbus")
     printed = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=tmp_path, text=True)
-    assert printed == f"human {tmp_path}/sotbus/resolve/errors.py\n"
+    assert printed == f"human {tmp_path}/sotbus/wire/resolve/errors.py\n"

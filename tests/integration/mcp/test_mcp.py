@@ -15,7 +15,7 @@ from support.notes import UNWAKEABLE
 from support.subagents import Parent
 from support.world import ENTRY, until
 
-from sotbus.comm.session.status import NO_WATCHER
+from sotbus.client.session.status import NO_WATCHER
 
 pytestmark = pytest.mark.slow  # each starts servers, whose SDK takes a second to import
 

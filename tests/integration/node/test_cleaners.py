@@ -12,7 +12,7 @@ from support.subagents import Parent
 from support.tools import require_tool
 from support.world import until
 
-from sotbus.node.store.cleaners import mark_state
+from sotbus.state.store.cleaners import mark_state
 
 __all__ = ["nodes"]
 

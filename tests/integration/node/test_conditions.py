@@ -15,8 +15,9 @@ import pytest
 from support.tools import require_root
 
 from sotbus.errors import SotbusError
-from sotbus.node import config, preflight
+from sotbus.node import preflight
 from sotbus.node.preflight import FAULT, Line, check
+from sotbus.state import config
 
 pytestmark = pytest.mark.quick
 
@@ -159,7 +160,7 @@ def test_a_lock_file_that_is_a_folder_is_a_fault(start: Start) -> None:
 
 AS_ANOTHER = """
 import os, sys
-from sotbus.comm.folder import Folder
+from sotbus.folder.folder import Folder
 from sotbus.errors import SotbusError
 from sotbus.node import preflight
 

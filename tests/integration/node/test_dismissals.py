@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import pytest
 from support.stall_night import HOUR, MINUTE, Night
 
-from sotbus.comm.session.record import WORKING
+from sotbus.client.session.record import WORKING
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
-from sotbus.node.expect.table import Expectation
 from sotbus.node.handlers.dismissals import DismissalService
-from sotbus.node.stalls.schedulers import SchedulerStalls
-from sotbus.plugin.protocols import JobOutcome, JobStatus
+from sotbus.protocols import JobOutcome, JobStatus
+from sotbus.supervision.expect.table import Expectation
+from sotbus.supervision.stalls.schedulers import SchedulerStalls
 from sotbus.wire.operations import DismissRequest
 
 DAY = 24 * HOUR

@@ -5,21 +5,21 @@ import json
 import pytest
 from support.instances import U, node
 
-from sotbus.comm.folder import Folder
-from sotbus.comm.session import record as records
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.spawn import Spawned
-from sotbus.comm.session.status import CLOSED, DIED, ENDED
-from sotbus.comm.settings import Settings
+from sotbus.client.session import record as records
+from sotbus.client.session.client import Client
+from sotbus.client.session.spawn import Spawned
+from sotbus.client.session.status import CLOSED, DIED, ENDED
+from sotbus.folder.folder import Folder
+from sotbus.folder.settings import Settings
 from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
-from sotbus.node.filing.unread_limit import UnreadLimit
-from sotbus.node.sessions.endings import Endings
-from sotbus.node.sessions.hand_over import HandOver
-from sotbus.node.sessions.reconciler import Reconciler
-from sotbus.node.sessions.subagents import Children
-from sotbus.node.sessions.successors import Successors
 from sotbus.node.state import open_mailboxes
+from sotbus.state.filing.unread_limit import UnreadLimit
+from sotbus.state.sessions.endings import Endings
+from sotbus.state.sessions.hand_over import HandOver
+from sotbus.state.sessions.reconciler import Reconciler
+from sotbus.state.sessions.subagents import Children
+from sotbus.state.sessions.successors import Successors
 
 pytestmark = pytest.mark.quick
 

@@ -8,22 +8,22 @@ from typing import Any
 import pytest
 from support.instances import Node, U, node
 
-from sotbus.address import Instance
-from sotbus.comm.folder import Folder
-from sotbus.comm.session.client import Client
-from sotbus.comm.settings import Settings
+from sotbus.client.session.client import Client
+from sotbus.folder.folder import Folder
+from sotbus.folder.settings import Settings
 from sotbus.machine.box import Box
 from sotbus.machine.processes import ProcessId
-from sotbus.node.filing.unread_limit import UnreadLimit
-from sotbus.node.pruning.leftovers import old_entries
-from sotbus.node.sessions.directory import LocalRecipients
-from sotbus.node.sessions.hand_over import HandOver
-from sotbus.node.sessions.reconciler import Reconciler
-from sotbus.node.sessions.rows import Rows
-from sotbus.node.sessions.services import ServiceTable
-from sotbus.node.sessions.subagents import Children
-from sotbus.node.sessions.successors import Successors
 from sotbus.node.state import open_mailboxes
+from sotbus.state.filing.unread_limit import UnreadLimit
+from sotbus.state.sessions.directory import LocalRecipients
+from sotbus.state.sessions.hand_over import HandOver
+from sotbus.state.sessions.reconciler import Reconciler
+from sotbus.state.sessions.rows import Rows
+from sotbus.state.sessions.services import ServiceTable
+from sotbus.state.sessions.subagents import Children
+from sotbus.state.sessions.successors import Successors
+from sotbus.supervision.pruning.leftovers import old_entries
+from sotbus.wire.address import Instance
 
 pytestmark = pytest.mark.quick
 

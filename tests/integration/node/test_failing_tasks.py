@@ -16,11 +16,11 @@ from support.phone import with_phone
 from support.stall_night import HOUR, MINUTE, Night
 from support.world import until
 
-from sotbus.comm.session.record import BLOCKED
+from sotbus.client.session.record import BLOCKED
 from sotbus.errors import FolderError
-from sotbus.node.jobs.job import RUN, TrackedJob
-from sotbus.node.tasks import Step
-from sotbus.plugin.protocols import JobOutcome, JobStatus
+from sotbus.protocols import JobOutcome, JobStatus
+from sotbus.state.tasks import Step
+from sotbus.supervision.jobs.job import RUN, TrackedJob
 
 ALARM = ("the node", "task-fails")
 

@@ -5,9 +5,9 @@ import time
 import pytest
 from support.stall_night import HOUR, MINUTE, Night
 
-from sotbus.comm.session.record import WORKING
+from sotbus.client.session.record import WORKING
 from sotbus.machine.processes import start_ticks
-from sotbus.plugin.protocols import JobOutcome, JobStatus
+from sotbus.protocols import JobOutcome, JobStatus
 
 
 @pytest.fixture

@@ -15,12 +15,12 @@ import trio.testing
 from support.node_world import NodeWorld
 from support.world import World, until
 
-from sotbus.comm.lock.holder import own_record
-from sotbus.comm.registry.registry import Registry
 from sotbus.errors import RegistryWriteFailed
+from sotbus.folder.lock.holder import own_record
+from sotbus.folder.registry.registry import Registry
 from sotbus.machine.processes import start_ticks
-from sotbus.node.sessions.rows import LOOK_S, STAMP_S, Heartbeat, Rows
-from sotbus.node.store.store import Store
+from sotbus.state.sessions.rows import LOOK_S, STAMP_S, Heartbeat, Rows
+from sotbus.state.store.store import Store
 from sotbus.wire import message
 
 pytestmark = pytest.mark.quick

@@ -21,8 +21,8 @@ from support.http_node import Place, free_port, texts
 from support.node_world import NodeWorld
 from support.world import until
 
+from sotbus.machine.text import SEPARATOR
 from sotbus.node.http.api import refusal
-from sotbus.text import SEPARATOR
 
 LIMITS = "[limits]\nanonymous_per_min = 5\nsender_per_min = 10000\n[mail]\nmax_unread = 20\n"
 

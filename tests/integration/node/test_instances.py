@@ -8,12 +8,12 @@ from dataclasses import replace
 import pytest
 from support.instances import Node, U, node
 
-from sotbus.address import Instance
 from sotbus.machine.processes import ProcessId
-from sotbus.node.sessions.directory import LocalRecipients, session_label
-from sotbus.node.sessions.services import ServiceTable
-from sotbus.node.sessions.subagents import Children
-from sotbus.plugin.protocols import HarnessSession
+from sotbus.protocols import HarnessSession
+from sotbus.state.sessions.directory import LocalRecipients, session_label
+from sotbus.state.sessions.services import ServiceTable
+from sotbus.state.sessions.subagents import Children
+from sotbus.wire.address import Instance
 
 pytestmark = pytest.mark.quick
 

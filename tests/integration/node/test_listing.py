@@ -14,11 +14,11 @@ from support.instances import Node, node
 from support.raw_client import Wire
 from support.world import until
 
-from sotbus.comm.session.selection import select
+from sotbus.client.session.selection import select
 from sotbus.errors import BadRequest
-from sotbus.node.sessions import directory
-from sotbus.node.sessions.services import ServiceTable
-from sotbus.node.sessions.subagents import Children
+from sotbus.state.sessions import directory
+from sotbus.state.sessions.services import ServiceTable
+from sotbus.state.sessions.subagents import Children
 from sotbus.wire.listing import STATUSES, Filter
 from sotbus.wire.message import stamp
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 from support.node_world import NodeWorld
 
-from sotbus.node import process
+from sotbus.state import process
 
 pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc's allocator")
 

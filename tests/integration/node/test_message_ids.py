@@ -7,7 +7,7 @@ import signal
 import pytest
 from support.node_world import NodeWorld
 
-from sotbus.comm.session import join
+from sotbus.client.session import join
 
 pytestmark = pytest.mark.never_rerun
 

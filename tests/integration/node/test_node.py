@@ -24,8 +24,8 @@ from support.world import until
 
 import sotbus
 from sotbus.cli.node import format_status
-from sotbus.comm.lock.gate import MOUNT_ALIKE
 from sotbus.config.peers import clash
+from sotbus.folder.lock.gate import MOUNT_ALIKE
 from sotbus.machine import system
 from sotbus.wire.results import NodeStatus
 

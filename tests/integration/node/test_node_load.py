@@ -14,7 +14,7 @@ from support.hostile import garbage
 from support.node_world import NodeProcess, NodeWorld, Wire, request
 from support.world import until
 
-from sotbus.comm.lock import managers
+from sotbus.folder.lock import managers
 
 pytestmark = pytest.mark.never_rerun
 

@@ -15,7 +15,7 @@ import pytest
 from support.node_world import FILE, HELLO, NodeProcess, NodeWorld, Wire, request
 from support.world import until
 
-from sotbus.comm.lock import managers
+from sotbus.folder.lock import managers
 from sotbus.machine.processes import start_ticks
 
 MIB = 1 << 20

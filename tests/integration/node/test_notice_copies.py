@@ -11,15 +11,15 @@ import trio
 from support.address_node import AddressNode
 from support.agents import U, V
 
-from sotbus.address import PROGRAM_MARK
-from sotbus.comm.mailbox import reader
 from sotbus.config.peers import Peer
+from sotbus.folder.mailbox import reader
+from sotbus.links.links import Links
+from sotbus.links.routing import Router
 from sotbus.machine.box import Box
-from sotbus.node.notices import Notices, OwnWords
-from sotbus.node.peers.links import Links
-from sotbus.node.send.routing import Router
-from sotbus.node.sessions.successors import Successors
-from sotbus.node.stalls.copies import OVERDUE_S, SETTLED_S, NoticeCopies
+from sotbus.state.sessions.successors import Successors
+from sotbus.supervision.notices import Notices, OwnWords
+from sotbus.supervision.stalls.copies import OVERDUE_S, SETTLED_S, NoticeCopies
+from sotbus.wire.address import PROGRAM_MARK
 
 pytestmark = pytest.mark.quick
 

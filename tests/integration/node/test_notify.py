@@ -17,8 +17,8 @@ from support.push_server import SECRET
 from support.tools import require_module
 from support.world import until
 
-from sotbus.comm.session import budget
-from sotbus.comm.session import record as records
+from sotbus.client.session import budget
+from sotbus.client.session import record as records
 
 COMMAND = """\
 #!/bin/sh -u

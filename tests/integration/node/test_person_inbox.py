@@ -12,9 +12,9 @@ from support.mcp_client import use
 from support.subagents import Parent
 from support.world import until
 
+from sotbus.agents.mcp.tools import TOOLS
 from sotbus.cli.commands import COMMANDS
 from sotbus.errors import Refused
-from sotbus.mcp.tools import TOOLS
 from sotbus.node.handlers.table import operation_for
 from sotbus.node.http.routes import ROUTES
 from sotbus.plugin.harnesses import installers

@@ -17,28 +17,28 @@ from support.address_node import AddressNode
 from support.agents import Agent, Bench, U, V
 from support.world import until
 
-from sotbus.comm.folder import Folder
-from sotbus.comm.mailbox import reader
-from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.mailbox.results import Result, ResultFolder
-from sotbus.comm.session.client import Client
-from sotbus.comm.settings import Settings
-from sotbus.jobs.folder import JobFolder
+from sotbus.bus.jobs.folder import JobFolder
+from sotbus.client.session.client import Client
+from sotbus.core.wake.history import Wake, WakeHistory
+from sotbus.folder.folder import Folder
+from sotbus.folder.mailbox import reader
+from sotbus.folder.mailbox.inbox import Inbox
+from sotbus.folder.mailbox.results import Result, ResultFolder
+from sotbus.folder.settings import Settings
 from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
-from sotbus.node.filing import removal
-from sotbus.node.jobs.table import JobTable
-from sotbus.node.messages.crossings import Crossing
-from sotbus.node.notices import Notices
-from sotbus.node.pruning import pruner
-from sotbus.node.pruning.job_logs import JobLogs
-from sotbus.node.sessions.successors import Successors
-from sotbus.node.store import database
-from sotbus.node.store.cleaners import PLACEHOLDER
-from sotbus.node.store.store import Store
-from sotbus.node.wake.history import Wake, WakeHistory
-from sotbus.resolve.errors import NotFound
+from sotbus.state.filing import removal
+from sotbus.state.messages.crossings import Crossing
+from sotbus.state.sessions.successors import Successors
+from sotbus.state.store import database
+from sotbus.state.store.cleaners import PLACEHOLDER
+from sotbus.state.store.store import Store
+from sotbus.supervision.jobs.table import JobTable
+from sotbus.supervision.notices import Notices
+from sotbus.supervision.pruning import pruner
+from sotbus.supervision.pruning.job_logs import JobLogs
 from sotbus.wire.operations import PruneRequest
+from sotbus.wire.resolve.errors import NotFound
 
 MONTH_S = 30 * 86_400
 MOMENT = "0.0000001"

@@ -3,17 +3,17 @@
 import pytest
 from support.instances import U, node
 
-from sotbus.comm.folder import Folder
-from sotbus.comm.session import record as records
-from sotbus.comm.session.client import Client
-from sotbus.comm.settings import Settings
+from sotbus.client.session import record as records
+from sotbus.client.session.client import Client
+from sotbus.folder.folder import Folder
+from sotbus.folder.settings import Settings
 from sotbus.machine.box import Box
-from sotbus.node.filing.unread_limit import UnreadLimit
-from sotbus.node.sessions.hand_over import HandOver
-from sotbus.node.sessions.reconciler import Reconciler
-from sotbus.node.sessions.subagents import Children
-from sotbus.node.sessions.successors import Successors
 from sotbus.node.state import open_mailboxes
+from sotbus.state.filing.unread_limit import UnreadLimit
+from sotbus.state.sessions.hand_over import HandOver
+from sotbus.state.sessions.reconciler import Reconciler
+from sotbus.state.sessions.subagents import Children
+from sotbus.state.sessions.successors import Successors
 
 pytestmark = pytest.mark.quick
 

@@ -13,8 +13,8 @@ import pytest
 from support.node_world import NodeWorld
 from support.world import Clock, until
 
-from sotbus.node.log.formatter import MOST_OF_ALL, MOST_OF_ONE, PERIOD_S, RepeatLimiter
-from sotbus.node.log.log import EventLog, Sink
+from sotbus.state.log.formatter import MOST_OF_ALL, MOST_OF_ONE, PERIOD_S, RepeatLimiter
+from sotbus.state.log.log import EventLog, Sink
 
 pytestmark = pytest.mark.quick
 
@@ -62,7 +62,7 @@ def test_closing_the_log_writes_pending_summaries(tmp_path: Path) -> None:
 
 
 def test_the_count_is_written_after_the_period_without_a_further_event(tmp_path, monkeypatch):
-    monkeypatch.setattr("sotbus.node.log.formatter.PERIOD_S", 0.01)
+    monkeypatch.setattr("sotbus.state.log.formatter.PERIOD_S", 0.01)
     path, clock = tmp_path / "node.log", Clock()
     with EventLog(Sink(str(path)), repeats=RepeatLimiter(clock)) as log:
         log.error("accept failed")

@@ -17,8 +17,8 @@ from support.stall_night import Night
 from sotbus.config.peers import Peer
 from sotbus.machine.processes import read_process
 from sotbus.node.handlers.authentication import ProcessChain
-from sotbus.node.sessions.registry_view import FolderView
-from sotbus.node.values import AGENT, Caller
+from sotbus.state.sessions.registry_view import FolderView
+from sotbus.state.values import AGENT, Caller
 from sotbus.wire.boxes import NEEDS
 
 pytestmark = pytest.mark.quick

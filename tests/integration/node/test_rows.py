@@ -13,9 +13,9 @@ from support.world import World
 
 from sotbus.errors import BadHandle, Refused
 from sotbus.machine.processes import ProcessId, pid_namespace, start_ticks
-from sotbus.node.sessions.rows import Rows, WatchedRow
-from sotbus.node.store.database import StoreError
-from sotbus.node.store.store import Store
+from sotbus.state.sessions.rows import Rows, WatchedRow
+from sotbus.state.store.database import StoreError
+from sotbus.state.store.store import Store
 
 pytestmark = pytest.mark.quick
 

@@ -11,16 +11,16 @@ import pytest
 from support.address_node import Folder
 from support.stall_night import HOUR, MINUTE, Night
 
-from sotbus.comm.mailbox import reader, served
-from sotbus.comm.mailbox.cursor import cksum
-from sotbus.comm.mailbox.results import Result, ResultFolder
-from sotbus.comm.session import node_presence, service_stop
+from sotbus.client.session import node_presence, service_stop
+from sotbus.folder.mailbox import reader, served
+from sotbus.folder.mailbox.cursor import cksum
+from sotbus.folder.mailbox.results import Result, ResultFolder
 from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers.dismissals import DismissalService
-from sotbus.node.messages.service_mailbox import ServiceMailbox
-from sotbus.resolve.errors import ServiceDown
+from sotbus.state.messages.service_mailbox import ServiceMailbox
 from sotbus.wire import message
 from sotbus.wire.operations import DismissRequest
+from sotbus.wire.resolve.errors import ServiceDown
 
 pytestmark = pytest.mark.never_rerun
 

@@ -11,13 +11,13 @@ from support.address_node import Folder
 from support.stall_night import HOUR, MINUTE, Night
 from support.world import until
 
-from sotbus.comm.mailbox import reader
-from sotbus.comm.session.recipient_note import handle_note
-from sotbus.comm.session.spawn import Spawn
-from sotbus.comm.session.starting import judge_spawn
+from sotbus.client.session.recipient_note import handle_note
+from sotbus.client.session.spawn import Spawn
+from sotbus.client.session.starting import judge_spawn
 from sotbus.errors import SlotTaken
+from sotbus.folder.mailbox import reader
 from sotbus.machine.processes import start_ticks
-from sotbus.node.sessions.rows import Rows
+from sotbus.state.sessions.rows import Rows
 
 REPORT = [("new", "unjoined")]
 

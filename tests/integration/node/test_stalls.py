@@ -11,19 +11,19 @@ import pytest
 import trio
 from support.stall_night import HOUR, MINUTE, Night
 
-from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.comm.session.status import BUDGET
+from sotbus.admin.doctor.checks.stalls import summarize
+from sotbus.client.session.record import BLOCKED, IDLE, WORKING
+from sotbus.client.session.status import BUDGET
 from sotbus.config.peers import Peer
-from sotbus.doctor.checks.stalls import summarize
 from sotbus.errors import FilingFailed
 from sotbus.machine.network import is_online
-from sotbus.node.expect.table import Expectation
-from sotbus.node.stalls.links import LinkStalls
-from sotbus.node.stalls.schedulers import SchedulerStalls
-from sotbus.node.stalls.table import StallTable
-from sotbus.node.store.store import MIGRATIONS, Store
-from sotbus.plugin.protocols import JobOutcome, JobStatus
-from sotbus.top.needs import pasteable_text
+from sotbus.protocols import JobOutcome, JobStatus
+from sotbus.state.store.store import MIGRATIONS, Store
+from sotbus.supervision.expect.table import Expectation
+from sotbus.supervision.stalls.links import LinkStalls
+from sotbus.supervision.stalls.schedulers import SchedulerStalls
+from sotbus.supervision.stalls.table import StallTable
+from sotbus.terminal.screen.needs import pasteable_text
 
 PERSON = {"kind": "service", "id": "human", "attested": True, "proof": "person"}
 

@@ -19,7 +19,7 @@ from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.runtime_folder import peer_credentials
 from sotbus.node.sockets.connection import Connection, SocketServer
 from sotbus.node.sockets.listener import UnixStream
-from sotbus.node.standstill import DRAIN_S, TICK_S, Standstill
+from sotbus.state.standstill import DRAIN_S, TICK_S, Standstill
 
 
 def test_a_request_read_just_after_a_standstill_gets_its_age() -> None:

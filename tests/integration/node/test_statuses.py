@@ -16,8 +16,8 @@ from support.jobs import read_mail
 from support.mcp_client import use
 from support.world import until
 
-from sotbus.comm.session import record as records
-from sotbus.comm.session import status
+from sotbus.client.session import record as records
+from sotbus.client.session import status
 from sotbus.wire import message
 
 __all__ = ["desk"]

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from support.node.store import clock, intent, path, store
 
-from sotbus.node.store.database import StoreHeld
-from sotbus.node.store.store import Store
+from sotbus.state.store.database import StoreHeld
+from sotbus.state.store.store import Store
 
 pytestmark = pytest.mark.quick
 
@@ -22,7 +22,7 @@ def test_a_second_opener_is_refused_and_the_first_is_named(store: Store, path: P
     store.intend([intent("1")])
     with pytest.raises(StoreHeld, match=rf"is in use by another process: pid {os.getpid()}, start \d+, on "):
         Store(str(path))
-    code = f"from sotbus.node.store.store import Store\nStore({str(path)!r})"
+    code = f"from sotbus.state.store.store import Store\nStore({str(path)!r})"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert f"is in use by another process: pid {os.getpid()}, start" in done.stderr
     store.intend([intent("2")])  # the refused ones have taken nothing from the first
@@ -31,7 +31,7 @@ def test_a_second_opener_is_refused_and_the_first_is_named(store: Store, path: P
 @pytest.mark.never_rerun
 def test_the_lock_ends_with_its_process(path: Path) -> None:
     code = (
-        "import os, signal\nfrom sotbus.node.store.store import Intent, Store\n"
+        "import os, signal\nfrom sotbus.state.store.store import Intent, Store\n"
         f"Store({str(path)!r}).intend([Intent('1', '/comm', 'b', b'', 0, 2, b'')])\n"
         "os.kill(os.getpid(), signal.SIGKILL)"
     )

@@ -16,19 +16,19 @@ from support.agents import ASK, NODE, Bench, U, V
 from support.instances import Node, node
 from support.subagents import parent
 
-from sotbus.address import Instance
-from sotbus.comm.mailbox import cursor
-from sotbus.comm.mailbox.reader import take_snapshot
-from sotbus.comm.protocols import LockManager
 from sotbus.errors import BadRequest, Busy, FilingFailed
+from sotbus.folder.mailbox import cursor
+from sotbus.folder.mailbox.reader import take_snapshot
+from sotbus.folder.protocols import LockManager
 from sotbus.machine.box import Box
 from sotbus.machine.processes import ProcessId
-from sotbus.node.filing.writer import FolderWriter
-from sotbus.node.sessions import subagents
-from sotbus.node.sessions.subagents import Children
-from sotbus.plugin.protocols import Filing, Receipt
-from sotbus.resolve.errors import Gone
-from sotbus.resolve.local import for_parent
+from sotbus.protocols import Filing, Receipt
+from sotbus.state.filing.writer import FolderWriter
+from sotbus.state.sessions import subagents
+from sotbus.state.sessions.subagents import Children
+from sotbus.wire.address import Instance
+from sotbus.wire.resolve.errors import Gone
+from sotbus.wire.resolve.local import for_parent
 
 __all__ = ["node"]
 

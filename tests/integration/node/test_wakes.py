@@ -16,10 +16,10 @@ from support.conversations import poll, send
 from support.subagents import Parent
 from support.world import until
 
+from sotbus.core.wake import wakers
+from sotbus.core.wake.wakers import CommandWaker
 from sotbus.machine.processes import is_alive, start_ticks
-from sotbus.node.wake import wakers
-from sotbus.node.wake.wakers import CommandWaker
-from sotbus.plugin.protocols import WakeOutcome
+from sotbus.protocols import WakeOutcome
 from sotbus.sync import open_bus
 
 LINE = (

@@ -19,7 +19,7 @@ from support.home_processes import kill_processes_with_home
 from support.tools import require_tool
 from support.world import until
 
-from sotbus.comm.session import record as records
+from sotbus.client.session import record as records
 from sotbus.machine.processes import pid_namespace, start_ticks
 
 HOST = os.uname().nodename.partition(".")[0].lower()

@@ -98,7 +98,7 @@ def test_hidepid_leaves_callers_attested_and_pins_usable(job, hidepid):
 def test_a_hidden_lock_holder_is_not_proved_dead(hidepid):
     code = """if True:
         import os
-        from sotbus.comm.lock.holder import Holder, check_holder
+        from sotbus.folder.lock.holder import Holder, check_holder
         from sotbus.machine.processes import ancestry
         for pid in (os.getppid(), 2**31 - 1, 2**32 - 1):
             holder = Holder("vm", "m", "b", "1", str(pid), "1")

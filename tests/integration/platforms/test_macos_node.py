@@ -14,7 +14,7 @@ from support.world import until
 
 from sotbus.machine import NO_NODE
 from sotbus.machine.box import Box
-from sotbus.setup import self_test
+from sotbus.node import self_test
 
 CONVERSATION = "019f0b7e-5f1c-7bb2-8000-0123456789ab"
 START = "SOT_COMM_NAME=cl sotbus hook start --harness claude <input"

@@ -13,7 +13,7 @@ from support.plugin.folder_delivery import FILING, delivery, is_free, texts
 from support.world import World, held
 
 from sotbus.api import Filing
-from sotbus.comm.folder import Folder
+from sotbus.folder.folder import Folder
 
 pytestmark = pytest.mark.quick
 

@@ -23,7 +23,7 @@ def test_a_command_imports_no_plugin_behind_the_one_that_knows_the_mount(tmp_pat
     lay_out(tmp_path, "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks="raise SystemExit('imported')")
     loaded = loaded_by(
         "from sotbus.plugin import lock_managers as it\n"
-        "from sotbus.comm.lock.managers import choose\n"
+        "from sotbus.folder.lock.managers import choose\n"
         "from sotbus.api import Mount\n"
         "factories = it.resolve(('nfs', 'tmux', 'zmq', 'filesystem', 'chime'), print)\n"
         "assert choose(Mount('/', 'ext4', '/dev/vda', (), ()), 'abc', factories).identity == 'local abc'",

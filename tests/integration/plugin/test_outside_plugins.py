@@ -7,10 +7,10 @@ import pytest
 from support.distributions import lay_out
 from support.world import EXT4, MACHINE
 
-from sotbus.comm.lock.managers import choose
+from sotbus.admin.link import transports
 from sotbus.config import loader
 from sotbus.errors import ConfigError
-from sotbus.link import transports
+from sotbus.folder.lock.managers import choose
 from sotbus.machine.mounts import find_mount
 from sotbus.plugin import lock_managers, unused_locks
 from sotbus.plugin.manager import Plugins

@@ -18,7 +18,7 @@ from support.world import until
 
 from sotbus.api import Notification, SotbusError, WakeOutcome
 from sotbus.machine.processes import is_alive, start_ticks
-from sotbus.node.notify.notifications import PARTLY_SENT
+from sotbus.supervision.notify.notifications import PARTLY_SENT
 
 pytestmark = pytest.mark.quick
 

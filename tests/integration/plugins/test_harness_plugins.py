@@ -11,7 +11,7 @@ from sotbus_claude.harness import Claude
 from support.plugins.harness_plugins import OLD, Home, home, state
 
 from sotbus.machine.harnesses import BUNDLED, load_bundled
-from sotbus.plugin.wording import USAGE
+from sotbus.wire.wording import USAGE
 
 pytestmark = pytest.mark.quick
 

@@ -24,7 +24,7 @@ from support.tools import require_module
 from support.world import WAIT_S, until
 
 from sotbus.api import Screen, SotbusError
-from sotbus.comm.session.conversation import conversation_uuid
+from sotbus.client.session.conversation import conversation_uuid
 from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
 
 RECORDED = json.loads((Path(__file__).parents[2] / "vectors/extensions/hermes-0.19.0.json").read_text())

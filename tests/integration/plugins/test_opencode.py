@@ -13,7 +13,7 @@ from support import extensions
 from support.world import until
 
 from sotbus.api import Screen, SotbusError
-from sotbus.comm.session.conversation import conversation_uuid
+from sotbus.client.session.conversation import conversation_uuid
 from sotbus.machine.processes import Ancestry, Process
 from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
 

@@ -26,8 +26,8 @@ from support.sshd import Sshd
 from support.tools import require_tool, skip_or_fail
 from support.world import until
 
+from sotbus.admin.link import ssh as link_ssh
 from sotbus.api import BoxFacts, DialError, Peer, SotbusError
-from sotbus.link import ssh as link_ssh
 
 OTHER_CLIENTS = [path for path in os.environ.get("SOTBUS_TEST_SSH", "").split(":") if path]
 

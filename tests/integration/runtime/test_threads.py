@@ -11,11 +11,11 @@ import trio._threads
 from support.node_world import NodeWorld
 from support.world import until
 
-from sotbus.doctor import checkup
+from sotbus.admin.doctor import checkup
 from sotbus.errors import NoThread
-from sotbus.node.log.log import EventLog
+from sotbus.machine.threads import run_in_thread, start_thread
 from sotbus.node.node import RESTART_MAX_S, STEADY_S, keep_running
-from sotbus.runtime.threads import run_in_thread, start_thread
+from sotbus.state.log.log import EventLog
 
 pytestmark = pytest.mark.quick
 

@@ -14,8 +14,8 @@ import pytest
 from support import fork_server
 from support.world import ENTRY, World
 
-from sotbus.comm.session.join import join
-from sotbus.comm.session.outbox import Outbox
+from sotbus.client.session.join import join
+from sotbus.client.session.outbox import Outbox
 
 pytestmark = pytest.mark.quick
 

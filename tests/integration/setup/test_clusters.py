@@ -11,7 +11,7 @@ from support.agent_world import conversation, desk
 from support.config_files import load_config
 from support.setup_home import setup_home
 
-from sotbus.comm.session.pool import VERSION
+from sotbus.config.pool import VERSION
 
 __all__ = ["desk"]
 

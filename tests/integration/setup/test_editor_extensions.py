@@ -7,9 +7,9 @@ import pytest
 from support.agent_program import install_program
 from support.setup_home import setup_home
 
+from sotbus.admin.setup.agent_steps import find_agents
+from sotbus.admin.setup.plan import SetupPlan
 from sotbus.plugin.harnesses import installers
-from sotbus.setup.agent_steps import find_agents
-from sotbus.setup.plan import SetupPlan
 
 FOLDERS = {
     "claude": "anthropic.claude-code-{}-linux-x64/resources/native-binary",

@@ -17,7 +17,7 @@ from support.sshd import Sshd
 from support.tools import require_module
 from support.world import WAIT_S, until
 
-from sotbus.link.memo import Memo
+from sotbus.admin.link.memo import Memo
 
 SOTBUS = (sys.executable, "-m", "sotbus")
 

@@ -9,10 +9,10 @@ import pytest
 from support.setup_home import setup_home
 from support.world import until
 
-from sotbus.comm.session import autostart
+from sotbus.admin.setup.record import SetupRecord
+from sotbus.client.session import autostart
 from sotbus.config.loader import load
-from sotbus.setup import launch
-from sotbus.setup.record import SetupRecord
+from sotbus.node import launch
 
 CONFIG = f'[box]\nmachine_id = "{"a" * 32}"\n[node]\nautostart = true\n'
 

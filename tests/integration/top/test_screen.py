@@ -14,12 +14,12 @@ from support.jobs import listed, until_notice
 from support.world import WAIT_S
 from textual import events
 
+from sotbus.admin.doctor.checks.jobs import judge
 from sotbus.client.inbox import InboxClient
-from sotbus.doctor.checks.jobs import judge
-from sotbus.top.app import KEYS, SESSIONS, Top
-from sotbus.top.client import TopClient
-from sotbus.top.inbox import InboxSender
-from sotbus.top.sender import UserSender
+from sotbus.terminal.screen.app import KEYS, SESSIONS, Top
+from sotbus.terminal.screen.client import TopClient
+from sotbus.terminal.screen.inbox import InboxSender
+from sotbus.terminal.screen.sender import UserSender
 from sotbus.wire.results import Job
 
 HOSTILE = "[bold red]x[/] [@click=app.quit]y[/] [/oops] \x1b]0;t\x07 \u202e"
@@ -81,7 +81,7 @@ def boxes(linked, monkeypatch):
     """Two linked nodes. This process is on the first one."""
     here, there = linked
     enter(here, monkeypatch)
-    monkeypatch.setattr("sotbus.top.app.IDLE_FACTOR", 1)
+    monkeypatch.setattr("sotbus.terminal.screen.app.IDLE_FACTOR", 1)
     return here, there
 
 
@@ -357,7 +357,7 @@ async def test_equal_messages_are_told_apart(boxes):
 async def test_a_silent_node_is_reported_and_quitting_does_not_drop_a_message(boxes, monkeypatch):
     here, _ = boxes
     api = here.agent("api")
-    monkeypatch.setattr("sotbus.top.app.WAITING_S", 0.1)
+    monkeypatch.setattr("sotbus.terminal.screen.app.WAITING_S", 0.1)
     async with top() as screen:
         await screen.shows("> @api")
         await screen.press("s", "a", "enter")

@@ -12,7 +12,7 @@ import pytest
 from support.world import World
 
 from sotbus.bus.bus import Bus, open_bus_over
-from sotbus.comm.settings import Settings
+from sotbus.folder.settings import Settings
 from sotbus.machine import runtime_folder
 from sotbus.machine.box import Box
 

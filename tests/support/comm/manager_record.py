@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from support.world import EXT4, World
 
-from sotbus.comm.lock.gate import establish
 from sotbus.errors import FilingFailed
+from sotbus.folder.lock.gate import establish
 from sotbus.machine.box import Box
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from support.world import LOCAL, World
 
-from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.mailbox import cursor, prune, reader
-from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.mailbox import cursor, prune, reader
+from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.wire import message
 
 NOW = 1_700_000_000.0

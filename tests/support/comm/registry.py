@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from support.world import World
 
-from sotbus.comm.registry.registry import Registry
+from sotbus.folder.registry.registry import Registry
 
 GOOD = b'{"protocol_version": 1, "agents": {"a": {"last_seen": "2026-05-29T18:00:00Z"}}}\n'
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from support.world import MACHINE, World
 
-from sotbus.comm.lock.holder import Holder, own_record
-from sotbus.comm.registry.lock import RegistryLock
 from sotbus.errors import RegistryLockFailed
+from sotbus.folder.lock.holder import Holder, own_record
+from sotbus.folder.registry.lock import RegistryLock
 from sotbus.machine.processes import start_ticks
 
 SETTLE_S = 0.02

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from support.world import Clock
 
-from sotbus.node.filing.settling import line_hash
-from sotbus.node.store.store import Intent, Store
+from sotbus.state.filing.settling import line_hash
+from sotbus.state.store.store import Intent, Store
 
 NOW = 1_800_000_000.0
 

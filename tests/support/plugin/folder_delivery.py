@@ -12,8 +12,8 @@ import trio.testing
 from support.world import MACHINE
 
 from sotbus.api import Filing, FlockManager, FolderDelivery
-from sotbus.comm.folder import Folder
-from sotbus.comm.lock import managers
+from sotbus.folder.folder import Folder
+from sotbus.folder.lock import managers
 
 NODE = "u.vm"
 MANAGER = FlockManager(f"local {MACHINE}")

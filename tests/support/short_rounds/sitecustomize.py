@@ -8,6 +8,6 @@ import sys
 if "serve" in sys.orig_argv:
     from sotbus_slurm import scheduler
 
-    from sotbus.node.stalls import schedulers
+    from sotbus.supervision.stalls import schedulers
 
     scheduler.REMOTE_INTERVAL_S = schedulers.LOGIN_S = 0.1

@@ -23,13 +23,12 @@ from sotbus import errors
 from sotbus.bus import bus as bus_module
 from sotbus.bus import program
 from sotbus.bus.bus import Bus, open_bus_over
-from sotbus.comm.mailbox import cursor, reader
-from sotbus.comm.registry.registry import Registry
-from sotbus.comm.session import join as membership
-from sotbus.comm.session import self_file
-from sotbus.machine import mounts
-from sotbus.runtime import threads
-from sotbus.runtime.threads import Worker
+from sotbus.client.session import join as membership
+from sotbus.client.session import self_file
+from sotbus.folder.mailbox import cursor, reader
+from sotbus.folder.registry.registry import Registry
+from sotbus.machine import mounts, threads
+from sotbus.machine.threads import Worker
 from sotbus.wire import message
 
 __all__ = ["here"]

@@ -31,11 +31,11 @@ from sotbus.bus.portal import HandlerCall
 from sotbus.bus.service_reader import ServiceReader
 from sotbus.client.connection import NoResponse
 from sotbus.client.kept import KeptConnections
-from sotbus.comm.mailbox import blocks, prune, served
-from sotbus.comm.mailbox.reader import read_marks
-from sotbus.comm.mailbox.results import ResultFolder
 from sotbus.errors import NeedsNode, NotJoined, PublicError, Refused, SotbusError
-from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.folder.mailbox import blocks, prune, served
+from sotbus.folder.mailbox.reader import read_marks
+from sotbus.folder.mailbox.results import ResultFolder
+from sotbus.state.filing.unread_limit import UnreadLimit
 from sotbus.wire.message import stamp
 from sotbus.wire.results import Addressed, SendResult
 

@@ -15,7 +15,7 @@ from support.world import WAIT_S, until
 
 import sotbus
 from sotbus import Mail, aio, errors, sync
-from sotbus.runtime.watch import MailWatch
+from sotbus.client.watch import MailWatch
 
 __all__ = ["here"]
 

@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from support.system import refuse
 from zmq.utils import z85
 
-from sotbus.comm.settings import GUEST, HUB, PEER
 from sotbus.config import peers, peers_edit
 from sotbus.config.peers import Peer, clash
 from sotbus.errors import BadRequest, ConfigError
+from sotbus.folder.settings import GUEST, HUB, PEER
 
 ONE = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"
 TWO = "rq:rM>}U?@Lns47E1%kR.o@n%FcmmsL/@{H8]yf7"

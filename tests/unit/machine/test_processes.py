@@ -18,13 +18,13 @@ from typing import Any
 import pytest
 from support.world import MACHINE, World, entries, files
 
-from sotbus.comm.registry.entry import Entry
-from sotbus.comm.registry.registry import Registry
-from sotbus.comm.session import join
-from sotbus.comm.session.client import Client
-from sotbus.comm.session.session import Session, find_project
-from sotbus.comm.settings import Settings
+from sotbus.client.session import join
+from sotbus.client.session.client import Client
+from sotbus.client.session.session import Session, find_project
 from sotbus.errors import GateRefused, NotJoined, SlotTaken
+from sotbus.folder.registry.entry import Entry
+from sotbus.folder.registry.registry import Registry
+from sotbus.folder.settings import Settings
 from sotbus.machine import harnesses, processes
 from sotbus.machine.box import Box
 

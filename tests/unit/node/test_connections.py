@@ -27,7 +27,7 @@ from sotbus.node.sockets.connection import (
     SocketServer,
 )
 from sotbus.node.sockets.listener import UnixStream
-from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
+from sotbus.protocols import NotSentError, OutcomeUnknownError
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES
 from sotbus.wire.frames import encode
 

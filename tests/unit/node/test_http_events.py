@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 from starlette.requests import Request
 
+from sotbus.core.send.pipeline import Waiters
 from sotbus.errors import FilingFailed
 from sotbus.node.http.api import Api, SharedState
 from sotbus.node.http.routes import ROUTES
-from sotbus.node.send.pipeline import Waiters
 
 
 async def test_an_idle_stream_reads_again_only_after_a_send_with_an_unknown_outcome(autojump_clock):

@@ -13,20 +13,20 @@ import trio.testing
 from support.told_view import pipeline_of, response_of, service_of
 from support.world import EXT4, World
 
-from sotbus.comm.lock import gate
-from sotbus.comm.session.client import Client
-from sotbus.comm.settings import Topology
+from sotbus.client.session.client import Client
 from sotbus.config.peers import Peer
+from sotbus.core.send.admission import Rates
 from sotbus.errors import FilingFailed
-from sotbus.node import config
+from sotbus.folder.lock import gate
+from sotbus.folder.settings import Topology
+from sotbus.links.links import Links
 from sotbus.node.handlers.inbound import MAX_IN_FLIGHT, NodeInbound
 from sotbus.node.handlers.table import OPERATIONS, PEER_OPERATIONS
-from sotbus.node.peers.links import Links
-from sotbus.node.send.admission import Rates
-from sotbus.node.sessions.registry_view import FolderView
-from sotbus.node.standstill import DRAIN_S, Standstill
 from sotbus.plugin.link_delivery import LinkDelivery
-from sotbus.plugin.protocols import Filing
+from sotbus.protocols import Filing
+from sotbus.state import config
+from sotbus.state.sessions.registry_view import FolderView
+from sotbus.state.standstill import DRAIN_S, Standstill
 from sotbus.testing import FakeInbound, FakeTransport
 from sotbus.wire import frames, message
 from sotbus.wire.link_frames import decode_request, decode_response, encode_request, encode_response

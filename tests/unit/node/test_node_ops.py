@@ -20,9 +20,9 @@ from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers.table import BOXES, OPERATIONS, NodeService, names_handle
 from sotbus.node.node import DRAIN_S
-from sotbus.node.sessions.rows import Rows, WatchedRow
-from sotbus.node.store.store import Store
-from sotbus.node.values import AGENT, ANSWER_S, CLIENTS, SESSION, Caller
+from sotbus.state.sessions.rows import Rows, WatchedRow
+from sotbus.state.store.store import Store
+from sotbus.state.values import AGENT, ANSWER_S, CLIENTS, SESSION, Caller
 
 CLIENT = Caller(SESSION, "sotd-window", ANSWER_S, ANSWER_S)
 ME = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}

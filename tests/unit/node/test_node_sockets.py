@@ -18,8 +18,8 @@ import pytest
 import trio
 from support.node.node_sockets import STAMP, UID, Place, base, echo, path, place, running
 
-from sotbus.comm.registry.lock import wait_for_head
 from sotbus.errors import FolderError
+from sotbus.folder.registry.lock import wait_for_head
 from sotbus.machine import runtime_folder
 from sotbus.machine.runtime_folder import (
     PeerProcess,

@@ -7,14 +7,14 @@ import pytest
 from support.address_node import AddressNode
 from support.agents import U, V
 
-from sotbus.address import Name
 from sotbus.errors import BadRequest
 from sotbus.machine.box import Box
-from sotbus.node.filing.batch import FilingQueue, GroupCommit, WaitingFiling
-from sotbus.node.filing.unread_limit import Quota, UnreadLimit
-from sotbus.node.notify import wording
-from sotbus.node.values import Sender
-from sotbus.plugin.protocols import Filing
+from sotbus.protocols import Filing
+from sotbus.state.filing.batch import FilingQueue, GroupCommit, WaitingFiling
+from sotbus.state.filing.unread_limit import Quota, UnreadLimit
+from sotbus.state.values import Sender
+from sotbus.supervision.notify import wording
+from sotbus.wire.address import Name
 
 
 @pytest.fixture

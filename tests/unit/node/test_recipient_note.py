@@ -8,14 +8,14 @@ import pytest
 import trio
 import trio.testing
 
-from sotbus.address import Instance
-from sotbus.comm.session.record import IDLE, WORKING
-from sotbus.comm.session.status import Status
+from sotbus.client.session.record import IDLE, WORKING
+from sotbus.client.session.status import Status
 from sotbus.node.handlers.recipient_note import RecipientNotes
-from sotbus.node.values import Dispatch, Outgoing, anonymous
-from sotbus.resolve.directory import RegisteredSession
-from sotbus.resolve.local import INSTANCE
+from sotbus.state.values import Dispatch, Outgoing, anonymous
+from sotbus.wire.address import Instance
 from sotbus.wire.operations import SendRequest
+from sotbus.wire.resolve.directory import RegisteredSession
+from sotbus.wire.resolve.local import INSTANCE
 
 X = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 Y = "4f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"

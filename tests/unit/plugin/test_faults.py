@@ -20,9 +20,9 @@ from sotbus.api import (
     SotbusError,
     hookimpl,
 )
+from sotbus.core.send.mailbox_check import is_missing
 from sotbus.errors import PluginError
 from sotbus.node.plugin_hangs import LOOKS, HangWatch, read_hangs
-from sotbus.node.send.mailbox_check import is_missing
 from sotbus.plugin.faults import KEPT_S, OTHERS_S, PluginFaults
 from sotbus.plugin.guards import SERVING_S
 from sotbus.plugin.manager import Plugins

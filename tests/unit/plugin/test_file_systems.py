@@ -10,12 +10,12 @@ import pytest
 from support.world import MACHINE
 
 import sotbus
+from sotbus.admin.doctor import checkup
+from sotbus.admin.doctor.place import Place
 from sotbus.api import FilingFailed, Mount, stale_read_reason
 from sotbus.comm import Inbox, Outbox, join
-from sotbus.comm.lock.managers import choose
-from sotbus.doctor import checkup
-from sotbus.doctor.place import Place
 from sotbus.errors import PluginError
+from sotbus.folder.lock.managers import choose
 from sotbus.machine import mounts
 from sotbus.plugin.lock_managers import resolve
 from sotbus.plugin.manager import Plugins

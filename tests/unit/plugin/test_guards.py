@@ -34,7 +34,7 @@ from sotbus.api import (
 from sotbus.errors import BadRequest, ConfigError, PluginError, SotbusError
 from sotbus.plugin.guards import GuardedDelivery, GuardedHarness, GuardedLockManager, GuardedTransport, GuardedWaker
 from sotbus.plugin.manager import Plugins
-from sotbus.plugin.wording import READ_MAIL
+from sotbus.wire.wording import READ_MAIL
 
 WHO = "plugin 'spool' (spool-dist 1.0)"
 FILING = Filing("a", "b", "r", "hello")

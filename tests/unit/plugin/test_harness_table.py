@@ -9,7 +9,7 @@ import pytest
 from support.paths import ROOT
 
 from sotbus.api import BaseHarness, Installer, SotbusError
-from sotbus.comm.session.conversation import conversation_uuid
+from sotbus.client.session.conversation import conversation_uuid
 from sotbus.errors import PluginError
 from sotbus.machine import harnesses as table
 from sotbus.plugin import harnesses
@@ -78,7 +78,7 @@ def test_the_core_names_no_harness_in_its_code():
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Constant) and isinstance(node.value, str) and names.search(node.value)
     }
-    assert found == {"sotbus/package.py", "sotbus/address.py"}  # the generated index; reserved words
+    assert found == {"sotbus/package.py", "sotbus/wire/address.py"}  # the generated index; reserved words
 
 
 def test_a_conversation_keeps_its_uuid_and_any_other_id_gets_a_stable_one():

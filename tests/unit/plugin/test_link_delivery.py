@@ -14,7 +14,7 @@ from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.package import __version__
 from sotbus.plugin.guards import GuardedTransport
 from sotbus.plugin.link_delivery import LinkDelivery, file_request
-from sotbus.plugin.protocols import Filing, NotSentError, OutcomeUnknownError
+from sotbus.protocols import Filing, NotSentError, OutcomeUnknownError
 from sotbus.testing import FakeInbound, FakeTransport
 from sotbus.wire import link_frames
 from sotbus.wire.link_frames import MAX_BYTES, VERSION, decode_request, encode_request, encode_response

@@ -17,8 +17,8 @@ from support.world import EXT4, MACHINE
 
 import sotbus
 from sotbus.api import hookimpl
-from sotbus.comm.lock.managers import choose
 from sotbus.errors import PluginError, SotbusError
+from sotbus.folder.lock.managers import choose
 from sotbus.machine.mounts import Mount, find_mount
 from sotbus.plugin import lock_managers
 from sotbus.plugin.manager import Plugins
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.never_rerun
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.lock.managers import Factory
+    from sotbus.folder.lock.managers import Factory
 
 ROOT = Path(sotbus.__file__).parents[1]
 IN_TREE = sorted((ROOT / "plugins").glob("*/sotbus_*"))

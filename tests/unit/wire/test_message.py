@@ -11,11 +11,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from sotbus.comm.registry.entry import LIVE_S, age_s, is_live
 from sotbus.errors import BadRequest, TooLarge
-from sotbus.node.values import Dispatch, Outgoing
+from sotbus.folder.registry.entry import LIVE_S, age_s, is_live
 from sotbus.plugin.folder_delivery import line_of
 from sotbus.plugin.link_delivery import file_request
+from sotbus.state.values import Dispatch, Outgoing
 from sotbus.wire import message
 from sotbus.wire.message import FIELDS, MAX_DEPTH, check_text, counts, encode, is_stamp, message_text, parse, stamp
 from sotbus.wire.operations import FileRequest

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sotbus.mcp.tools import TOOLS
+from sotbus.agents.mcp.tools import TOOLS
 from sotbus.node.http.routes import ROUTES
 
 OPERATIONS = [published.operation for published in (*TOOLS, *ROUTES)]

@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sotbus.cli import messages
-from sotbus.comm.registry.entry import is_time
-from sotbus.times import local_stamp
+from sotbus.folder.registry.entry import is_time
+from sotbus.machine.times import local_stamp
 from sotbus.wire import message, plain_lines
 
 TEXTS = st.one_of(

@@ -13,14 +13,14 @@ from support.logins import login, refused_login
 from support.nats_cluster import DAY_S, Cluster, address
 from support.nats_site import NatsSite
 
+from sotbus.admin.link import invitation
+from sotbus.admin.link.facts import Facts, write_peers
+from sotbus.admin.link.local import LocalBox
 from sotbus.api import Identity
 from sotbus.config import peers
 from sotbus.config.key_file import KeyPair
 from sotbus.config.loader import Config
 from sotbus.errors import ConfigError
-from sotbus.link import invitation
-from sotbus.link.facts import Facts, write_peers
-from sotbus.link.local import LocalBox
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 

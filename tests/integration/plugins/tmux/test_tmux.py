@@ -24,7 +24,7 @@ from support.tools import require_tool
 from support.world import WAIT_S, until
 
 from sotbus.errors import SotbusError
-from sotbus.plugin.protocols import WakeOutcome
+from sotbus.protocols import WakeOutcome
 
 pytestmark = pytest.mark.quick
 

@@ -16,7 +16,7 @@ from sotbus_claude.hooks import sotbus_settings, sotbus_wake
 from sotbus_claude.waker import SocketWaker
 
 from sotbus.api import BoxFacts, WakeOutcome
-from sotbus.plugin.wording import READ_MAIL, WAKE
+from sotbus.wire.wording import READ_MAIL, WAKE
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 RECIPIENT = {"harness": "claude", "conversation": U, "pid": "7"}

@@ -16,9 +16,9 @@ from sotbus_zmq.zap import Zap
 from support.zmq_ends import PATIENT, PATIENT_S, Node, eventually, reserved, serving, until_down, until_up
 
 from sotbus.api import BadRequest, BoxFacts, NotSentError, OutcomeUnknownError
-from sotbus.comm.settings import HUB
 from sotbus.config.key_file import KeyPair, create
 from sotbus.config.peers import Peer
+from sotbus.folder.settings import HUB
 from sotbus.testing import FakeInbound
 
 

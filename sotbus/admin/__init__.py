@@ -1,0 +1,1 @@
+"""The setting up, linking and checking of boxes."""

@@ -1,0 +1,132 @@
+"""The invitation text that ``sotbus link --accept`` takes: a node's name, its address and its public key.
+
+Having an invitation gives no access to that node.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+import unicodedata
+from contextlib import suppress
+from typing import NamedTuple
+
+from sotbus.admin.link import endpoints
+from sotbus.admin.link.facts import Facts
+from sotbus.errors import BadRequest
+
+VERSION = "v1"
+
+SEND = "Send this line to the other person. It contains no secret."
+VERIFY = "They will see the key fingerprint {}; verify it over another channel."
+CONNECT = "They will connect to {}. If they know this box by another name, invite again with --address."
+NEXT = "Then run the line that their 'sotbus link --invite' prints."
+
+MAX_NAMED_LINES = 10
+
+_INVISIBLE = re.compile(r"\x1b\[[0-9;]*[mK]|=$|#.*", re.MULTILINE)
+"""A terminal's colour code, mail's soft line break, or a comment."""
+
+_LINK_LABEL = re.compile(rf"(<[^<>|]*)\|(?![^<>]*\b{VERSION},)[^<>]*>")
+"""A chat program's ``<ADDRESS|LABEL>``."""
+
+_DECORATION = re.compile(r"[^\S\n]|[<>|'\"`\\\u2018-\u201f\u00ab\u00bb\u2039\u203a\ufffd]")
+"""Characters that pasting may add: any space, mail's ``>``, a shell's backslash, quotes, and undecodable bytes."""
+
+_INVITATION = re.compile(r"[vV]\s*1\s*,([^,]*),([^,]*),([^,]*),((?:[\s-]*[A-Za-z2-7]){64})(?!,?[a-z0-9])")
+"""An invitation that may be wrapped anywhere. The length of the key shows where it ends."""
+
+_FRAGMENT = re.compile(rf"\b{VERSION},\S|--accept +v\d|\w,tcp://|(?<![^\s,;])[a-z2-7]{{32,}}(?![^\s,.])")
+"""A part of an invitation: its beginning, its address, or half of its key."""
+
+
+class ListedNode(NamedTuple):
+    """An invitation and the number of its first line. ``address`` is ``""`` if the node does not listen."""
+
+    line: int
+    node: Facts
+    address: str
+
+
+def write(box: Facts, address: str) -> str:
+    """Format the invitation text that another person passes to ``sotbus link --accept``.
+
+    The public key is re-encoded, because its usual form (Z85) has characters that are special in a shell. It comes
+    last, so that a truncated line is invalid.
+    """
+    key = base64.b32encode(box.public_key.encode()).decode().lower()
+    return ",".join((VERSION, box.user, box.host, address, key))
+
+
+def read(text: str, own_key: str = "") -> tuple[Facts, str]:
+    """Return the one node that invites in a text, and its address, which is ``""`` if it does not listen.
+
+    :param own_key: the public key of the accepting node, whose invitation a reply may quote.
+
+    *Errors*: BadRequest.
+    """
+    invitations = find(text, "the text")
+    others = [listed for listed in invitations if listed.node.public_key != own_key]
+    if len(others) > 1:
+        lines = _name_lines([listed.line for listed in others])
+        hint = "give only one, or use --accept-file for a list"
+        raise BadRequest(f"the text has several invitations, on {lines}; nothing was changed", hint=hint)
+    chosen = (others or invitations)[0]
+    return chosen.node, chosen.address
+
+
+def find(text: str, source: str) -> list[ListedNode]:
+    """Find the invitations in any text, also if a mail or chat program has wrapped, quoted or decorated it.
+
+    A ``#`` begins a comment. Of several invitations with one name and key, the last counts.
+
+    *Errors*: BadRequest, which names ``source``, if there is none or one is damaged.
+    """
+    found: dict[tuple[str, str], ListedNode] = {}
+
+    def take_out(match: re.Match[str]) -> str:
+        listed = _decode(match)
+        if listed is None:
+            return match[0]
+        found[listed.node.name, listed.node.public_key] = listed
+        return "\n" * match[0].count("\n")
+
+    rest = _INVITATION.sub(take_out, _undecorate(text))
+    damaged = [number for number, line in enumerate(rest.split("\n"), 1) if _FRAGMENT.search(line)]
+    if damaged:
+        hint = "paste it again, or put # before each of its lines"
+        raise BadRequest(f"{source}, {_name_lines(damaged)}: damaged invitation; nothing was changed", hint=hint)
+    if not found:
+        hint = "'sotbus link --invite' prints one. Text after a # is ignored"
+        raise BadRequest(f"{source} has no invitation; nothing was changed", hint=hint)
+    return list(found.values())
+
+
+def _undecorate(text: str) -> str:
+    """Remove comments and what is invisible, and replace decoration with spaces. Lines then end with a line feed."""
+    text = "".join(character for character in text if unicodedata.category(character) != "Cf")
+    text = re.sub(r"\r{0,2}\n|\r", "\n", text)
+    text = re.sub("[\u2010\u2011]", "-", text)
+    text = _INVISIBLE.sub("", text)
+    text = _LINK_LABEL.sub(r"\1", text)
+    return _DECORATION.sub(" ", text)
+
+
+def _decode(match: re.Match[str]) -> ListedNode | None:
+    """Return the invitation in a match, or None if a field is invalid."""
+    user, host, address, key = ("".join(field.split()) for field in match.groups())
+    has_signature = not (key[1:].islower() or key.isupper())  # a name or greeting has filled up a truncated key
+    if has_signature or (address and not endpoints.can_dial(address)):
+        return None
+    line = match.string.count("\n", 0, match.start()) + 1
+    with suppress(ValueError, BadRequest):
+        public_key = base64.b32decode(key.replace("-", ""), casefold=True).decode()
+        return ListedNode(line, Facts(user, host, public_key), address)
+    return None
+
+
+def _name_lines(numbers: list[int]) -> str:
+    named = ", ".join(f"line {number}" for number in numbers[:MAX_NAMED_LINES])
+    if len(numbers) > MAX_NAMED_LINES:
+        return f"{named} and {len(numbers) - MAX_NAMED_LINES} more"
+    return named

@@ -1,0 +1,61 @@
+"""The rule by which ``sotbus link`` grants the right ``oversee``, and its row in the plan. It does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+
+from sotbus.config.peers import OVERSEE, Peer
+from sotbus.errors import BadRequest
+from sotbus.folder.settings import HUB
+
+EFFECT = "read this box's mail, jobs, last words and dialogs, and pause its agents"
+
+BOTH_WAYS = f"new links grant '{OVERSEE}': from each host, you can read the others' mail and pause their agents"
+"""The line in the plan of ``sotbus setup``, which links the hosts of a shared home."""
+
+
+def is_eligible(entry: Peer) -> bool:
+    """Check whether ``link`` may grant the right: the box is the user's own, and is not one that only ssh reaches.
+
+    Such a box is usually a cluster, whose administrators should not read the mail of the box that dials. Since a hub
+    forwards these requests only for a spoke that has the right, it cannot oversee that box's other spokes either.
+    """
+    return entry.same_user and not entry.is_dialled_over_ssh
+
+
+def decide(entry: Peer, defaults: Collection[str]) -> Peer:
+    """Return an entry with or without the right. One that the user has narrowed does not gain it.
+
+    :param defaults: the other rights that ``link`` gives a node of the entry's role.
+    """
+    if not is_eligible(entry):
+        return revoke(entry)
+    is_narrowed = entry.targets is not None or not all(map(entry.may, defaults))
+    return entry if is_narrowed else entry.with_rights(OVERSEE)
+
+
+def revoke(entry: Peer) -> Peer:
+    """Return an entry without the right."""
+    if entry.allow is None:
+        return entry
+    return replace(entry, allow=tuple(right for right in entry.allow if right != OVERSEE))
+
+
+def not_own(node: str, hint: str) -> BadRequest:
+    """Build the error for a grant to an entry without ``same_user``."""
+    return BadRequest(
+        f"'{OVERSEE}' would let {node} {EFFECT}, so it is only for your own boxes; nothing was changed", hint=hint
+    )
+
+
+def describe(entry: Peer) -> Iterator[tuple[str, str]]:
+    """Yield the plan's row for one of the user's own boxes."""
+    if not entry.same_user:
+        return
+    if entry.may(OVERSEE) and entry.targets is None:
+        where = f"{entry.host}, or your boxes that oversee it" if entry.role == HUB else entry.host
+        yield OVERSEE, f"from {where}, you can {EFFECT}"
+        return
+    why = "only ssh reaches it" if entry.is_dialled_over_ssh else "you have narrowed its rights"
+    yield OVERSEE, f"not granted, since {why}: {entry.host} cannot read this box's mail or pause its agents"

@@ -1,0 +1,1 @@
+"""The entry points of coding agents: their hooks, and the MCP server."""

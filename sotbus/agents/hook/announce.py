@@ -1,0 +1,50 @@
+"""The announcement of mail at a wake's prompt or after a tool call. No mail is announced twice in a turn."""
+
+from __future__ import annotations
+
+from sotbus.agents.hook.offer import make_offer, offer_unread
+from sotbus.agents.hook.one_shot import without_earlier_mail
+from sotbus.client.session import budget
+from sotbus.client.session.mail import has_new_batch, line_counts, own_mailboxes
+from sotbus.client.session.record import OwnRecordEditor
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.agents.hook.call import HookCall
+    from sotbus.client.session.client import Client
+
+
+def announce_after_tool(call: HookCall, client: Client) -> str:
+    """Return the output that tells a working agent of new mail, or ``""`` if all of it has been announced.
+
+    *Errors*: SotbusError, OSError.
+    """
+    boxes, size = own_mailboxes(client), client.settings.wake_budget
+    with OwnRecordEditor(client) as record:  # parallel tool calls announce it once
+        unread = boxes.read(client.notify)
+        snapshots = unread
+        if record.leaves_mail:
+            snapshots = [without_earlier_mail(record, box, seen) for box, seen in zip(boxes, unread, strict=True)]
+        is_new = has_new_batch(boxes, snapshots, record.told, budget.pause_reason(record, size))
+        record.told = line_counts(boxes, snapshots)
+        if not is_new:
+            return ""
+        offer = make_offer(call, client, boxes, snapshots)
+        if offer.text:
+            budget.spend(record, size, client.clock())
+        elif snapshots != unread:  # a poll would take the earlier mail too
+            return ""
+    waiting = f"Mail{offer.senders} is waiting for @{boxes[0].key} on sotbus."
+    return offer.output(
+        call, "tool", offer.text or f"{waiting} Unless your current step cannot wait, {call.harness.how_to_read()}."
+    )
+
+
+def announce_at_wake(call: HookCall, client: Client) -> str:
+    """Return the output that adds the mail, or else its senders, to the prompt of a wake.
+
+    The node has charged the wake to the session's budget. *Errors*: SotbusError, OSError.
+    """
+    offer = offer_unread(call, client)
+    text = offer.text or f"The mail{offer.senders} is not shown here: {call.harness.how_to_read()}."
+    return offer.output(call, "prompt", text) if offer.senders else ""

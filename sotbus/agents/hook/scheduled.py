@@ -1,0 +1,30 @@
+"""The prompts that an agent has scheduled for itself, such as Claude Code's ``/loop``.
+
+The hook of such a prompt looks as if the person had typed it, which would end a pause and refill the wake budget. But
+the end of each turn lists them.
+"""
+
+from __future__ import annotations
+
+from binascii import crc32
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.agents.hook.call import HookCall
+    from sotbus.client.session.record import Record
+
+COMPARED_CHARS = 200
+"""The length of a prompt's beginning that identifies it. The list may have only the beginning of a long one."""
+
+
+def note_scheduled(event: str, call: HookCall, record: Record) -> None:
+    """Store the list that a turn's end gives, or correct the ``by_person`` of a prompt that is in it."""
+    prompts = call.fields.get("scheduled")
+    if isinstance(prompts, list):
+        record.scheduled = " ".join(_checksum(str(prompt)) for prompt in prompts)
+    elif event == "prompt" and _checksum(call.text("prompt")) in record.scheduled.split():
+        call.fields = {**call.fields, "by_person": False}
+
+
+def _checksum(prompt: str) -> str:
+    return str(crc32(prompt.strip()[:COMPARED_CHARS].encode(errors="replace")))

@@ -1,0 +1,159 @@
+"""A stored message, with the keys that sort it and recognise its copies."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from sotbus.client.session.mail import ULID_LENGTH
+from sotbus.client.session.mailboxes import HANDLE, INSTANCE
+from sotbus.client.state_folder import moved_id
+from sotbus.wire import message
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sotbus.wire.history import StoredLine
+
+MOVED_ID_LENGTH = 64
+
+SUBAGENT = "subagent"
+
+STORE = "store"
+"""The kind of place of a message that is in the node's store instead of a mailbox."""
+
+
+class FeedEntry(NamedTuple):
+    """A stored message and its place.
+
+    :param value: the parsed ``line``.
+    :param id: the ID that other commands take, or ``""`` for plain mail.
+    :param ts: the time stamp, or ``""`` if the line has no valid one.
+    :param kind: the kind of its mailbox, or ``STORE``.
+    :param mailbox: the mailbox's key, or in the store the recipient's address.
+    :param offset: where the line begins in its mailbox. It tells equal lines of plain mail apart.
+    :param is_new: whether the next poll shows it. This is known only in the scope of a session.
+    :param place: the key by which the reader of a box has sorted it.
+
+    The others are those of :class:`StoredLine`.
+    """
+
+    line: bytes
+    value: dict[str, Any]
+    id: str
+    ts: str
+    kind: str
+    mailbox: str
+    offset: int = 0
+    is_new: bool = False
+    name: str = ""
+    link_id: str = ""
+    state: str = ""
+    place: str = ""
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        return read_fields(self.value)
+
+    @property
+    def thread(self) -> str:
+        return read_text(self.fields, "thread") or self.id
+
+    @property
+    def sort_key(self) -> str:
+        """The time stamp, and the ID to order one second's messages. A reply follows its question on any two clocks."""
+        if self._is_handed_over:  # its ID is a hash, and it is later than what the subagent has read
+            return f"{self.ts}~"
+        made = self.id if len(self.id) == ULID_LENGTH else ""
+        question = read_text(self.fields, "re")
+        if len(question) == ULID_LENGTH:
+            made = max(made, f"{question}+")
+        return self.ts + made
+
+    @property
+    def is_unread(self) -> bool:
+        return self.is_new and message.counts(self.line, self.mailbox)
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether this is not the line in the mailbox to which the message was addressed."""
+        return self.kind == STORE or self._is_handed_over or message.PASSED in self.fields
+
+    @property
+    def _is_handed_over(self) -> bool:
+        return self.kind == INSTANCE and len(self.id) == MOVED_ID_LENGTH
+
+    @property
+    def key(self) -> str:
+        """The same text for all copies of a message. It covers the text, so that no reused ID can hide a message."""
+        if self.kind == SUBAGENT:
+            return moved_id(self.mailbox, self.line)
+        if self._is_handed_over:
+            return self.id
+        message_id = self.link_id or self.id
+        if not message_id:
+            return f"{self.kind}/{self.mailbox}/{self.offset}/{_digest(self.line)}"
+        text = str(message.message_text(self.value))
+        return f"{read_origin(self.value).get('node')}/{message_id}/{_digest(text.encode())}"
+
+    def to(self, here: str) -> str:
+        """Return the recipient as ``@handle``, or as an address with its node. ``here`` is the name of this node."""
+        if self.kind == STORE:
+            return self.mailbox
+        return f"@{self.mailbox}" if self.kind == HANDLE else f"{self.mailbox}@{here}"
+
+
+def read_fields(value: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a stored message's ``sotbus`` object, or an empty one."""
+    fields = value.get("sotbus")
+    return fields if isinstance(fields, dict) else {}
+
+
+def read_origin(value: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a stored message's origin, or an empty one."""
+    origin = read_fields(value).get("origin")
+    return origin if isinstance(origin, dict) else {}
+
+
+def read_text(fields: dict[str, Any], key: str) -> str:
+    """Return a field if it is a string, and otherwise ``""``."""
+    text = fields.get(key)
+    return text if isinstance(text, str) else ""
+
+
+def _read_id(value: dict[str, Any]) -> str:
+    fields = read_fields(value)
+    return read_text(fields, "id") if "origin" in fields else ""
+
+
+def _read_ts(value: dict[str, Any]) -> str:
+    ts = read_text(value, "ts")
+    return ts if message.is_stamp(ts) else ""
+
+
+def parse_filed(line: bytes, kind: str, stem: str, offset: int, *, is_new: bool = False) -> FeedEntry | None:
+    """Parse a line of a mailbox, or return None if it is no message.
+
+    :param stem: the mailbox's key, or its file name without the extension.
+    """
+    value = message.parse(line) if line else None
+    if value is None:
+        return None
+    mailbox = read_text(value, "to") if kind == SUBAGENT else stem  # a subagent's file is named by a hash
+    return FeedEntry(line, value, _read_id(value), _read_ts(value), kind, mailbox, offset, is_new)
+
+
+def parse_stored(stored: StoredLine) -> FeedEntry | None:
+    """Parse a message from the node's store, or return None if it has no text."""
+    line = stored.line.encode()
+    value = message.parse(line)
+    if value is None:
+        return None
+    link_id = stored.link_id or read_text(read_fields(value), "id")
+    entry = FeedEntry(line, value, _read_id(value), _read_ts(value), STORE, stored.to)
+    return entry._replace(name=stored.name, link_id=link_id, state=stored.state)
+
+
+def _digest(data: bytes) -> str:
+    from hashlib import blake2s  # slow to import, and a session's mail seldom needs it
+
+    return blake2s(data, digest_size=8).hexdigest()

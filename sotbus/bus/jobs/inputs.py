@@ -1,0 +1,174 @@
+"""The choice of the caller's descriptors that a local job inherits. Nothing here reads from them."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import select
+import shlex
+import stat
+import sys
+import termios
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from sotbus.bus.jobs.interpreters import does_nothing, reads_script
+from sotbus.errors import BadRequest
+from sotbus.machine import PROC, system
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+SCRIPT_S = 3.0
+"""Seconds to wait for the first byte of a script. An agent's shell tool may leave a pipe open that never gets any."""
+
+NAMED = re.compile(r"(?:/fd/|[<>]&)(\d{1,9})")
+"""A mention of a descriptor in a command's argument."""
+
+
+def passes_stdin(argv: Sequence[str], is_asked: bool, notify: Callable[[str], object]) -> bool:
+    """Return whether a command gets this process's standard input, and give a note if input is dropped.
+
+    It gets input that is meant for it: a file at its start, or a pipe that nobody else reads. The rest of a list that a
+    ``while read`` loop is working through stays with that loop.
+
+    :param is_asked: whether ``--stdin`` was given.
+
+    *Errors*: BadRequest if the command would wait for a terminal, or would succeed without having run anything.
+    """
+    is_open = _is_inherited(0) and not os.isatty(0)
+    is_idle = False
+    if is_open and reads_script(argv):
+        is_idle = not select.select([0], [], [], 0 if is_asked else SCRIPT_S)[0]
+        is_coming = is_idle and (is_asked or _is_stream_of_neighbour(0, 1))
+        if is_coming or _has_data():
+            return True
+    if does_nothing(argv):
+        hint = "name a script file, or add a here-document: sotbus run -- bash <<'EOF' ..."
+        raise BadRequest(
+            f"{shlex.join(argv)} reads its script from standard input, but there is none",
+            hint=f"{hint}; if a slow program writes the script, add --stdin" if is_idle else hint,
+        )
+    if is_asked and os.isatty(0):
+        raise BadRequest("a job cannot read from the terminal", hint="use --stdin with a pipe or with '< FILE'")
+    if is_asked or not is_open:
+        return is_open
+    if not (_has_data() or _is_stream_of_neighbour(0, 1)):
+        return False
+    if _is_file_at_start() or _is_own_pipe():
+        return True
+    notify("note: the job does not get this command's standard input; add --stdin to pass it, or '< /dev/null'")
+    return False
+
+
+def copy_stdin() -> int:
+    """Return a new descriptor of standard input, above 2.
+
+    A file at its start is opened again if possible, so that the job does not move the position of its caller.
+    """
+    if _is_file_at_start():
+        with suppress(OSError), open("/dev/fd/0", "rb") as file:
+            return fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, 3)
+    return fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, 3)
+
+
+def other_descriptors(argv: Sequence[str], notify: Callable[[str], object]) -> list[int]:
+    """Return the inherited descriptors above 2 that a command gets.
+
+    These are all that its arguments name, and of the others those on which no caller can be waiting. A caller may wait
+    for a lock to be released, or for the end of a socket, a terminal, or an unnamed pipe that this process writes to.
+    """
+    named = {int(number) for word in argv for number in NAMED.findall(word)}
+    try:
+        listed = {int(name) for name in os.listdir("/dev/fd")}
+    except OSError:
+        listed = named
+    passed = []
+    for fd in sorted(fd for fd in listed if fd > 2 and _is_inherited(fd)):
+        if fd not in named and system.holds_lock(fd):
+            notify(
+                "note: the job does not keep its caller's file lock; for that, use: sotbus run -- flock FILE COMMAND"
+            )
+        elif fd in named or not _may_be_awaited(fd):
+            passed.append(fd)
+    return passed
+
+
+def _is_inherited(fd: int) -> bool:
+    """Return whether a descriptor is open, and was not opened by Python, which makes its own close on exec."""
+    try:
+        return os.get_inheritable(fd)
+    except OSError:
+        return False
+
+
+def _has_data() -> bool:
+    """Return whether standard input is a file, pipe or socket with unread bytes."""
+    with suppress(OSError):
+        status = os.fstat(0)
+        if stat.S_ISREG(status.st_mode):
+            return status.st_size > os.lseek(0, 0, os.SEEK_CUR)
+        return int.from_bytes(fcntl.ioctl(0, termios.FIONREAD, bytes(4)), sys.byteorder) > 0
+    return False
+
+
+def _is_file_at_start() -> bool:
+    return stat.S_ISREG(os.fstat(0).st_mode) and os.lseek(0, 0, os.SEEK_CUR) == 0
+
+
+def _is_own_pipe() -> bool:
+    """Return whether standard input is a pipe that certainly is no other process's standard input too."""
+    pipe = [_pipe_name(0)]
+    is_visible = _open_files(os.getpid())[:1] == pipe and bool(_open_files(os.getppid()))
+    if not is_visible:  # as on macOS, or below sudo
+        return False
+    others = (pid for pid in system.own_pids(PROC) if pid != os.getpid())
+    return all(_open_files(pid)[:1] != pipe for pid in others)
+
+
+def _may_be_awaited(fd: int) -> bool:
+    mode = os.fstat(fd).st_mode
+    if not stat.S_ISFIFO(mode) or fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+        return stat.S_ISSOCK(mode) or os.isatty(fd)
+    if _is_named_pipe(fd):
+        return False
+    if any(_is_inherited(own) and os.path.sameopenfile(fd, own) for own in (1, 2)):
+        return True
+    # The exception is "3> >(tee log)", a pipe that the shell has made for this command alone.
+    return _pipe_name(fd) in _open_files(os.getppid()) or not _is_stream_of_neighbour(fd, 0)
+
+
+def _is_named_pipe(fd: int) -> bool:
+    """Return whether a pipe is on a file system, and not on the device that all unnamed pipes share."""
+    reader, writer = os.pipe()
+    with open(reader, "rb"), open(writer, "wb"):
+        return os.fstat(fd).st_dev != os.fstat(reader).st_dev
+
+
+def _is_stream_of_neighbour(fd: int, stream: int) -> bool:
+    """Return whether a pipe is the standard input (0) or output (1) of another program of the same shell command."""
+    if not stat.S_ISFIFO(os.fstat(fd).st_mode):
+        return False
+    return any(_open_files(pid)[stream : stream + 1] == [_pipe_name(fd)] for pid in _neighbours())
+
+
+def _neighbours() -> Iterator[int]:
+    """Yield the siblings and children of this process. A shell may have started a child before it executed sotbus."""
+    parents = (str(os.getppid()), str(os.getpid()))
+    with suppress(OSError):
+        for pid in system.own_pids(PROC):
+            with suppress(OSError):
+                if pid != os.getpid() and (fields := system.stat_fields(pid, PROC)) and fields[1] in parents:
+                    yield pid
+
+
+def _pipe_name(fd: int) -> str:
+    return f"pipe:[{os.fstat(fd).st_ino}]"
+
+
+def _open_files(pid: int) -> list[str]:
+    try:
+        return system.open_files(pid, PROC)
+    except OSError:
+        return []

@@ -1,0 +1,60 @@
+"""The note, in an agent's record, of the questions that it has been shown.
+
+It lets the end of a turn without a question do nothing. Only the node knows which of them are still open; see
+:mod:`sotbus.supervision.expect.open_questions`.
+"""
+
+from __future__ import annotations
+
+from sotbus.client.session.record import OwnRecordEditor
+from sotbus.errors import SotbusError
+from sotbus.wire import message
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from sotbus.client.session.client import Client
+    from sotbus.client.session.record import Record
+    from sotbus.folder.mailbox.reader import Snapshot
+
+MAX_NOTED = 64
+"""Number of questions that a record lists. The oldest is dropped, and its asker then waits until its timeout."""
+
+MARK = b'"ask":true'
+"""The bytes that the line of a question contains. Other lines need not be parsed."""
+
+
+def add_questions(record: Record, shown: Iterable[Snapshot], now_s: float) -> None:
+    """Add the questions among the new lines of these snapshots to a record. *Errors*: SotbusError."""
+    _add(record, _find_ids(shown), now_s)
+
+
+def note_questions(client: Client, shown: Iterable[Snapshot]) -> None:
+    """Do as :func:`add_questions` with the caller's own record, if the caller is an agent. Best effort."""
+    try:
+        if client.session.harness and (question_ids := _find_ids(shown)):
+            with OwnRecordEditor(client) as record:
+                _add(record, question_ids, client.clock())
+    except (SotbusError, OSError):
+        return
+
+
+def _find_ids(shown: Iterable[Snapshot]) -> list[str]:
+    question_ids = []
+    for seen in shown:
+        for line in seen.new_lines():
+            value = message.parse(line) if MARK in line else None
+            if value is not None and message.is_question(value):
+                question_ids.append(str(value["sotbus"].get("id")))
+    return list(filter(message.is_token, question_ids))
+
+
+def _add(record: Record, question_ids: list[str], now_s: float) -> None:
+    for question_id in question_ids:
+        record.questions.setdefault(question_id, message.stamp(now_s))
+    record.questions = dict(list(record.questions.items())[-MAX_NOTED:])
+    if question_ids:
+        # They were unread, so no reminder has named them, even if a hook has offered them before.
+        record.reminded = " ".join(other for other in record.reminded.split() if other not in question_ids)
+        record.is_reminding = False  # the turn's last words may now be an answer

@@ -1,0 +1,641 @@
+"""Session records: one JSON file per session, with its identity and activity (docs/adr/0011-session-records.md).
+
+A session's hooks and commands write its record, and the node reads it. A record holds current state rather than events,
+so a reader that missed one version is up to date again with the next.
+
+The first half of this module stores the records of a box. The second loads and edits the calling session's own record,
+and chooses its ID.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+
+from sotbus.client.session.conversation import conversation_uuid, format_uuid4, named_in
+from sotbus.client.state_folder import find_state_folder
+from sotbus.errors import RegistryUnreadable
+from sotbus.folder.folder import make_folders, open_regular, read_file, remove_quietly, replace_file
+from sotbus.folder.lock import flock
+from sotbus.folder.registry.entry import Entry
+from sotbus.machine.processes import ProcessId, is_alive, pid_namespace
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import Any, Protocol
+
+    from sotbus.client.session.session import Project, Session
+    from sotbus.client.state_folder import Located
+    from sotbus.folder.folder import Folder
+    from sotbus.folder.registry.registry import Registry
+    from sotbus.machine.box import Box
+
+    class RecordOwner(Located, Protocol):
+        """The attributes of a client that are needed to find its session's record file.
+
+        The session's handle may not be known yet.
+        """
+
+        project: Project
+        bus_name: str
+        edited: Record | None
+
+        @property
+        def registry(self) -> Registry: ...
+
+        @property
+        def session(self) -> Session: ...
+
+
+IDLE, WORKING, BLOCKED = "idle", "working", "blocked"
+
+ENDED_KEPT_S = 86_400
+"""Seconds to keep the record of an ended conversation, so that late hooks and the node see that it has ended."""
+
+MAX_KEY_BYTES = 160
+"""Maximum length, in bytes, of a session's key in the name of its record file.
+
+Longer keys are hashed, to leave room for a temporary file's suffix.
+"""
+
+LINE_COUNTS = ("told", "earlier")
+"""The fields that map names to numbers. All other dicts hold strings."""
+
+
+class Record:
+    """The stored state of one session, which is an agent's conversation, a terminal or a script."""
+
+    def __init__(self) -> None:
+        self.harness = ""
+        self.conversation = ""
+        """The agent program's ID for the conversation, in lower case."""
+        self.native = ""
+        """The conversation ID in its original case; set only if the process runs several conversations."""
+        self.pid = 0
+        self.start = 0
+        self.pidns = ""
+        self.boot = ""
+        self.shared = False
+        """True if the process runs other conversations too."""
+        self.pin = ""
+        """See :attr:`Session.pin`."""
+        self.instance = ""
+        """The session's ID, which also names its mailbox in the state folder."""
+        self.former = ""
+        """The temporary ID that the session used until a node assigned its final one. Its mailbox is still read.
+
+        This happens to a second process on one conversation, because only a node can number such forks.
+        """
+        self.follows = ""
+        """The IDs of the conversations that this one has replaced by ``/clear`` or ``/new``, oldest first, with spaces.
+
+        Their notices go to this conversation.
+        """
+        self.copy_of = ""
+        """The last ID in ``follows``, if this conversation is a copy of it; see :mod:`sotbus.agents.hook.copies`."""
+        self.moved_from = ""
+        """The IDs of the originals that it is a copy of, with spaces. Unlike ``follows``, this outlasts a resume."""
+        self.label = ""
+        self.registered_label = ""
+        """The last label from ``sotbus register --label``, which other users may see."""
+        self.given_name = ""
+        """The last name that the user gave the conversation through the agent; see :mod:`.given_name`."""
+        self.topics = ""
+        """The session's topics, with commas. A resumed conversation gets them back."""
+        self.handle = ""
+        """The handle that the session joined under most recently."""
+        self.handles: dict[str, str] = {}
+        """The session's handle for each project root, in the order of joining."""
+        self.left: dict[str, str] = {}
+        """The items of ``handles`` that the session has since released, or lost to another session."""
+        self.row = ""
+        """The workspace ID of the row in which the session runs, if it knows one."""
+        self.made_self_file = False
+        """True if a hook's join created the session's self file. In a row, another program may have done so."""
+        self.services: dict[str, str] = {}
+        """The services that the session has registered: for each name, the token (claim) that lets it read the mail.
+
+        See :mod:`sotbus.client.session.mail`.
+        """
+        self.since = 0.0
+        """The time at which the session last registered or ended, in seconds since the epoch."""
+        self.began_at = 0.0
+        """The time at which the hooks first saw this conversation in this process."""
+        self.ended = False
+        self.closed = False
+        """True if the conversation was ended on purpose: by the person, by ``/clear`` or by ``sotbus despawn``."""
+        self.moving = False
+        """True if it has ended only because it goes on in a copy, which may take a while to start."""
+        self.folder = ""
+        """The working directory in which an agent's conversation started, and can be resumed."""
+        self.restrictions = ""
+        """Whether its process has options that a resume must repeat; see :mod:`.restrictions`. Empty if unknown."""
+        self.mode = ""
+        """The agent program's permission mode, as its hooks last reported it."""
+        self.pending = False
+        """True if the node has not stored the last registration, so that the next hook must repeat it."""
+
+        self.activity = ""
+        """``IDLE``, ``WORKING`` or ``BLOCKED``; empty for a session without hooks."""
+        self.active_at = 0.0
+        self.activity_since = 0.0
+        self.dialog_at = 0.0
+        """The time of the last dialog's request, or 0 once it is over. Read that with :mod:`.agent_text`."""
+        self.dialog_by = ""
+        """The ID of the subagent that opened that dialog, or ``""`` for the main agent."""
+        self.woken = False
+        """True if the last turn began without the person, as by mail."""
+        self.tick = 0
+        """The start time, in clock ticks, of the newest hook process that has reported the session's activity.
+
+        It is needed because background hooks can finish out of order.
+        """
+        self.interactive = True
+        self.transcript = ""
+        self.running: dict[str, str] = {}
+        """The names of the subagents that are currently working, by agent ID."""
+        self.finished: dict[str, str] = {}
+        """The names of the subagents that finished most recently, by agent ID."""
+        self.tools: dict[str, str] = {}
+        """The ID of the agent that made each recent tool call, by tool-use ID."""
+        self.watcher = 0
+        """The PID of the session's current ``sotbus hook wait`` process."""
+        self.gate = ""
+        """The path of a timer file that lets the agent's hook for tool calls skip most of its runs.
+
+        The file's modification time is when the hook must next run. New mail resets that time.
+        """
+        self.told: dict[str, int] = {}
+        """The line count of each mailbox when the agent was last notified of mail."""
+        self.earlier: dict[str, int] = {}
+        """The line count of the handle's inbox, if mail for another conversation waited there when the run began."""
+        self.offer = ""
+        """The token of the mail that a hook has given to the agent, until there is proof that the model got it."""
+        self.offered: dict[str, str] = {}
+        """The number and checksum of each mailbox's last line in that mail; see :mod:`sotbus.agents.hook.offer`."""
+        self.unfinished_reads = 0
+        """The number of size-limited reads that left mail unread.
+
+        After each such read, the remaining mail counts as new, so that the agent is notified again.
+        """
+
+        self.words_at = 0.0
+        """The time of the latest turn's last words, or 0 if it has none yet. Read them with :mod:`.agent_text`."""
+        self.open_work = ""
+        """The kinds of work that will continue the agent after its last turn, with spaces, such as ``task``."""
+        self.questions: dict[str, str] = {}
+        """The time stamp at which the agent was shown each of its latest questions, by ID; see :mod:`.questions`."""
+        self.reminded = ""
+        """The IDs of those that get no further reminder, with spaces."""
+        self.is_reminding = False
+        """True while the turn continues only because of a reminder. Its last words are then the earlier ones."""
+
+        self.sees_person = False
+        """True if the session's hooks can tell the person's prompts from wakes. Only then has it a wake budget."""
+        self.scheduled = ""
+        """The checksums of the agent's scheduled prompts, with spaces; see :mod:`sotbus.agents.hook.scheduled`."""
+        self.spent = 0.0
+        """The units of the wake budget that were used up at the time ``spent_at``; see :mod:`.budget`."""
+        self.spent_at = 0.0
+        self.paused = ""
+        """The reason for the session's pause, or ``""``. Read it with :func:`.budget.pause_reason`."""
+        self.paused_at = 0.0
+
+        self.failure = ""
+        """The kind of the last error in a run of failed turns, or ``""``. Read the run with :mod:`.failure`."""
+        self.failed_since = 0.0
+        self.failed_at = 0.0
+        self.resets_at = 0.0
+        self.own_retry = ""
+        """The state of the agent program's own wait to continue after that error, if it has begun one."""
+        self.has_work = False
+        """True if the person began the current turn or the model has answered in it; in a run, its first turn."""
+        self.turns_at = 0.0
+        """The time up to which these fields include the events in the transcript."""
+
+    def __repr__(self) -> str:
+        return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
+
+    def copy(self) -> Record:
+        """Return a copy that later changes of this record leave alone."""
+        copied = Record()
+        for name, value in vars(self).items():
+            setattr(copied, name, value.copy() if isinstance(value, dict) else value)
+        return copied
+
+    def set_activity(self, activity: str, at: float) -> None:
+        """Note that a hook has reported this activity."""
+        if activity != self.activity:
+            self.activity_since = at
+        self.activity = activity
+        self.active_at = at
+
+    def list_unreminded(self) -> list[str]:
+        """Return the IDs of the questions that the end of a turn has yet to check. They may have been answered."""
+        reminded = self.reminded.split()
+        return [question_id for question_id in self.questions if question_id not in reminded]
+
+    def end_failure(self, at: float, *, has_work: bool) -> None:
+        """End the run of failed turns, if there is one, and ignore the transcript up to this time."""
+        self.failure = self.own_retry = ""
+        self.failed_since = self.failed_at = self.resets_at = 0.0
+        self.has_work, self.turns_at = has_work, at
+
+    @property
+    def process(self) -> ProcessId:
+        """The session's process; the PID is 0 if it is not known."""
+        return ProcessId(self.pid, self.start, self.pidns, self.boot)
+
+    @property
+    def leaves_mail(self) -> bool:
+        """Whether this is a non-interactive run that leaves its handle's earlier mail for the next conversation."""
+        return bool(self.earlier) and not self.interactive
+
+    def root_for(self, folder: str) -> str:
+        """Return the root folder of the session's project that contains ``folder``; the innermost one if several do.
+
+        The session's projects are those in which it has taken a handle. If none contains ``folder``, return the root of
+        the first one, or ``""`` if there are none.
+        """
+        around = [root for root in self.handles if f"{folder}/".startswith(f"{root}/")]
+        return max(around, key=len) if around else next(iter(self.handles), "")
+
+
+class Records:
+    """The session records of one box, stored in ``state/sessions/<host>`` of the comm folder.
+
+    The folder ``current`` has one file per session, named after its :attr:`Session.key`. For agents, the folder
+    ``by_id`` has a copy that is named after the session ID, and is kept after the process exits.
+
+    :param host: another box that shares the comm folder, whose records are only to be read.
+
+    *Durability*: a power loss may undo the last write. It must not empty a record, which alone tells whether its agent
+    was in a turn. The registry, the node's store and the session's next hook restore the rest of a lost record.
+    """
+
+    def __init__(self, folder: Folder, box: Box, host: str = "") -> None:
+        self.root = folder.records(host or box.declared_host)
+        self.current = f"{self.root}/current"
+        self.by_id = f"{self.root}/by-id"
+        self._box = box
+        self._pidns: str | None = None
+
+    def path(self, key: str) -> str:
+        """Return the path of a session's record file, given its :attr:`Session.key`."""
+        if len(os.fsencode(key)) > MAX_KEY_BYTES:
+            from hashlib import sha256
+
+            key = sha256(os.fsencode(key)).hexdigest()
+        return f"{self.current}/{key}.json"
+
+    def path_of_id(self, instance: str) -> str:
+        """Return the path of the copy of a session's record that is named after its ID, and outlives its process."""
+        return f"{self.by_id}/{instance}.json"
+
+    def live(self) -> Iterator[Record]:
+        """Iterate over the records of the running sessions that are visible from this PID namespace."""
+        found = map(read, paths_in(self.current))
+        return (record for record in found if record is not None and not record.ended and self.runs(record))
+
+    def last(self, instance: str, process: ProcessId, path: str = "") -> Record | None:
+        """Return the last record that one process wrote for a session, or None if it is gone.
+
+        :param path: the record's file in ``current``, if it is known.
+        """
+        found = map(read, (*([path] if path else paths_in(self.current)), self.path_of_id(instance)))
+        return next(
+            (record for record in found if record and (record.instance, record.process) == (instance, process)), None
+        )
+
+    def keep(self, record: Record) -> None:
+        """Update the copy in ``by_id`` from an agent's record that is about to be removed or replaced. Best effort.
+
+        The copy then shows how the session ended. One that a later run has written, or a prune has removed, stays so.
+        """
+        kept = read(path := self.path_of_id(record.instance))
+        if kept is not None and kept.since <= record.since and vars(kept) != vars(record):
+            try:
+                times = os.stat(path)
+                write(path, record)
+                os.utime(path, ns=(times.st_atime_ns, times.st_mtime_ns))  # a prune goes by its age
+            except OSError:
+                return
+
+    def note_takeover(self, handle: str, taker: str, wait_s: float) -> None:
+        """Mark a handle as lost in the record files of the sessions that held it before. Best effort.
+
+        The registry shows that the handle has a new holder only until that session leaves. Without this mark, an
+        earlier holder would then treat the handle as its own again, and read the mail that was sent to the new holder.
+
+        :param taker: the :attr:`Session.key` of the new holder, whose record is left unchanged.
+        """
+        for path in paths_in(self.current):
+            if path == self.path(taker) or handle not in (read(path) or Record()).handles.values():
+                continue
+            try:
+                with lock(path, wait_s):
+                    if record := read(path):
+                        record.left |= {root: name for root, name in record.handles.items() if name == handle}
+                        write(path, record)
+            except OSError:
+                continue
+
+    def remove_old(self, before_s: float = 0) -> None:
+        """Remove the record files of sessions that are over. Best effort.
+
+        A record that is named after a process is removed once that process has exited. It is also removed
+        ``ENDED_KEPT_S`` seconds after its conversation ended, because a process with many conversations may run for
+        months.
+
+        A record that is named after ``$SOT_COMM_SELF_FILE`` or a session ID may be used again by a later process. It is
+        removed only if its process has exited and it was last written before ``before_s`` (seconds since the epoch).
+        """
+        for path in paths_in(self.current) + (paths_in(self.by_id) if before_s else []):
+            record = read(path) or Record()
+            runs = self.runs(record)
+            is_obsolete = runs is not None and f"-{record.pid}-{record.start}" in os.path.basename(path)
+            try:
+                is_over = is_obsolete and record.ended and record.since < time.time() - ENDED_KEPT_S
+                if is_over or ((is_obsolete or os.stat(path).st_mtime < before_s) and not runs):
+                    self.keep(record)
+                    os.unlink(path)
+                    remove_quietly(f"{path}.lock")
+            except OSError:
+                continue
+
+    def runs(self, record: Record) -> bool | None:
+        """Check whether a record's process is running. Return None if it is in a PID namespace that is not visible."""
+        if self._pidns is None:
+            self._pidns = pid_namespace(os.getpid(), self._box.proc) or ""
+        if not (record.pid and record.pidns and self._pidns) or record.pidns == self._pidns:
+            return is_alive(record.pid, record.start, self._box.proc)
+        if record.boot and self._box.boot_id and record.boot != self._box.boot_id:
+            return False
+        from sotbus.machine.namespaces import is_alive_inside
+
+        return is_alive_inside(record.process, self._pidns, self._box.proc)
+
+
+def paths_in(folder: str) -> list[str]:
+    """Return the paths of the record files in a folder, or an empty list if it cannot be listed."""
+    try:
+        return [f"{folder}/{name}" for name in os.listdir(folder) if name.endswith(".json")]
+    except OSError:
+        return []
+
+
+def read(path: str) -> Record | None:
+    """Read a session's record file. Return None if it is missing or damaged."""
+    return RecordReader(path).read()
+
+
+class RecordReader:
+    """A reader of one record file. It reads the file each time, but parses it only if its bytes have changed."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._last: tuple[bytes, Record | None] = b"", None
+
+    def read(self) -> Record | None:
+        """Return the record, or None if it is missing or damaged. Later calls may return the same object."""
+        try:
+            data = read_file(self._path)
+        except (OSError, ValueError):
+            return None
+        if data != self._last[0]:
+            self._last = data, _parse(data)
+        return self._last[1]
+
+
+def _parse(data: bytes) -> Record | None:
+    try:
+        stored = json.loads(data.decode("ascii"))
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(stored, dict):
+        return None
+    record = Record()
+    for name, default in vars(record).items():
+        value = stored.get(name, default)
+        if type(value) is not type(default):
+            return None
+        if type(value) is dict and not set(map(type, value.values())) <= {int if name in LINE_COUNTS else str}:
+            return None
+        setattr(record, name, value)
+    return record
+
+
+def write(path: str, record: Record, *, sweeps: bool = True) -> None:
+    """Write a session's record file atomically. See :func:`replace_file` for ``sweeps``.
+
+    On a full disk the file is overwritten in place instead, which needs no new block. *Errors*: OSError.
+    """
+    import errno
+
+    data = json.dumps(vars(record)).encode()
+    try:
+        make_folders(os.path.dirname(path))
+        replace_file(path, data, sweeps=sweeps)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not os.path.exists(path):
+            raise
+        with open(open_regular(path, os.O_WRONLY), "wb") as file:
+            file.write(data.ljust(os.fstat(file.fileno()).st_size))
+
+
+def lock(path: str, wait_s: float) -> flock.FileLock:
+    """Lock a session's record file against other writers.
+
+    If the lock is not free within ``wait_s`` seconds, or the mount has no locks, return without holding it. An update
+    may then be lost, but the agent's next hook repairs the record. Waiting longer would be worse: a suspended lock
+    holder would block the session.
+
+    *Errors*: OSError if the lock file cannot be opened.
+    """
+    make_folders(os.path.dirname(path))
+    held = flock.open_file(f"{path}.lock")
+    try:
+        flock.fence(held.fd, wait_s)
+    except (flock.LockTimeoutError, OSError):
+        pass
+    return held
+
+
+def own_record_path(client: RecordOwner) -> str:
+    """Return the path of the JSON file that stores the calling session's state."""
+    return Records(client.folder, client.box).path(client.session.key)
+
+
+def load_own_record(client: RecordOwner) -> Record:
+    """Return the calling session's stored state. It is blank if the session has never joined or registered."""
+    return client.edited or _completed(client, read(own_record_path(client)))
+
+
+def _completed(client: RecordOwner, stored: Record | None) -> Record:
+    """Return the calling session's stored or rebuilt state, with its current row."""
+    record = stored or _rebuild(client)
+    record.row = client.session.row
+    return record
+
+
+class OwnRecordEditor:
+    """A context manager for editing the calling session's record file.
+
+    It locks and loads the record on entry. It saves any changes on exit, even after an error.
+
+    Nested uses with one client share the record. *Errors*: OSError.
+    """
+
+    def __init__(self, client: RecordOwner) -> None:
+        self._client = client
+        self._is_outermost = client.edited is None
+
+    def __enter__(self) -> Record:
+        client = self._client
+        if client.edited is None:
+            self._path = own_record_path(client)
+            self._lock = lock(self._path, client.settings.lock_wait_s)
+            stored = read(self._path)
+            self._before = (repr(vars(stored)), stored.copy()) if stored else ("", None)
+            client.edited = _completed(client, stored)
+        return client.edited
+
+    def __exit__(self, *_: object) -> None:
+        client, record = self._client, self._client.edited
+        if record is None or not self._is_outermost:
+            return
+        client.edited = None
+        text, before = self._before
+        since = before and before.since
+        with self._lock:
+            if before is not None and before.harness and before.instance != record.instance:
+                before.closed |= before.process.matches(record.process)
+                Records(client.folder, client.box).keep(before)
+            if repr(vars(record)) != text:
+                write(self._path, record)
+            if record.since != since and record.harness and record.instance:
+                write(Records(client.folder, client.box).path_of_id(record.instance), record)
+
+
+def _rebuild(client: RecordOwner) -> Record:
+    """Reconstruct the state of a session whose record file is missing.
+
+    The state comes from the session's registry entries and any files that :mod:`.migrations` finds for it.
+    """
+    from sotbus.client.session import migrations
+
+    session, record, state = client.session, Record(), find_state_folder(client)[0]
+    describe_process(client, record)
+    try:
+        agents = client.registry.agents()
+    except RegistryUnreadable:
+        agents = {}
+    own = [(handle, entry) for handle, entry in Entry.items(agents) if session.has_joined_as(entry)]
+    for handle, entry in sorted(own, key=lambda item: item[1].joined):
+        record.handle = record.handles[entry.root] = handle
+        record.instance = entry.instance
+        if not entry.has_process(session.running_in.pid, session.running_in.start):
+            record.pid = record.start = 0
+    record.instance = record.instance or migrations.read_id(state, session)
+    record.services = dict.fromkeys(migrations.read_services(state, session), "")
+    record.conversation = session.conversation.lower() or record.instance.partition("~")[0]
+    return record
+
+
+def describe_process(client: RecordOwner, record: Record) -> None:
+    """Copy the calling session's agent program and process identity into ``record``, its stored state.
+
+    If an agent now runs in a different process, also reset what the old process's hooks reported: whether it was idle
+    or working, its running subagents and its open work.
+    """
+    session = client.session
+    process = session.running_in
+    if session.harness and not record.process.matches(process):
+        record.activity, record.tick, record.running = "", 0, {}
+        record.woken = False
+        record.mode = ""
+        record.open_work = ""
+    record.harness, record.pid, record.start = session.harness, process.pid, process.start
+    record.native = session.conversation
+    record.pidns, record.boot = process.pidns, process.boot
+    record.pin = session.pin
+    record.shared = bool(client.bus_name or (process.pid and not session.process.pid))
+
+
+def own_conversation(client: RecordOwner, session: Session | None = None) -> str:
+    """Return the agent program's ID for the calling conversation, or ``""`` if the program provides none.
+
+    The runs of a named program count as one conversation.
+
+    :param session: the calling session, if the client is still identifying it.
+    """
+    session = session or client.session
+    if session.program_id:
+        return session.program_id
+    return session.conversation or ("" if session.shared.pid else named_in(session.harness, client.environ))
+
+
+def harness_instance(client: RecordOwner, session: Session | None = None) -> str:
+    """Return the session ID that corresponds to :func:`own_conversation`, or ``""`` if there is none."""
+    conversation = own_conversation(client, session)
+    return conversation and conversation_uuid((session or client.session).harness, conversation)
+
+
+def is_current(client: RecordOwner, record: Record) -> bool:
+    """Check whether the session ID stored in ``record`` still belongs to the calling conversation and process."""
+    session = client.session
+    if not record.instance or record.ended or (session.harness and not record.process.matches(session.running_in)):
+        return False
+    return own_conversation(client).lower() in ("", record.conversation, record.instance.partition("~")[0])
+
+
+def is_replaced(client: RecordOwner, record: Record) -> bool:
+    """Check whether the calling process has gone on from the calling conversation to the one in ``record``."""
+    if is_current(client, record) or not record.process.matches(client.session.running_in):
+        return False
+    return harness_instance(client) in (instance.partition("~")[0] for instance in record.follows.split())
+
+
+def previous_handle(client: RecordOwner) -> str:
+    """Return the handle that a resumed conversation had before, or ``""`` if this session is not resuming one."""
+    named = harness_instance(client)
+    if not named or is_current(client, load_own_record(client)):
+        return ""
+    before = read(Records(client.folder, client.box).path_of_id(named))
+    return before.handles.get(before.root_for(client.project.root), "") if before else ""
+
+
+def choose_id(client: RecordOwner, agents: dict[str, Any]) -> str:
+    """Choose the calling session's ID. A node may later assign a different one.
+
+    An ID names a mailbox, so no two running sessions may share one. A second process that runs the same conversation
+    therefore gets a random ID, until a node assigns it a numbered variant of the conversation's ID.
+
+    :param agents: the registry's entries.
+    """
+    session, named = client.session, harness_instance(client)
+    record = client.edited or read(own_record_path(client))
+    if record is not None and is_current(client, record):
+        return record.instance
+    entries, process = [entry for _, entry in Entry.items(agents)], session.running_in
+    for entry in entries:
+        kept = entry.instance
+        if named and kept.partition("~")[0] == named and entry.process and entry.process.matches(process):
+            return kept
+        if not named and kept and session.is_process_of(entry):
+            return kept
+    if named:
+        live = Records(client.folder, client.box).live()
+        others = (other for other in live if not other.process.matches(process))
+        listed = (entry for entry in entries if entry.instance == named)
+        is_held = any(entry.may_be_alive(session) and not session.recorded_by(entry) for entry in listed)
+        if all(other.instance != named for other in others) and not is_held:
+            return named
+    else:
+        from sotbus.client.session import migrations
+
+        if registered := record.instance if record else migrations.read_id(find_state_folder(client)[0], session):
+            return registered
+    return format_uuid4(os.urandom(16).hex())

@@ -1,0 +1,88 @@
+"""The options and variables that restrict an agent's conversation, which ``sotbus spawn --resume`` repeats.
+
+They are not in the session's record. A container can read and write that, and an option such as Claude Code's
+``--settings`` can hold a key or name a command. So they have a private file in the state folder, which no container
+mounts, and the record says only that there is one.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+
+from sotbus.client.session.conversation import conversation_uuid
+from sotbus.client.session.record import Records, paths_in
+from sotbus.client.state_folder import state_path
+from sotbus.folder.folder import make_folders, read_file, remove_quietly, replace_file
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from sotbus.client.session.record import Record
+    from sotbus.client.state_folder import Located
+
+NONE, STORED = "none", "stored"
+"""The values of ``Record.restrictions``, once a hook has set it."""
+
+UUID_CHARACTERS = 36
+
+
+class Restrictions:
+    """The restrictions with which an agent's process was started.
+
+    :param options: each option with its values.
+    :param variables: the environment variables that restrict it, or choose its settings.
+    :param folder: the folder to which their relative paths refer.
+    """
+
+    def __init__(self, options: Sequence[Sequence[str]], variables: Mapping[str, str], folder: str) -> None:
+        self.options = [list(option) for option in options]
+        self.variables = dict(variables)
+        self.folder = folder
+
+    def __repr__(self) -> str:
+        return f"<Restrictions {' '.join(self.names)}>"
+
+    @property
+    def names(self) -> list[str]:
+        """The names of the options and variables. Unlike their values, these may be shown."""
+        return [*dict.fromkeys(option[0] for option in self.options), *self.variables]
+
+
+def restrictions_folder(client: Located) -> str:
+    """Return the folder of the files. The path that a node publishes is not used, since a container can change it."""
+    return f"{state_path(client.environ, client.settings.node_state)}/restrictions/{client.box.declared_host}"
+
+
+def _path(client: Located, record: Record) -> str:
+    """Name the file after the ID that a resume would use, so that no record can choose another conversation's file."""
+    conversation = conversation_uuid(record.harness, record.native or record.conversation)
+    return f"{restrictions_folder(client)}/{conversation}.json"
+
+
+def store(client: Located, record: Record, restrictions: Restrictions) -> None:
+    """Replace the restrictions of a record's conversation, and note in the record if it has any. *Errors*: OSError."""
+    path = _path(client, record)
+    remove_quietly(path)  # an earlier run's must not outlast a failed write
+    if restrictions.names:
+        make_folders(os.path.dirname(path))
+        replace_file(path, json.dumps(vars(restrictions)).encode())
+    record.restrictions = STORED if restrictions.names else NONE
+
+
+def load(client: Located, record: Record) -> Restrictions | None:
+    """Return the restrictions of a record's conversation, or None if it had some that cannot be read."""
+    try:
+        return Restrictions(**json.loads(read_file(_path(client, record))))
+    except FileNotFoundError:
+        return None if record.restrictions == STORED else Restrictions((), {}, record.folder)
+    except (OSError, ValueError, TypeError):
+        return None
+
+
+def list_unused(client: Located) -> list[str]:
+    """Return the paths of the files whose conversation has no lasting record, and so cannot be resumed."""
+    recorded = {os.path.basename(path)[:UUID_CHARACTERS] for path in paths_in(Records(client.folder, client.box).by_id)}
+    stored = paths_in(restrictions_folder(client))
+    return [path for path in stored if os.path.basename(path)[:UUID_CHARACTERS] not in recorded]

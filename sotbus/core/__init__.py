@@ -1,0 +1,1 @@
+"""The bus on trio: the send pipeline (:mod:`sotbus.core.send`) and the wake loop (:mod:`sotbus.core.wake`)."""

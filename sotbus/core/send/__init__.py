@@ -1,0 +1,1 @@
+"""The send pipeline. Start at :mod:`~sotbus.core.send.pipeline`; the other modules are its values and stages."""

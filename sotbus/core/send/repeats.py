@@ -1,0 +1,236 @@
+"""Deduplication by message ID or idempotency key: a retried message is filed once and gets the first response.
+
+By the time of a retry, the recipient's name may refer to someone else. So the destination (a :class:`Dispatch`) is
+stored before delivery. The mailbox's writer also commits a write-ahead record (an intent) while it holds the inbox
+lock. A retry uses the intent to find out whether the message was written.
+
+A ``comm.file`` request (sot-comm's send to a handle) names the exact mailbox, so only its intent is stored. That saves
+one commit.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
+
+import trio
+
+from sotbus.errors import BadRequest, Conflict, FilingFailed
+from sotbus.machine.text import bounded
+from sotbus.machine.threads import run_in_thread
+from sotbus.state.store.store import NOT_FILED, OPEN
+from sotbus.state.values import CLAIMED, Dispatch
+from sotbus.wire.message import check_message_id
+from sotbus.wire.resolve.local import HANDLE, HERE
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import AsyncIterator, Callable, Sequence
+
+    from sotbus.state.filing.writer import FolderWriter
+    from sotbus.state.store.store import Store
+    from sotbus.state.values import Outgoing
+
+MAX_KEY = 128
+"""Maximum length of an idempotency key, in characters."""
+
+STORE_THREADS = 4
+
+_STORED = ("message_id", "kind", "mailbox", "address", "waits", "name", "header", "node")
+"""The leading fields of a :class:`Dispatch`, which hold its destination. Each is a column of ``sends``."""
+
+_SENT = ", ".join(_STORED)
+
+
+@dataclass(frozen=True)
+class IdempotencyKey:
+    """The fields by which a send request is recognised as a retry of an earlier one.
+
+    ``key`` is the sender's idempotency key. Two requests with the same ``key`` match only if they also have the same
+    ``sender`` and ``target`` (the recipient's address as the sender wrote it). A ``message_id``, in contrast, must be
+    unique across all senders. ``is_first`` spares the search for that ID in old mail, which takes longer than a send.
+    """
+
+    sender: str
+    target: str
+    text_hash: bytes
+    key: str | None
+    message_id: str | None
+    is_first: bool = False
+
+    @classmethod
+    def of(cls, new: Outgoing) -> IdempotencyKey | None:
+        """Build the key by which retries of a message are recognised.
+
+        Return None if the sender gave neither a message ID nor an idempotency key, or if the sender is unverified (as
+        in sot-comm's ``comm.file`` request).
+
+        *Errors*: BadRequest for an invalid ID or key.
+        """
+        sender = new.sender
+        if sender.kind == CLAIMED or not new.is_repeatable:
+            return None
+        if new.id is not None:
+            check_message_id(new.id)
+        if new.key is not None and not (new.key.isprintable() and 0 < len(new.key) <= MAX_KEY):
+            raise BadRequest(f"the key must be 1 to {MAX_KEY} printable characters; nothing was sent")
+        text_hash = hashlib.sha256(new.text.encode()).digest()
+        return cls(sender.retry_owner, new.retry_to or new.to, text_hash, new.key, new.id, new.is_first)
+
+
+class Repeats:
+    """The record of the last 24 hours' messages that have an idempotency key or a sender-chosen ID.
+
+    :param folder: the writer of the handles' mailboxes.
+    :param is_taken: checks whether a given ID belongs to an older message that can still be replied to. It may block.
+
+    *Errors*: StoreError; :class:`Conflict` if a different message has already used the key or the ID.
+    """
+
+    def __init__(self, store: Store, folder: FolderWriter, is_taken: Callable[[str], bool]) -> None:
+        self._store = store
+        self._folder = folder
+        self._is_taken = is_taken
+        self._threads = trio.CapacityLimiter(STORE_THREADS)
+        self._sending: WeakValueDictionary[tuple[str, str, bytes], trio.Lock] = WeakValueDictionary()
+
+    @asynccontextmanager
+    async def claim(self, once: IdempotencyKey, deadline: float) -> AsyncIterator[Dispatch | None]:
+        """Hold a lock for the ``async with`` block, so that other requests that send the same message must wait.
+
+        Yield the record of an earlier attempt's destination, or None if there was no earlier attempt.
+
+        *Errors*: FilingFailed, outcome unknown, if another request still holds the lock at the deadline.
+        """
+        mutex = self._sending.setdefault((once.sender, once.target, once.text_hash), trio.Lock())
+        with trio.move_on_at(deadline) as waiting:
+            await mutex.acquire()
+        if waiting.cancelled_caught:
+            why = "another request is still sending this message; the outcome is unknown"
+            raise FilingFailed(why, outcome_unknown=True)
+        try:
+            yield await run_in_thread(partial(self._earlier, once), self._threads)
+        finally:
+            mutex.release()
+
+    def _earlier(self, once: IdempotencyKey) -> Dispatch | None:
+        by_key, by_id = _find(self._store.read, once)
+        if by_key is None and by_id is not None and once.key:  # the key names that message from now on
+            self._store.change(partial(_note_key, once, by_id.message_id))
+        if not (by_key or by_id) and once.message_id and not once.is_first and self._is_taken(once.message_id):
+            raise Conflict(f"the message ID {bounded(once.message_id)} is already in use; nothing was sent")
+        return by_key or by_id
+
+    async def by_id(self, message_id: str) -> Dispatch | None:
+        """Return the stored record of where a message was sent, or None."""
+        read = partial(self._store.read, f"SELECT {_SENT} FROM sends WHERE message_id = ?", (message_id,))
+        rows = await run_in_thread(read, self._threads)
+        return Dispatch(*rows[0]) if rows else None
+
+    async def went_away_before(self, message_id: str, before_s: float) -> bool:
+        """Check whether a message was passed to another node before ``before_s``, and may have been filed there."""
+        query = "SELECT 1 FROM sends WHERE message_id = ? AND node <> ? AND at < ?"
+        return bool(await run_in_thread(partial(self._store.read, query, (message_id, HERE, before_s)), self._threads))
+
+    async def state(self, sent: Dispatch) -> int:
+        """Return whether an earlier attempt wrote its message: ``FILED``, ``NOT_FILED`` or ``OPEN`` (unknown).
+
+        The result is ``OPEN`` also while the write is in progress, and if the message went to another node.
+        """
+        if sent.node != HERE or sent.message_id in self._store.flights:
+            return OPEN
+        intent = await run_in_thread(partial(self._store.intent_of, sent.message_id), self._threads)
+        return NOT_FILED if intent is None else intent.state
+
+    async def in_mailbox(self, new: Outgoing) -> Dispatch | None:
+        """Check whether a ``comm.file`` request repeats a message that this node has already filed.
+
+        Return the record of where it was filed, or None if it is not such a repeat.
+
+        *Errors*: FilingFailed, outcome unknown.
+        """
+        if new.sender.kind != CLAIMED or new.id is None:
+            return None
+        sent = Dispatch(new.id, HANDLE, new.to[1:], new.to, "", new.sender.name)
+        with trio.move_on_at(new.deadline):
+            return sent if await self._folder.was_filed(new.filing(sent)) else None
+        raise FilingFailed(f"the node's store timed out checking for an earlier send to {new.to}", outcome_unknown=True)
+
+    async def record(self, once: IdempotencyKey, sent: Dispatch) -> None:
+        """Store where a message is being sent, so that a retry goes to the same place.
+
+        *Durability*: synced when this returns.
+        """
+
+        def work(database: sqlite3.Connection) -> None:
+            _find(lambda query, values: database.execute(query, values).fetchall(), once)
+            destination = sent[: len(_STORED)]
+            values = (*destination, once.sender, once.target, once.text_hash, self._store.clock())
+            marks = ", ".join("?" * len(values))
+            database.execute(
+                f"INSERT OR REPLACE INTO sends ({_SENT}, sender, target, text_hash, at) VALUES ({marks})", values
+            )
+            if once.key:
+                _note_key(once, sent.message_id, database)
+
+        await run_in_thread(partial(self._store.change, work), self._threads)
+
+    async def forget(self, once: IdempotencyKey, sent: Dispatch) -> None:
+        """Delete the record of a message that was not filed anywhere, so that its ID and key can be used again.
+
+        *Durability*: synced when this returns.
+        """
+
+        def work(database: sqlite3.Connection) -> None:
+            database.execute("DELETE FROM sends WHERE message_id = ?", (sent.message_id,))
+            values = (once.sender, once.target, once.key)  # the table has no index on the message ID
+            database.execute("DELETE FROM send_keys WHERE sender = ? AND target = ? AND key = ?", values)
+
+        await run_in_thread(partial(self._store.change, work), self._threads)
+
+    def expire(self) -> None:
+        """Delete the records older than 24 hours, except those of held mail. Call this in a worker thread."""
+        before = self._store.clock() - self._store.kept_s
+
+        def work(database: sqlite3.Connection) -> None:
+            held = "SELECT message_id FROM held JOIN crossings USING (link_id)"
+            database.execute(f"DELETE FROM sends WHERE at < ? AND message_id NOT IN ({held})", (before,))
+            database.execute("DELETE FROM send_keys WHERE message_id NOT IN (SELECT message_id FROM sends)")
+
+        self._store.change(work)
+
+
+def _note_key(once: IdempotencyKey, message_id: str, database: sqlite3.Connection) -> None:
+    values = (once.sender, once.target, once.key, message_id)
+    database.execute("INSERT OR REPLACE INTO send_keys (sender, target, key, message_id) VALUES (?, ?, ?, ?)", values)
+
+
+def _find(
+    read: Callable[[str, Sequence[object]], list[Any]], once: IdempotencyKey
+) -> tuple[Dispatch | None, Dispatch | None]:
+    """Return the records of earlier sends with the same idempotency key and with the same message ID.
+
+    Each of the two is None if there was no such send.
+
+    :param read: runs a query and returns its rows.
+
+    *Errors*: Conflict if either belongs to a different message.
+    """
+
+    def named(what: str, name: str | None, where: str, *values: str) -> Dispatch | None:
+        query = f"SELECT {_SENT}, sender, target, text_hash FROM sends WHERE message_id = {where}"
+        rows = read(query, (*values, name)) if name else []
+        if not rows:
+            return None
+        *sent, sender, target, text_hash = rows[0]
+        if (sender, target, text_hash) != (once.sender, once.target, once.text_hash):
+            which = f"{what} {bounded(name or '')}"
+            raise Conflict(f"the {which} was already used with a different sender, address or text; nothing was sent")
+        return Dispatch(*sent)
+
+    by_key = "(SELECT message_id FROM send_keys WHERE sender = ? AND target = ? AND key = ?)"
+    return named("key", once.key, by_key, once.sender, once.target), named("message ID", once.message_id, "?")

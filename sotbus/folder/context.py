@@ -1,0 +1,54 @@
+"""The context of an operation on a comm folder: everything that it needs except the caller's identity."""
+
+from __future__ import annotations
+
+import time
+from functools import cached_property
+
+from sotbus.folder.settings import NO_TOPOLOGY
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from sotbus.folder.folder import Folder
+    from sotbus.folder.lock.gate import WriterGate
+    from sotbus.folder.settings import Settings, Topology
+    from sotbus.machine.box import Box
+
+
+class Context:
+    """The surroundings of a mailbox operation: the comm folder, this machine (``box``), the settings and the clock.
+
+    A context is enough to read, write and prune any mailbox. It does not identify the calling session.
+
+    :param notify: receives notes and warnings for the user.
+    :param topology: says which machine (the hub) owns the comm folder; by default this one does.
+    :param clock: returns seconds since the epoch.
+    """
+
+    def __init__(
+        self,
+        folder: Folder,
+        box: Box,
+        environ: Mapping[str, str],
+        settings: Settings,
+        *,
+        notify: Callable[[str], None],
+        topology: Topology = NO_TOPOLOGY,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self.folder = folder
+        self.box = box
+        self.environ = environ
+        self.settings = settings
+        self.notify = notify
+        self.topology = topology
+        self.clock = clock
+
+    @cached_property
+    def writer_gate(self) -> WriterGate:
+        """The check of whether this machine may append to inboxes. It returns the lock manager to use for an append."""
+        from sotbus.folder.lock.gate import WriterGate  # a send through the node needs no locks
+
+        return WriterGate(self.folder, self.box, self.topology)

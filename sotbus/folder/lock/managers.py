@@ -1,0 +1,240 @@
+"""Taking a lock file with a timeout, and choosing the lock manager for a mount (sot-comm v1, The inbox).
+
+A lock manager is an object that takes locks in the way that one kind of file system needs, such as flock(2) on a local
+disk. :class:`sotbus.folder.protocols.LockManager` is its interface. Lock
+files are opened read-write and never removed.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import sys
+import time
+
+from sotbus.folder.lock import flock
+from sotbus.folder.lock.flock import FileLock, LockTimeoutError
+from sotbus.machine import mounts, system
+from sotbus.machine.mounts import find_mount
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from sotbus.folder.protocols import LockManager
+    from sotbus.machine.box import Box
+    from sotbus.machine.mounts import Mount
+
+    Factory = Callable[[Mount | None, str | None], LockManager | None]
+
+NONE = "none"
+"""The fallback lock manager name on a machine that has no machine id.
+
+A writer with this name may never append to inboxes, even if the ``inbox-lock-manager`` file says ``none`` too.
+"""
+
+STRUCT_FLOCK_BYTES = 64
+"""An upper bound on the size of ``struct flock``. Its first field is the lock's type; zeros mean the whole file."""
+
+
+def acquire(
+    path: str,
+    *,
+    exclusive: bool,
+    bound_s: float,
+    polling: bool,
+    opener: Callable[[str], FileLock] | None = None,
+) -> FileLock:
+    """Lock the file at ``path`` and return the lock. Try at least once, and wait for up to ``bound_s`` seconds.
+
+    :param polling: try every 15 to 25 ms instead of waiting in the kernel's queue (:mod:`sotbus.folder.lock.waiter`).
+    :param opener: opens ``path`` if it is not an ordinary lock file, such as a folder.
+
+    If the lock file is removed during the wait, its lock excludes nobody, so the file now at ``path`` is locked
+    instead. With ``polling``, as on NFS, this check is skipped because it could see stale data. There, writers exclude
+    each other by also locking the data file.
+
+    *Errors*: :class:`LockTimeoutError` past the bound; OSError where the file cannot be opened or locked.
+    *Cancellation*: an exception that arrives while waiting (KeyboardInterrupt) gives the lock up.
+    """
+    kind = fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH
+    deadline = time.monotonic() + bound_s
+    tries = 0
+    while True:
+        lock = opener(path) if opener else flock.open_file(path, polling=polling)
+        try:
+            if flock.try_lock(lock.fd, kind):
+                pass
+            elif bound_s <= 0:
+                raise LockTimeoutError
+            elif polling:
+                flock.poll(lock.fd, kind, deadline)
+            else:
+                from sotbus.folder.lock.waiter import wait_for
+
+                waiting, lock = lock, FileLock(-1)
+                lock = wait_for(waiting, path, kind, deadline, opener or flock.open_file)
+            if polling or lock.is_at(path):
+                return lock
+            tries += 1
+            if tries >= flock.NAME_TRIES and time.monotonic() >= deadline:
+                raise LockTimeoutError
+        except BaseException:
+            lock.release()
+            raise
+        lock.release()
+
+
+def is_fallback(identity: str) -> bool:
+    """Check whether a lock manager's name is ``none`` or ``none@<machine-id>``.
+
+    :func:`choose` falls back to those names for a mount that no plugin handles.
+    """
+    return identity.partition("@")[0] == NONE
+
+
+class FlockManager:
+    """A lock manager that uses flock(2).
+
+    :param fences_data: whether to lock the data file (the inbox) as well as the lock file, so that a writer that has
+        lost its lock cannot write. Pass false for a file system on which this does not work.
+
+    ``polling`` is true if a busy lock is retried instead of awaited in the kernel. ``leased`` is true if a lock can
+    expire. Both are copied from the :class:`FileSystem` whose ``lock_name`` is at the start of ``identity``. ``leased``
+    is also true if ``fences_data`` is, unless all writers are known to be on one machine.
+    """
+
+    def __init__(self, identity: str, *, proves_fresh_read: bool = True, fences_data: bool = True) -> None:
+        kind = mounts.of_lock(identity)
+        self.identity = identity
+        self.polling = kind.polling
+        self.leased = kind.leased or (fences_data and not kind.one_machine and not is_fallback(identity))
+        self.proves_fresh_read = proves_fresh_read
+        self.fences_data = fences_data
+
+    def hold(self, path: str, exclusive: bool, bound_s: float) -> flock.FileLock:
+        """Lock a lock file; see :func:`acquire`."""
+        return acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling)
+
+    def fence(self, fd: int, bound_s: float) -> bool:
+        """Lock the open data file too, so that writes through ``fd`` fail if the lock expires on the server.
+
+        Return whether locks on this mount are leases, which can expire.
+
+        *Errors*: :class:`sotbus.folder.lock.flock.LockTimeoutError` past ``bound_s`` seconds; OSError.
+        """
+        if self.fences_data or self.leased:
+            flock.fence(fd, bound_s)
+        return self.leased
+
+
+class DeclaredManager(FlockManager):
+    """The lock manager for a mount whose locks the config declares to work between machines.
+
+    The sot-comm specification treats such a mount as ``none@<machine-id>``. The name ``shared <type> <source>`` matches
+    nothing that its programs compute, so they never append beside this manager; they hand their mail to a daemon.
+
+    It has no fence: nothing is known to stop a write after the server has given the lock to another machine.
+    """
+
+    def __init__(self, mount: Mount) -> None:
+        fresh = mounts.stale_read_reason(mount) is None
+        super().__init__(declared_name(mount), proves_fresh_read=fresh, fences_data=False)
+        self._needs_fcntl = mounts.of_mount(mount).needs_fcntl
+
+    def hold(self, path: str, exclusive: bool, bound_s: float) -> flock.FileLock:
+        """Lock a lock file with flock(2), and also with fcntl(2) if only that reaches the other machines."""
+        deadline = time.monotonic() + bound_s
+        lock = super().hold(path, exclusive, bound_s)
+        try:
+            while self._needs_fcntl and not _try_fcntl(lock.fd, exclusive):
+                flock.pause(deadline)
+        except BaseException:
+            lock.release()
+            raise
+        return lock
+
+
+def _try_fcntl(fd: int, exclusive: bool) -> bool:
+    """Try once to take an open file description lock, which lasts until ``fd`` is closed. *Errors*: OSError."""
+    kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
+    try:
+        fcntl.fcntl(fd, fcntl.F_OFD_SETLK, kind.to_bytes(2, sys.byteorder).ljust(STRUCT_FLOCK_BYTES, b"\0"))
+    except OSError as error:
+        if error.errno in flock.HELD_ERRNOS:
+            return False
+        raise
+    return True
+
+
+def declared_name(mount: Mount) -> str:
+    """Return the name of a mount's :class:`DeclaredManager`."""
+    return f"{mounts.DECLARED.lock_name} {mount.name}"
+
+
+def declaration_obstacle(mount: Mount) -> str:
+    """Return why the locks of a mount cannot work between machines, or ``""`` if nothing says so."""
+    kind = mounts.of_mount(mount)
+    if not system.SHARES_FOLDERS:
+        return "locks between machines are supported on Linux only"
+    if kind.own_disk:
+        return f"{mount.name} is a local disk"
+    reason = kind.local_locks(mount)
+    return reason and f"{mount.name} {reason}, so its locks do not reach other machines"
+
+
+def declared_manager(mount: Mount | None, box: Box) -> DeclaredManager | None:
+    """Return the lock manager for a mount if this box declares that mount, and the declaration is not refused."""
+    if mount is None or mount.name != box.shared_locks or not box.machine_id or declaration_obstacle(mount):
+        return None
+    return DeclaredManager(mount)
+
+
+def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Factory] | None = None) -> LockManager:
+    """Return the lock manager from the first factory that handles the mount.
+
+    The fallback is ``none@<machine-id>``, which only this machine can use.
+
+    :param factories: by default those of the bundled plugins.
+    """
+    if not system.SHARES_FOLDERS:
+        factories = ()
+    elif factories is None:
+        factories = [__import__(package).lock_manager for package in mounts.BUNDLED.values()]
+    for factory in factories:
+        manager = factory(mount, machine_id)
+        if manager is not None:
+            return manager
+    fresh = mounts.stale_read_reason(mount) is None
+    return FlockManager(f"{NONE}@{machine_id}" if machine_id else NONE, proves_fresh_read=fresh)
+
+
+def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
+    """Return this machine's current lock manager for an inbox folder, or None if the folder or its mount is not found.
+
+    On macOS, sot-comm always uses the fallback manager, ``none@<machine-id>``.
+    """
+    if not system.SHARES_FOLDERS:
+        return choose(None, box.machine_id, ())
+    try:
+        path = os.path.realpath(inbox_folder, strict=True)
+    except OSError:
+        return None
+    text = box.mountinfo()
+    if text is None:
+        return None
+    mount = find_mount(path, text)
+    manager = choose(mount, box.machine_id, box.lock_managers)
+    if box.shared_locks and is_fallback(manager.identity):
+        return declared_manager(mount, box) or manager
+    return manager
+
+
+def identity_of(mount: Mount | None, machine_id: str | None) -> str:
+    """Return the name of the way in which files on a mount are locked, as the sot-comm specification spells it."""
+    return choose(mount, machine_id).identity
+
+
+def fresh_read_doubt(folder: str, box: Box) -> str | None:
+    """Return the reason that reads of the comm folder may be stale, or None if they are always fresh."""
+    return mounts.stale_read_reason(box.mount_of(folder))

@@ -1,0 +1,234 @@
+"""Reclaiming the registry lock from a holder that is provably dead, or explaining why that is impossible.
+
+See "The registry lock" in the sot-comm specification. A command that finds the lock free does not import this.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from sotbus.errors import RegistryLockFailed
+from sotbus.folder.folder import touch_folder
+from sotbus.folder.lock.boots import REMEDY
+from sotbus.folder.lock.holder import (
+    DEAD,
+    MAYBE_A_CLONE,
+    Holder,
+    check_holder,
+    link_record,
+    lock_age,
+    parse,
+    read_first_line,
+)
+from sotbus.machine.files import error_reason
+from sotbus.machine.processes import start_ticks
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.folder.folder import Folder
+    from sotbus.folder.lock.boots import Boots
+    from sotbus.machine.box import Box
+
+UNFINISHED = "its reclaim chain was still being walked at the deadline"
+
+
+class Obstacle:
+    """The reason that the registry lock could not be taken.
+
+    ``holder`` is the process that holds the lock. ``blocker`` is the process that prevents the lock's removal: the
+    holder, or another process that began to remove the lock.
+
+    ``remedy`` selects the advice in the error message. It is ``held`` if the holder is known, ``by_hand`` if only the
+    user can remove the lock, or ``unread`` if the lock file could not be read. ``may_be_clone`` is true if the blocker
+    may run on another machine with this one's names.
+    """
+
+    __slots__ = ("blocker", "holder", "may_be_clone", "remedy", "why")
+
+    def __init__(self, remedy: str, why: str, holder: Holder | None = None, blocker: Holder | None = None) -> None:
+        self.remedy = remedy
+        self.why = why
+        self.holder = holder
+        self.blocker = blocker or holder
+        self.may_be_clone = False
+
+    def failure(self, path: str) -> RegistryLockFailed:
+        """Build the error for the lock at ``path``, in the same words as the sot-comm scripts."""
+        why, holder = self.why, self.holder
+        age = lock_age(path)
+        if self.remedy == "unread":
+            text = f"registry lock {path} was not taken by the deadline: {why}. Retry."
+        elif self.remedy == "by_hand" or holder is None or self.blocker is None:
+            text = f"registry lock {path} still held ({age} old): {why}. "
+            text += f"If its holder is dead, remove {path} by hand and retry."
+        elif not os.path.lexists(path):
+            text = (
+                f"registry lock {path} was held by {holder.described} when last read ({why}); "
+                "it may have been released since. Retry."
+            )
+        else:
+            text = (
+                f"registry lock {path} is held by {holder.described} ({age} old): {why}. "
+                f"If it is dead, run any comm command on {self.blocker.name}."
+            )
+            if not self.blocker.provable:
+                text += f" No box can prove its death: if you know that it is dead, remove {path} by hand and retry."
+        hint = ""
+        if self.may_be_clone:
+            hint = f"{REMEDY}; if there is no other machine, remove {path} by hand"
+        return RegistryLockFailed(f"FAILED: {text}", hint=hint)
+
+
+class GoneError(Exception):
+    """The lock file no longer exists, so the caller should retry immediately."""
+
+
+class Reclaim:
+    """A waiting process's attempt to remove the registry lock of a dead holder.
+
+    To get the sole right to remove the lock, a process creates a marker file named after the dead holder. If the marker
+    exists, another process began the removal first. If that process has died too, this one tries to create a marker
+    named after it, and so on. The holder and these processes form the *reclaim chain*.
+
+    :param me: this process's identity, as written into lock and marker files.
+    :param boots: detects a running clone of this machine, whose processes would wrongly seem dead. None unless other
+        machines share the mount.
+    :param mount_doubt: the reason that reads on the mount may be stale, or None.
+    :param settle_s: seconds to wait after creating the marker, before the lock is read again and removed.
+    """
+
+    def __init__(
+        self, folder: Folder, box: Box, me: Holder, boots: Boots | None, mount_doubt: str | None, settle_s: float
+    ) -> None:
+        self.folder = folder
+        self.path = folder.registry_lock
+        self.box = box
+        self._me = me
+        self.boots = boots
+        self._mount_doubt = mount_doubt
+        self.settle_s = settle_s
+
+    def remove_dead(self, deadline: float) -> Obstacle:
+        """Remove the lock if its holder is provably dead.
+
+        If the lock is then free, raise :class:`GoneError`, even if another process removed it. Otherwise return the
+        reason that it is still held.
+        """
+        holder = self._read_holder()
+        if isinstance(holder, Obstacle):
+            return holder
+        if self._is_me(holder):  # this thread has the mutex and not the lock: an earlier release failed
+            return self._unlink(holder)
+        chain = [holder]
+        while True:
+            latest = chain[-1]
+            if len(chain) > 1 and self._is_me(latest):
+                return self._remove(chain)
+            if len(chain) > 1 and time.monotonic() > deadline:
+                return Obstacle("held", UNFINISHED, holder, latest)
+            state, why = self._state_of_last(chain)
+            if state != DEAD:
+                if len(chain) == 1 and self._mount_doubt is not None:
+                    why = self._mount_doubt
+                obstacle = Obstacle("held", why, holder, latest)
+                obstacle.may_be_clone = why == MAYBE_A_CLONE
+                if len(chain) > 1:
+                    described = f"{latest.name} pid {latest.pid}"
+                    obstacle.why = f"it is dead, but its reclaim by {described} did not finish: {why}"
+                return obstacle
+            if len(chain) == 1 and self._read_holder() != holder:
+                raise GoneError  # its holder released it and ended after its record was read
+            if not latest.names_a_file:
+                return Obstacle("by_hand", f"its record names no holder ({latest})")
+            marker = self._marker(latest)
+            try:
+                if link_record(marker, self.folder.root, self._me):
+                    return self._remove(chain)
+            except OSError as error:
+                return Obstacle(
+                    "held", f"it is dead, but its reclaim marker cannot be created: {error.strerror}", holder
+                )
+            after = self._read_record(marker)
+            if after is None:
+                return Obstacle("held", f"it is dead, but its reclaim marker {marker} cannot be read", holder)
+            if after in chain and not self._is_me(after):
+                why = f"its reclaim marker {marker} names {after}, which its reclaim chain already holds"
+                return Obstacle("by_hand", why + ", so no reclaim can pass it")
+            chain.append(after)
+
+    def _marker(self, record: Holder) -> str:
+        return f"{self.folder.root}/.registry.lock.reclaim.{record.leaf}"
+
+    def _remove(self, chain: list[Holder]) -> Obstacle:
+        """Wait ``settle_s`` seconds, then remove the lock file if it still names one of the processes in ``chain``.
+
+        ``chain`` lists the lock's dead holder, followed by the processes that began to remove the lock.
+
+        On success, raise :class:`GoneError`. If the lock is still held, return the reason.
+        """
+        time.sleep(self.settle_s)
+        found = self._read_holder()
+        if isinstance(found, Obstacle):
+            return Obstacle("held", "its record changed during the reclaim", chain[0])
+        if found not in chain:
+            return Obstacle("held", "it was taken again during the reclaim", found)
+        return self._unlink(chain[0])
+
+    def _unlink(self, holder: Holder) -> Obstacle:
+        """Remove a lock file that a dead process, or this process, left behind.
+
+        On success, raise :class:`GoneError`, which tells the caller to try to take the lock again. On failure, return
+        the reason.
+        """
+        try:
+            os.unlink(self.path)
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            return Obstacle("held", f"its lock cannot be removed: {error_reason(error)}", holder)
+        raise GoneError
+
+    def _read_holder(self) -> Holder | Obstacle:
+        """Read who holds the lock, bypassing cached data. Return an obstacle if the file is unreadable or invalid.
+
+        *Errors*: :class:`GoneError` if there is no lock file.
+        """
+        if os.path.isdir(self.path):
+            return Obstacle("by_hand", "held by an older version that records no holder")
+        try:
+            touch_folder(self.folder.root)
+            line = read_first_line(self.path)
+        except FileNotFoundError:
+            raise GoneError from None
+        except OSError as error:
+            return Obstacle("unread", f"its record cannot be read ({error.strerror})")
+        record = parse(line)
+        return record or Obstacle("by_hand", f"its record names no holder ({line or 'empty'})")
+
+    def _read_record(self, path: str) -> Holder | None:
+        """Read which process created a marker file, and so began to remove a dead holder's lock.
+
+        Cached data is bypassed. Return None if the file is unreadable or invalid.
+        """
+        try:
+            touch_folder(self.folder.root)
+            return parse(read_first_line(path))
+        except OSError:
+            return None
+
+    def _is_me(self, record: Holder) -> bool:
+        return self._me.can_prove and record == self._me
+
+    def _state_of_last(self, chain: list[Holder]) -> tuple[str, str]:
+        """Return whether the last process in ``chain`` is alive, dead or unprovable, and the reason.
+
+        ``chain`` holds the lock's holder, followed by the processes that began to remove its lock.
+        """
+        path = self.path if len(chain) == 1 else self._marker(chain[-2])
+        return check_holder(
+            chain[-1],
+            self._me,
+            lambda pid: start_ticks(pid, self.box.proc),
+            lambda: self.boots is None or self.boots.is_over(path),
+        )

@@ -1,1 +1,0 @@
-"""Support for trio programs: worker threads limited per mounted file system, timers, and watching for new mail."""

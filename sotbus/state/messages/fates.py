@@ -1,0 +1,92 @@
+"""The receipt's verdict on a question whose wait has ended: ``will not run``, ``may have begun`` or ``turn_ended``."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from sotbus.errors import SotbusError
+from sotbus.folder.mailbox.withdrawals import Withdrawals
+from sotbus.state.messages.receipts import ACKED, REPLIED, SHOWN, UNKNOWN
+from sotbus.wire import message
+from sotbus.wire.deadline import is_for_service, read_deadline
+from sotbus.wire.questions import TURN_ENDED
+from sotbus.wire.resolve.local import HANDLE
+from sotbus.wire.results import MAY_HAVE_BEGUN, WILL_NOT_RUN, Fact
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from typing import Any
+
+    from sotbus.state.messages.index import MessageIndex
+    from sotbus.state.values import Indexed
+
+NOT_BEGUN = "the service had not begun it when its time ended"
+
+UNSETTLED = "its time has ended; if the service has not begun it, it never will"
+
+FINISHED = "the recipient ended its turn without replying; a later reply still arrives"
+
+
+class Fates:
+    """The judge of the requests in this node's mailboxes. Call it in a worker thread.
+
+    :param sees_record: checks whether this node reads the record of a handle's service as it is now.
+    """
+
+    def __init__(self, index: MessageIndex, sees_record: Callable[[str], bool]) -> None:
+        self._index = index
+        self._sees_record = sees_record
+
+    def judge(self, entry: Indexed, facts: Sequence[Fact], *, withdraw: bool) -> list[Fact]:
+        """Return the entry that a message's receipt needs beside ``facts``, if it is a request whose time has ended.
+
+        :param withdraw: end its time now, unless its sender has set an expiry.
+
+        *Durability*: a withdrawal and the verdict ``will not run`` are synced when this returns.
+        """
+        states = {fact.state for fact in facts}
+        request = None if REPLIED in states else self._read_request(entry)
+        if request is None:
+            return []
+        withdrawals = self._marks(entry)
+        try:
+            if withdrawals.is_not_run(request):
+                return [Fact(state=WILL_NOT_RUN, at="", by=NOT_BEGUN)]
+            if not is_for_service(request):
+                if withdraw and not entry.exp:
+                    withdrawals.abandon(request)
+                return [Fact(state=TURN_ENDED, at="", by=FINISHED)] if withdrawals.has_turn_ended(request) else []
+            is_handled = SHOWN in states and not message.is_question(request)
+            if is_handled or ACKED in states:
+                return []
+            if not ((withdraw and not entry.exp) or withdrawals.has_ended(request)):
+                return []
+            is_fresh = entry.kind != HANDLE or self._sees_record(entry.mailbox)
+            sees_record = is_fresh and UNKNOWN not in states
+            if withdrawals.settle(request, entry.number, sees_record=sees_record):
+                return [Fact(state=WILL_NOT_RUN, at="", by=NOT_BEGUN)]
+        except OSError as error:
+            return [Fact(state=UNKNOWN, at="", by=f"cannot withdraw it: {error.strerror or error}")]
+        return [Fact(state=MAY_HAVE_BEGUN, at="", by=UNSETTLED)]
+
+    def has_turn_ended(self, message_id: str) -> bool:
+        """Check whether the recipient of a question in these mailboxes has finished without replying."""
+        entry = self._index.find(message_id)
+        question = None if entry is None else self._read_request(entry)
+        if entry is None or question is None:
+            return False
+        with suppress(OSError):
+            return self._marks(entry).has_turn_ended(question)
+        return False
+
+    def _marks(self, entry: Indexed) -> Withdrawals:
+        return Withdrawals(self._index.clients[entry.kind].folder, entry.mailbox)
+
+    def _read_request(self, entry: Indexed) -> Mapping[str, Any] | None:
+        """Return a stored message, if it is a question or has a deadline, and can be read."""
+        with suppress(SotbusError):
+            value = message.parse(self._index.line_of(entry) or b"")
+            if value is not None and (message.is_question(value) or read_deadline(value) is not None):
+                return value
+        return None

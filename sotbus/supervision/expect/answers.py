@@ -1,0 +1,212 @@
+"""The search for an answer in the mailboxes of a session that expects one.
+
+The mailboxes are read because plain mail need not pass through the node.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from sotbus.config.all_boxes import is_named_for
+from sotbus.folder.folder import open_regular
+from sotbus.folder.mailbox.blocks import end_of_last_line, lines_between
+from sotbus.state.messages.receipts import ACKED, SHOWN, UNKNOWN
+from sotbus.state.sessions.directory import parse_instance
+from sotbus.wire import message
+from sotbus.wire.resolve.local import HANDLE
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from sotbus.supervision.expect.table import Expectation, ExpectationTable
+    from sotbus.wire.results import Fact
+
+Ends = dict[str, tuple[int, int]]
+
+
+def note_reading(expected: Expectation, facts: list[Fact], asked_at: float, *, is_offered: bool) -> bool:
+    """Record whether a question has been read, given its receipt. Return whether it was certainly unread.
+
+    This sets ``expected.read_at`` or ``expected.unread_at``, or neither if the receipt does not say.
+
+    :param asked_at: a time before the receipt was built.
+    :param is_offered: whether a hook has given the question to the model, which counts as reading it.
+    """
+    read_times = [fact.at for fact in facts if fact.state in (SHOWN, ACKED)]
+    if read_times or is_offered:
+        stamps = [message.stamp(), expected.read_at, *read_times]
+        expected.read_at = min(stamp for stamp in stamps if stamp)
+        return False
+    is_unknown = not facts or any(fact.state == UNKNOWN for fact in facts)
+    if is_unknown:
+        return False
+    expected.unread_at = message.stamp(asked_at)
+    return True
+
+
+def find_ends(paths: Iterable[str]) -> Ends:
+    """Return the inode and the current end of each of these mailboxes that can be read, by path."""
+    ends = {}
+    for path in paths:
+        with suppress(OSError), open(open_regular(path), "rb", buffering=0) as file:
+            info = os.fstat(file.fileno())
+            ends[path] = info.st_ino, end_of_last_line(file.fileno(), info.st_size)
+    return ends
+
+
+def has_answer(
+    expected: Expectation,
+    paths: Iterable[str],
+    node: str,
+    is_question: Callable[[str], bool],
+    *,
+    is_unread: bool = False,
+) -> bool:
+    """Check whether one of these mailboxes has received an answer.
+
+    For each mailbox that holds no answer, advance ``expected.ends``, so that the next call reads only newer lines.
+    A mailbox that cannot be read is skipped, and tried again by the next call.
+
+    :param node: this node's name.
+    :param is_question: checks whether the message with a given ID has an expectation of its own.
+    :param is_unread: whether the recipient has yet to see the question, so that only a reply to it counts.
+    """
+    for path in paths:
+        with suppress(OSError), open(open_regular(path), "rb", buffering=0) as file:
+            info = os.fstat(file.fileno())
+            end = end_of_last_line(file.fileno(), info.st_size)
+            inode, start = expected.ends.get(path, (0, 0))
+            earliest = ""
+            if inode != info.st_ino or start > end:  # it is new, or a prune has rewritten it
+                start = 0
+                earliest = max(message.stamp(expected.at), expected.unread_at)
+            for line in lines_between(file.fileno(), start, end):
+                value = message.parse(line)
+                if not value:
+                    continue
+                if _fields(value).get("re") == expected.message_id:
+                    return True
+                is_too_early = is_unread or str(value.get("ts")) < earliest
+                if not is_too_early and is_answer(expected, value, node, is_question):
+                    return True
+            expected.ends[path] = info.st_ino, end
+    return False
+
+
+def is_answer(expected: Expectation, value: Mapping[str, Any], node: str, is_question: Callable[[str], bool]) -> bool:
+    """Check whether a stored message that arrived after a question answers it, although it is no reply to it.
+
+    Any message from the recipient that wakes the asker does, because models often answer with a plain send. But it must
+    have been written after the question was read, which for a reply to other mail must be certain. A reply to another
+    question never counts, since each question needs its own answer.
+    """
+    fields = _fields(value)
+    written_at = message.written(value) or str(value.get("ts"))
+    replied_to = fields.get("re")
+
+    # Unless it was held, its place in the mailbox shows that it came later, whatever its host's clock says.
+    was_held = message.HELD_FOR in fields
+    if was_held and written_at < expected.unread_at:
+        return False
+    if replied_to and written_at <= expected.read_at:
+        return False
+
+    wakes_asker = bool(value.get("to")) and not fields.get("quiet")
+    is_question_itself = fields.get("id") == expected.message_id
+    if not wakes_asker or is_question_itself:
+        return False
+    if not _is_from_recipient(expected, value, node):
+        return False
+    answers_other_question = isinstance(replied_to, str) and is_question(replied_to)
+    return not answers_other_question
+
+
+def _fields(value: Mapping[str, Any]) -> Mapping[str, Any]:
+    fields = value.get("sotbus")
+    return fields if isinstance(fields, dict) else {}
+
+
+def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Callable[[Mapping[str, Any]], bool]:
+    """Return a function that checks whether a session has awaited a stored message. Both block on the store.
+
+    That is a reply to a question, or other mail that its recipient sent while it was open.
+    """
+    asked = table.asked_by(session)
+
+    def is_awaited(value: Mapping[str, Any]) -> bool:
+        fields = _fields(value)
+        if fields.get(message.AWAITED) is True:
+            return True
+        replied_to = fields.get("re")
+        if isinstance(replied_to, str) and table.has(replied_to):
+            return True
+        filed_at = str(value.get("ts"))
+        for expected, ended_at in asked:
+            if _is_from_recipient(expected, value, node) and _was_open_at(filed_at, expected, ended_at):
+                return True
+        return False
+
+    return is_awaited
+
+
+def _was_open_at(stamp: str, expected: Expectation, ended_at: float) -> bool:
+    """Check whether an expectation was open at a time stamp. ``ended_at`` is 0 if it is still open."""
+    if stamp < message.stamp(expected.at):
+        return False
+    return not ended_at or stamp <= message.stamp(ended_at)
+
+
+def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: str) -> bool:
+    """Check a message's ``from`` and ``origin`` against the names that a question's recipient is known by.
+
+    :param here: this node's name.
+    """
+    name, node = _split_address(expected.address)
+    names = {name, *expected.aliases}
+    sender = str(value.get("from"))
+    fields = _fields(value)
+    origin = fields.get("origin")
+    if not isinstance(origin, dict):  # plain handle mail names its sender only in ``from``
+        return sender in names
+    if not origin.get("attested"):
+        return False
+
+    is_handle = expected.kind == HANDLE
+    may_be_local = node in ("", here)  # an @handle names no node
+    if is_handle and may_be_local and sender == name:
+        return True
+
+    author = str(origin.get("id")).partition("/")[0]
+    author_matches = author.lower() in map(str.lower, names)
+    if author_matches and parse_instance(author) and _may_be_on_any_node(expected, fields, here):
+        return True
+
+    is_from_other_node = bool(node) and node != origin.get("node")
+    if is_from_other_node:
+        return False
+    label_matches = is_handle and name in (origin.get("label"), origin.get("handle"))
+    return author_matches or label_matches
+
+
+def _may_be_on_any_node(expected: Expectation, fields: Mapping[str, Any], here: str) -> bool:
+    """Check whether the session ID in a message's origin counts, even from another node than the question went to.
+
+    This user's own nodes are trusted for that. So are the nodes of a remote handle's user, because on a shared home the
+    session need not run on the node that filed the question.
+    """
+    _, node = _split_address(expected.address)
+    recipient_user = node.rpartition(".")[0]
+    is_remote_handle = expected.kind == HANDLE and node != here
+    if is_remote_handle and is_named_for(str(fields["origin"].get("node")), recipient_user):
+        return True
+    return message.is_from_own_user(fields)
+
+
+def _split_address(address: str) -> tuple[str, str]:
+    """Return an address's name, without any subagent, and its node. An ``@handle`` may be on any box, so has none."""
+    before, _, after = address.rpartition("@")
+    if not before:
+        return after, ""
+    return before.partition("/")[0], after

@@ -1,0 +1,158 @@
+"""The questions that an agent has read and not answered, and whose askers still wait (docs/adr/0028-questions.md).
+
+An agent's record says which questions it has been shown. Everything else comes from the mailboxes and the receipts, so
+it does not matter what happened while no node ran.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from sotbus.bus.feed.entry import read_origin, read_text
+from sotbus.folder.mailbox.withdrawals import Withdrawals
+from sotbus.folder.registry.handles import is_handle
+from sotbus.state.messages.receipts import ACKED, REPLIED, SHOWN
+from sotbus.wire import message
+from sotbus.wire.deadline import is_for_service, read_deadline
+from sotbus.wire.questions import OpenQuestion
+from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+    from sotbus.client.session.record import Record
+    from sotbus.core.wake.mail import SessionMail
+    from sotbus.state.messages.receipts import Receipts
+    from sotbus.state.sessions.successors import Successors
+    from sotbus.state.values import Indexed
+    from sotbus.wire.resolve.directory import RegisteredSession
+
+MAX_SENT = 100
+"""Number of a session's latest messages among which an answer by ``send`` is looked for."""
+
+
+class _Unanswered(NamedTuple):
+    """A question that an agent has read, and that is neither answered nor marked as ``turn_ended``.
+
+    :param shown_id: the ID under which it was shown. It has another if it was moved from a subagent to its parent.
+    :param stored: its stored object.
+    :param has_response: the agent has responded in a way that may not end the wait, such as an acknowledgement.
+    """
+
+    shown_id: str
+    entry: Indexed
+    stored: dict[str, Any]
+    has_response: bool
+
+
+class OpenQuestions:
+    """The owner of "which questions does this session still have to answer?". Its methods block.
+
+    *Errors*: SotbusError, OSError.
+    """
+
+    def __init__(self, receipts: Receipts, mail: SessionMail, successors: Successors) -> None:
+        self._receipts = receipts
+        self._index = receipts.index
+        self._mail = mail
+        self._successors = successors
+
+    def find(self, session: RegisteredSession) -> list[OpenQuestion]:
+        """Return a running session's open questions, in the order of their reading. An acknowledgement closes one."""
+        record = self._mail.record(session)
+        if record is None:
+            return []
+        silent = (question for question in self._find_unanswered(session, record) if not question.has_response)
+        return [_describe(question) for question in silent if self._marks(question.entry).is_awaited(question.stored)]
+
+    def end_waits(self, session: RegisteredSession, record: Record) -> list[str]:
+        """Mark a session's unanswered questions as ``turn_ended``, and return their IDs.
+
+        That includes those for which nobody waits now, since an ``ask`` that is repeated with its key waits again.
+
+        *Durability*: synced when this returns.
+        """
+        ended = []
+        for question in self._find_unanswered(session, record):
+            self._marks(question.entry).end_turn(question.stored)
+            ended.append(question.entry.message_id)
+        return ended
+
+    def _find_unanswered(self, session: RegisteredSession, record: Record) -> Iterator[_Unanswered]:
+        if not record.questions:
+            return
+        mailboxes = self._mail.keys(session, None)
+        self._index.update(INSTANCE, SERVICE, SUBAGENT)  # for the replies
+        for shown_id in record.questions:
+            entry = self._index.find(shown_id, mailboxes)
+            if entry is None or not self._is_for(session, mailboxes, entry):  # a container can write any record
+                continue
+            entry = self._index.first_of(entry)
+            states = {fact.state for fact in self._receipts.of(entry)}
+            if SHOWN not in states or REPLIED in states or self._has_reply_on_its_way(entry):
+                continue
+            stored = message.parse(self._index.line_of(entry) or b"") or {}
+            if not message.is_question(stored) or is_for_service(stored):
+                continue
+            if self._marks(entry).has_turn_ended(stored):
+                continue
+            # A plain send ends an expectation, but not an ``ask``. A question with an expiry may be from either.
+            may_be_ask = read_deadline(stored) is not None
+            may_be_expected = not may_be_ask or bool(message.expiry(stored))
+            has_sent = may_be_expected and self._is_answered_by_send(record, shown_id, stored)
+            if may_be_ask or not has_sent:
+                yield _Unanswered(shown_id, entry, stored, has_response=has_sent or ACKED in states)
+
+    def _is_for(self, session: RegisteredSession, mailboxes: Collection[tuple[str, str]], entry: Indexed) -> bool:
+        """Check whether a message is for a session, one of its subagents, or a conversation that it has replaced."""
+        if (entry.kind, entry.mailbox) in mailboxes:
+            return True
+        if entry.kind not in (INSTANCE, SUBAGENT):
+            return False
+        addressed = entry.mailbox.partition("/")[0]
+        return str(session.instance) in (addressed, self._successors.current(addressed))
+
+    def _has_reply_on_its_way(self, question: Indexed) -> bool:
+        """Check for a reply that is held for another node, or that this node has not seen confirmed."""
+        return any(sent.re == question.message_id for sent in self._receipts.crossings.thread(question.thread))
+
+    def _is_answered_by_send(self, record: Record, shown_id: str, question: dict[str, Any]) -> bool:
+        """Check whether a session has sent the asker a message that ends its expectation; see :func:`is_answer`."""
+        for line in self._sent_to_asker(record.instance, question, since=record.questions[shown_id]):
+            fields = (message.parse(line) or {}).get("sotbus", {})
+            if not fields.get("quiet") and fields.get("re") not in record.questions:
+                return True
+        return False
+
+    def _sent_to_asker(self, instance: str, question: dict[str, Any], since: str) -> Iterator[bytes]:
+        """Yield the lines that a session has sent to a question's sender since a time stamp, here or to other nodes."""
+        origin = read_origin(question)
+        node = read_text(origin, "node")
+        asker = read_text(origin, "id")
+        names = {asker, asker.partition("/")[0], read_text(origin, "label"), read_text(origin, "handle")} - {""}
+        for handle in filter(is_handle, names):
+            self._index.update_mailbox(HANDLE, handle)
+
+        for entry in self._index.sent_by(instance, self._receipts.node, MAX_SENT):
+            may_be_asker = entry.kind == HANDLE or node == self._receipts.node  # several hosts may share the inboxes
+            if may_be_asker and entry.mailbox in names and entry.ts >= since:
+                yield self._index.line_of(entry) or b""
+        for sent in self._receipts.crossings.sent_by(instance, MAX_SENT):
+            may_be_asker = sent.recipient.startswith("@") or sent.node == node or not sent.filed
+            if may_be_asker and sent.recipient.removeprefix("@") in names and message.stamp(sent.at) >= since:
+                yield self._receipts.crossings.line_of(sent)
+
+    def _marks(self, entry: Indexed) -> Withdrawals:
+        return Withdrawals(self._index.clients[entry.kind].folder, entry.mailbox)
+
+
+def _describe(question: _Unanswered) -> OpenQuestion:
+    entry = question.entry
+    is_with_subagent = entry.kind == SUBAGENT and question.shown_id == entry.message_id
+    return OpenQuestion(
+        id=question.shown_id,
+        sender=entry.label or str(question.stored.get("from")),
+        asked_at=entry.ts,
+        from_person=message.is_from_person(question.stored["sotbus"]),
+        child=entry.mailbox.partition("/")[2] if is_with_subagent else "",
+    )

@@ -1,0 +1,445 @@
+"""The table rows of ``sotbus top``: one for each session or service, with its unread mail and its jobs."""
+
+from __future__ import annotations
+
+import os
+import time
+from functools import cache, lru_cache, partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import trio
+
+from sotbus.client.session import service_mark
+from sotbus.client.session.budget import PAUSE_REASONS
+from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.record import BLOCKED, WORKING
+from sotbus.client.session.starting import judge_spawn
+from sotbus.client.session.status import (
+    BUDGET,
+    BUSY,
+    CLOSED,
+    ENDED,
+    IN_TURN,
+    PAUSED,
+    STARTING,
+    SUSPENDED,
+    UNWAKEABLE,
+    Facts,
+    ServiceRun,
+    Status,
+    declared_state,
+    judge,
+    judge_service,
+)
+from sotbus.core.wake.history import NO_WAKER
+from sotbus.core.wake.mail import Backlog, read_backlog
+from sotbus.errors import SotbusError
+from sotbus.folder.mailbox import served, shown_replies
+from sotbus.folder.mailbox.reader import UnlockedMailbox
+from sotbus.folder.mailbox.withdrawals import Withdrawals
+from sotbus.folder.registry.entry import Entry, age_s
+from sotbus.folder.registry.handles import is_handle
+from sotbus.machine.text import ago
+from sotbus.state.sessions.directory import own_entry, try_resolve
+from sotbus.state.sessions.names import name_in_commands
+from sotbus.state.status_fields import add_status
+from sotbus.state.values import in_thread
+from sotbus.supervision.overview_jobs import JobsBySession
+from sotbus.wire.deadline import is_for_service
+from sotbus.wire.label import clean
+from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP, project_name
+from sotbus.wire.message import counts, parse, stamp, to_valid_unicode
+from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
+from sotbus.wire.results import Session
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping, Sequence
+
+    from sotbus.core.wake.mail import SessionMail
+    from sotbus.core.wake.status import Statuses
+    from sotbus.links.routing import Router
+    from sotbus.state.sessions.directory import LocalRecipients
+    from sotbus.state.sessions.endings import Endings
+    from sotbus.state.sessions.successors import Successors
+    from sotbus.supervision.expect.table import ExpectationTable
+    from sotbus.supervision.jobs.table import JobTable
+    from sotbus.wire.resolve.directory import Directory, RegisteredSession, ServiceStatus
+    from sotbus.wire.results import Listed
+
+
+Version = tuple[int, int, int] | None
+
+MAX_TEXT = 300
+"""Maximum length, in characters, of a displayed text that another program supplied, such as a session's summary."""
+
+PARKED_S = 30.0
+"""Seconds between checks of all closed conversations for mail that other processes wrote.
+
+The check is rare because there may be thousands of closed conversations.
+"""
+
+BUSY_HINTS = {
+    WORKING: "it is told of its mail after a tool call, or when its turn ends",
+    BLOCKED: "answer it in its own terminal",
+}
+
+MAX_REQUESTS = 1000
+"""The most unread messages of a service that each listing checks for withdrawals. With more, all of them count."""
+
+ASK_S = 0.5
+"""Seconds that one listing may spend asking the wakers about sessions. The next one continues with the others."""
+
+
+class UnreadCounts:
+    """A cache of the unread mail counts of mailboxes.
+
+    ``handle_lines`` is a running total of new messages to handles, whichever process wrote them. It grows whenever a
+    cached inbox of a handle is found to have more lines than before.
+    """
+
+    def __init__(self) -> None:
+        self.handle_lines = 0
+        self._open_withdrawals = lru_cache(Withdrawals)  # each has a clock, which is costly to set
+        self._before: dict[str, tuple[tuple[Version, ...], Backlog | None]] = {}
+        self._now: dict[str, tuple[tuple[Version, ...], Backlog | None]] = {}
+
+    def begin(self) -> None:
+        """Start a new pass over the mailboxes. Drop from the cache those that the previous pass did not read."""
+        self._before, self._now = self._now, {}
+
+    def of(self, box: Mailbox) -> Backlog | None:
+        """Return a summary of a mailbox's unread mail, or None if the mailbox does not exist.
+
+        This takes no lock and marks nothing as read.
+
+        *Errors*: SotbusError.
+        """
+        path = box.path
+        known = self._now.get(path) or self._before.get(path)
+        before = known[1] if known else None
+        try:
+            inbox = _version(path)
+            folder = box.client.folder
+            marks = _version(shown_replies.marks_path(folder, box.key)) if inbox and box.owner is None else None
+            record = inbox and _version(served.record_path(folder, box.key))
+            versions = inbox, inbox and _version(folder.cursor(box.key)), marks, record
+            found = before if known and known[0] == versions else inbox and read_backlog(box, before)
+        except OSError as error:
+            raise SotbusError(f"cannot read the mailbox {path}: {error.strerror}") from error
+        if known and found and box.owner is not None:
+            self.handle_lines += max(0, found.total - (before.total if before else 0))
+        self._now[path] = versions, found
+        return found
+
+    def of_service(self, box: Mailbox) -> Backlog | None:
+        """Do as :meth:`of`, but leave out the questions that will never run, since nobody waits for them."""
+        found = self.of(box)
+        if found is None or not 0 < found.unread <= MAX_REQUESTS:
+            return found
+        withdrawals = self._open_withdrawals(box.client.folder, box.key)
+        try:
+            with UnlockedMailbox(box.client.folder, box.key) as mailbox:
+                unread = [parse(line) or {} for line in mailbox.unread().new_lines() if counts(line, box.key)]
+            waiting = [value for value in unread if not (is_for_service(value) and withdrawals.has_ended(value))]
+        except OSError as error:
+            raise SotbusError(f"cannot read the mailbox {box.path}: {error.strerror}") from error
+        return found._replace(unread=len(waiting), oldest=str(waiting[0].get("ts", "")) if waiting else "")
+
+
+def _version(path: str) -> Version:
+    try:
+        found = os.stat(path)
+    except FileNotFoundError:
+        return None
+    return found.st_ino, found.st_size, found.st_mtime_ns
+
+
+class Local(NamedTuple):
+    """A row of ``sotbus top`` for a local session or service.
+
+    ``boxes`` lists the mailboxes of that session or service that this node can read.
+    """
+
+    row: Session
+    boxes: Sequence[Mailbox]
+
+
+class LocalSessions:
+    """The builder of the rows that ``sotbus top`` shows for this node's sessions and services.
+
+    Use it in a worker of the limiter ``thread``, except for :meth:`with_states`. :meth:`mail_queued` and the async
+    methods are for the trio thread.
+    """
+
+    def __init__(
+        self,
+        recipients: LocalRecipients,
+        mail: SessionMail,
+        statuses: Statuses,
+        jobs: JobTable,
+        successors: Successors,
+        endings: Endings,
+        expected: ExpectationTable,
+    ) -> None:
+        self._endings = endings
+        self._expected = expected
+        self._jobs = jobs
+        self._successors = successors
+        self.unread = UnreadCounts()
+        self._recipients = recipients
+        self._instances = recipients.instances
+        self._mail = mail
+        self._statuses = statuses
+        self._parked: list[RegisteredSession] = []
+        self._parked_at: object = None
+        self.thread = trio.CapacityLimiter(1)
+
+    def mail_queued(self) -> None:
+        """Note that a closed conversation has new mail, so that the next :meth:`rows` call rechecks all closed ones."""
+        self._parked_at = None
+
+    async def ask_wakers(self) -> None:
+        """Bring up to date what :meth:`rows` and :meth:`with_states` say about the sessions that have no watcher."""
+        with trio.move_on_after(ASK_S):
+            await self._statuses.ask_wakers(self._instances.running())
+
+    async def read(self, router: Router, deadline: float) -> list[Local]:
+        """Build the :meth:`rows` from a fresh look at the registry. *Errors*: SotbusError."""
+        snapshot = await router.snapshot(deadline, since=trio.current_time())
+        work = partial(self.rows, snapshot.agents, router.host, router.is_live)
+        return await in_thread(work, deadline - trio.current_time(), self.thread)
+
+    def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
+        """Build rows for live sessions, parked ones for which work waits, services, and other live handles."""
+        recipients = self._recipients
+        directory = recipients.directory(agents, is_live)
+        self.unread.begin()
+        found, dead = [], []
+        for one in self._instances.running():
+            if self._instances.is_live(one):
+                found.append(self.session_row(one, agents))
+            else:
+                dead.append(one)
+        found += self._parked_with_mail(dead, agents, directory, {one.row.id for one in found})
+        jobs = self.list_jobs()
+        found += self._parked_with_work(
+            (jobs.names | self._cut_short()) - {one.row.id for one in found}, agents, directory
+        )
+        found += map(self.service_row, recipients.services.listed())
+        taken = {box.owner for one in found for box in one.boxes}
+        for name, entry in Entry.items(agents):
+            if name not in taken and (entry.is_service or is_live(name, entry)) and is_handle(name):
+                handle = directory.handles.get(name)
+                if handle is not None and (handle.live or entry.is_service):
+                    status = self.handle_status(name, entry)
+                    if status.doing != ENDED:
+                        found.append(self.handle_row(name, entry, status, host))
+        for local in found:
+            jobs.add_to(local.row, recipients.node)
+        return found
+
+    def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:
+        """Fill in ``harness``, ``state``, ``status``, ``project`` and ``summary`` in rows of sessions and handles."""
+        running = {str(session.instance): session for session in self._instances.running()}
+        # A session and its handle have a row each.
+        status_of = cache(lambda name: self._statuses.status(running[name], agents, is_fresh=False))
+        for row in rows:
+            name = row.address.partition("@")[0]
+            if row.kind == SERVICE and self._recipients.services.is_inbox(name):
+                row["state"] = INBOX
+            if row.kind not in (INSTANCE, HANDLE):
+                continue
+            is_service_name = row.kind == HANDLE and row.state in SERVICE_STATES
+            if not (row.live or is_service_name):
+                for ended in self._instances.with_id(row.instance or name)[-1:]:
+                    if not ended.is_named_bus:  # a program needs nobody to resume it
+                        add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_in_commands(ended))
+                continue
+            session = running.get(name if row.kind == INSTANCE else row.instance)
+            if session is not None and self._instances.is_live(session):
+                entry = own_entry(session, agents) or Entry({})
+                status = status_of(str(session.instance))
+                harness = session.harness
+                folder = session.cwd
+                add_status(row, status, name_in_commands(session))
+            else:
+                entry = Entry.find_or_empty(agents, name if row.kind == HANDLE else "")
+                status = self.handle_status(name, entry)
+                harness = entry.harness
+                folder = ""
+                add_status(row, status, name)
+            row.update(harness=clean(harness) or "", state=status.state)
+            if project := project_name(entry.repo or os.path.basename(folder)):
+                row["project"] = project
+            if entry.summary:
+                row["summary"] = to_valid_unicode(entry.summary[:MAX_SUMMARY])
+
+    def _parked_with_mail(
+        self, dead: list[RegisteredSession], agents: Mapping[str, Any], directory: Directory, live: set[str]
+    ) -> list[Local]:
+        version = self._instances.version, self._endings.version, time.monotonic() // PARKED_S
+        candidates = [*self._parked, *dead] if version == self._parked_at else self._instances
+        self._parked_at = version
+        found: dict[str, tuple[RegisteredSession, Local]] = {}
+        for session in candidates:
+            if not (session.ended or session.is_named_bus) and str(session.instance) not in live:
+                local = self.session_row(session, agents)
+                if local.row.unread and self._keeps_row(session, directory):
+                    ended = "is not running" if self._has_died(session) else "was closed"
+                    why = f"the conversation {ended}; it gets its mail once it is resumed"
+                    hint = local.row.status.remedy if local.row.status else ""
+                    local.row.update(why=why, label=self._recipients.names.of_session(session, agents), hint=hint)
+                    found[local.row.id] = session, local
+        self._parked = [session for session, _ in found.values()]
+        return [local for _, local in found.values()]
+
+    def _cut_short(self) -> set[str]:
+        """Return the IDs of the sessions that died in a turn, or while they expected an answer."""
+        askers = {self._successors.current(each.asker.partition("/")[0]) for each in list(self._expected.open.values())}
+        return self._endings.cut_short() | {
+            name for name in askers if any(map(self._has_died, self._instances.with_id(name)))
+        }
+
+    def _has_died(self, session: RegisteredSession) -> bool:
+        return (ending := self._endings.get(session)) is not None and ending.how != CLOSED
+
+    def has_copy(self, row: Listed) -> bool:
+        """Check whether a row is that of a closed conversation which has gone on in a copy."""
+        return row.parked and self._successors.has_copy(row.address.partition("@")[0])
+
+    def _keeps_row(self, session: RegisteredSession, directory: Directory) -> bool:
+        """Check whether a session that is not running is shown while work waits: it has died, or mail queues for it.
+
+        A program is not, because nobody needs to resume it.
+        """
+        if session.ended or session.is_named_bus or self._successors.has_copy(str(session.instance)):
+            return False
+        return self._has_died(session) or try_resolve(session.instance, directory) is not None
+
+    def _parked_with_work(self, names: set[str], agents: Mapping[str, Any], directory: Directory) -> list[Local]:
+        """Build a row for each of these session IDs that belongs to a conversation which may be resumed."""
+        found = {}
+        for name in sorted(names):
+            for session in self._instances.with_id(name):
+                if self._keeps_row(session, directory):
+                    found[name] = self.session_row(session, agents)
+                    found[name].row["label"] = self._recipients.names.of_session(session, agents)
+        return list(found.values())
+
+    def list_jobs(self) -> JobsBySession:
+        """Take a snapshot of the unfinished jobs."""
+        return JobsBySession(self._jobs.outstanding(), self._successors.current)
+
+    def session_row(self, session: RegisteredSession, agents: Mapping[str, Any], facts: Facts | None = None) -> Local:
+        """Build a session's row, without its jobs. The ``facts`` are by default those that the node has cached."""
+        facts = facts or self._statuses.facts(session, agents, is_fresh=False)
+        name, entry, status = str(session.instance), own_entry(session, agents), judge(facts, time.time())
+        row = self._row(INSTANCE, f"{name}@{self._recipients.node}", status.state)
+        add_status(row, status, name_in_commands(session))
+        label = self._recipients.names.of_session(session, agents) if session.label else ""
+        row.update(id=name, label=label, harness=session.harness[:MAX_TEXT])
+        if entry is not None:
+            row.update(handle=session.handle, summary=entry.summary[:MAX_TEXT])
+        services = self._mail.clients[SERVICE]  # services have their own rows
+        local = self._with_mail(
+            row, [box for box in self._mail.mailboxes(session, agents) if box.client is not services]
+        )
+        if status.pause:
+            row["paused"] = status.pause
+        if status.obstacle in (BUDGET, PAUSED):
+            row["why"] = PAUSE_REASONS.get(status.pause, "paused")
+            row["hint"] = status.remedy(row.handle or row.id)
+        elif facts.is_alive and row.unread and not row.why:
+            row["why"], row["hint"] = _why_unread(facts, status, name_in_commands(session))
+        return local
+
+    def service_row(self, service: ServiceStatus) -> Local:
+        """Build the row of a registered service, or of the person's inbox."""
+        status = judge_service(ServiceRun(is_up=service.up), time.time())
+        row = self._row(SERVICE, f"{service.name}@{self._recipients.node}", status.state)
+        add_status(row, status, service.name)
+        row.update(label=service.name, why=_why_request_waits(status))
+        if self._recipients.services.is_inbox(service.name):
+            row.update(state=INBOX, why="this is your inbox; 'sotbus poll' shows its mail")
+        return self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())])
+
+    def handle_status(self, name: str, entry: Entry) -> Status:
+        """Return the status of a handle's holder for which this node has no running session."""
+        now = time.time()
+        if (service := service_mark.read_run(entry, self._instances.processes, now)) is not None:
+            return judge_service(service, now)
+        return judge_spawn(self._mail.clients[HANDLE], name, entry) or Status(declared_state(entry))
+
+    def handle_row(self, name: str, entry: Entry, status: Status, here: str) -> Local:
+        """Build the row of a handle for which this node has no running session."""
+        row = self._row(HANDLE, f"@{name}", status.state)
+        host = entry.host[:MAX_TEXT]
+        add_status(row, status, name)
+        row.update(handle=name, id=entry.instance[:MAX_TEXT])
+        row.update(harness=entry.harness[:MAX_TEXT], summary=entry.summary[:MAX_TEXT])
+        if entry.is_on(here):
+            row["why"] = "it is not registered with this node, so it has to poll"
+        else:
+            row.update(box=host, why="only the node of its own box can wake it")
+        if status.doing in SERVICE_STATES:
+            row["why"] = _why_request_waits(status)
+        elif status.doing == STARTING:
+            row.update(why=f"it {status.sentence()}", hint=status.remedy(name))
+        boxes = [Mailbox(self._mail.clients[HANDLE], name)]
+        if entry.is_service and self._instances.with_id(entry.instance):
+            boxes.append(Mailbox(self._mail.clients[INSTANCE], entry.instance))
+        return self._with_mail(row, boxes)
+
+    def _row(self, kind: str, address: str, state: str) -> Session:
+        return Session(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)
+
+    def _with_mail(self, row: Session, boxes: Sequence[Mailbox]) -> Local:
+        """Add the unread count and the age of the oldest unread message to a row of ``sotbus top``.
+
+        If nothing is unread, remove the row's ``why`` field, which explains why mail has not been read.
+        """
+        count = self.unread.of_service if row.state in SERVICE_STATES else self.unread.of
+        try:
+            waiting = [found for found in map(count, boxes) if found and found.unread]
+        except SotbusError as error:
+            row.update(why=str(error), hint=error.hint or "run 'sotbus doctor'")
+            return Local(row, boxes)
+        if waiting:
+            age = age_s(min(backlog.oldest for backlog in waiting))
+            row.update(unread=sum(backlog.unread for backlog in waiting), oldest_s=age and max(0, age))
+            if row.state != PARKED and not any(backlog.asks(stamp()) for backlog in waiting):
+                row["why"] = "not woken: quiet or expired mail"
+        else:
+            row.pop("why", None)
+        return Local(row, boxes)
+
+
+def _why_request_waits(status: Status) -> str:
+    return "a service reads its own mail" if status.doing == UP else "the service is down"
+
+
+def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
+    """Word the reason why a running session has not read mail that would wake it, and a hint, which may be empty."""
+    if status.obstacle == SUSPENDED:
+        return "its process is suspended", status.remedy(name)
+    if status.doing in SERVICE_STATES:
+        return _why_request_waits(status), status.remedy(name)
+    if status.obstacle == UNWAKEABLE:
+        return f"not woken: {status.detail}", status.remedy(name)
+    if status.obstacle == BLOCKED:
+        return f"not woken: {IN_TURN[BLOCKED]}", status.remedy(name)
+    if status.obstacle:
+        return f"it {status.sentence()}", status.remedy(name)
+    if not facts.refusal:
+        if facts.woken_at:
+            return f"woken {ago(int(time.time() - facts.woken_at))}, but has not read its mail", ""
+        if status.mail_wakes is False:
+            return f"not woken: {status.delay or status.unwakeable}", ""
+        if facts.is_shared and not facts.is_agent:
+            return "a program reads its own mail", ""
+        return "about to be woken", ""
+    if facts.refusal in (BUSY, *IN_TURN.values()) and status.doing in IN_TURN:
+        return f"not woken: {IN_TURN[status.doing]}", BUSY_HINTS[status.doing] if facts.is_agent else ""
+    if facts.refusal == NO_WAKER and not facts.is_agent:
+        return "not woken: not an agent", "it reads its mail with 'sotbus poll'"
+    return f"not woken: {facts.refusal}", ""

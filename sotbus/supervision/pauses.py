@@ -1,0 +1,81 @@
+"""The node's side of pauses: charging wakes, and pausing at the person's request.
+
+The rules are in :mod:`sotbus.client.session.budget`. The state is in each session's record file.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from sotbus.client.session import budget
+from sotbus.errors import BadRequest, FolderError
+from sotbus.state.sessions.names import name_or_id
+from sotbus.wire.resolve.errors import Unavailable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from sotbus.client.session.record import Record
+    from sotbus.state.sessions.instances import Instances
+    from sotbus.state.sessions.reconciler import Reconciler
+    from sotbus.wire.resolve.directory import RegisteredSession
+
+
+class Pauses:
+    """The pauses of this node's sessions. Its methods block on the disk.
+
+    :param size: the config's ``wake.budget``.
+    """
+
+    def __init__(self, instances: Instances, reconciler: Reconciler, size: int) -> None:
+        self._instances = instances
+        self._reconciler = reconciler
+        self._size = size
+
+    def charge(self, session: RegisteredSession, credit: int = 0) -> None:
+        """Spend one unit of a session's budget for a wake. Best effort.
+
+        :param credit: the units by which the session may exceed its budget.
+        """
+        record = self._reconciler.cached(session)
+        if self._size and record is not None and session.harness:
+            with suppress(OSError):
+                self._reconciler.edit(session, lambda record: budget.spend(record, self._size + credit, time.time()))
+
+    def refund(self, session: RegisteredSession, woken_at: float) -> None:
+        """Give back the unit of a session's wake at this time. Best effort."""
+        with suppress(OSError):
+            self._reconciler.edit(session, partial(budget.refund, woken_at=woken_at))
+
+    def change(self, action: str, instance: str) -> list[RegisteredSession]:
+        """Pause or resume the running session with this ID, or every running agent if the ID is ``""``.
+
+        Return the sessions. *Errors*: BadRequest, Unavailable, FolderError.
+        """
+        actions: dict[str, Callable[[Record], None]] = {
+            "pause": partial(budget.pause, now_s=time.time()),
+            "resume": budget.resume,
+        }
+        if action not in actions:
+            raise BadRequest("pause: 'action' must be pause or resume")
+        self._reconciler.run()  # a session may have just started
+        chosen = [
+            session
+            for session in self._instances.running()
+            if (str(session.instance) == instance if instance else session.harness) and self._instances.is_live(session)
+        ]
+        try:
+            changed = [session for session in chosen if self._reconciler.edit(session, actions[action])]
+        except OSError as error:
+            raise FolderError(
+                f"cannot {action}: cannot write {error.filename}: {error.strerror}", hint="run 'sotbus doctor'"
+            ) from error
+        name = next((name_or_id(session, self._instances) for session in self._instances.with_id(instance)), instance)
+        if instance and not chosen:
+            raise Unavailable(f"cannot {action} {name}: it is not running")
+        if instance and not changed:
+            raise Unavailable(f"cannot {action} {name}: it has no record", hint="run 'sotbus join' in it")
+        return changed

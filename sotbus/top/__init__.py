@@ -1,4 +1,0 @@
-"""``sotbus top``: every session of the linked boxes on one screen (docs/top.md).
-
-:mod:`sotbus.top.tables`, which ``--once`` prints, does not need Textual.
-"""

@@ -1,0 +1,128 @@
+"""Cleaning of senders' labels, so that a label cannot imitate a verified address (docs/addressing.md).
+
+A sender is shown as ``label · id@node``. The sender chooses the label, and the node verifies (attests) the rest. No
+label contains ``@`` or ``·``, so the text after the last ``·`` is always the verified part.
+"""
+
+from __future__ import annotations
+
+from sotbus.errors import BadSender
+from sotbus.machine.text import SEPARATOR, is_control, quoted
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+MAX_LABEL = 64
+"""Maximum length of a sender's label, in characters. The address shown after the label is never truncated."""
+
+SHORT_ID = 8
+"""Number of characters of a session's ID that stand for it if its name is unknown or not unique."""
+
+REMOVED = frozenset("\"'`<>")
+IMITATING = frozenset("@·")
+
+ANONYMOUS = "anon"
+
+SCRIPT = "script"
+"""The label of an anonymous script that chooses none."""
+
+SPAWN = "sotbus-spawn"
+"""The label of a task from an anonymous ``sotbus spawn``. The replies to it go to the person."""
+
+HUMAN = "human"
+"""The name of the person, which no script may take."""
+
+USER = "user"
+"""The ``proof`` in an anonymous sender's origin if it is a process of the node's user, not an HTTP client."""
+
+
+def clean(raw: object) -> str | None:
+    """Reduce a sender's self-chosen label to short, printable ASCII. Return None if no usable label remains.
+
+    Labels are shown, listed and matched in this form.
+
+    A label with ``@`` or ``·`` is rejected entirely. That is checked first, since replacing non-ASCII characters would
+    hide the ``·``.
+    """
+    if not isinstance(raw, str) or not IMITATING.isdisjoint(raw):
+        return None
+    kept = (character for character in raw if character not in REMOVED and not is_control(character))
+    text = "".join(character if character.isascii() else "_" for character in kept)
+    return " ".join(part for part in text.split(" ") if part)[:MAX_LABEL].rstrip() or None
+
+
+def clean_from(raw: str) -> str:
+    """Return the name that an anonymous sender gives, cleaned as a label by :func:`clean`.
+
+    *Errors*: :class:`BadSender` if the name is unusable or contains ``:`` or ``/``. The sender can choose another name.
+    """
+    label = clean(raw)
+    if label is None or ":" in raw or "/" in raw:
+        raise BadSender(f"invalid sender name: {quoted(raw)}", hint="use letters, digits and spaces")
+    return label
+
+
+def clean_script_name(raw: str) -> str:
+    """Return the name that a script sends under, cleaned by :func:`clean_from`.
+
+    *Errors*: :class:`BadSender`, also for ``human`` and the reserved names, in any case and with any marks around them.
+    """
+    label = clean_from(raw)
+    if is_reserved(label):
+        raise BadSender(f"the sender name {quoted(raw)} is reserved; nothing was sent", hint="choose another name")
+    return label
+
+
+def is_reserved(label: str) -> bool:
+    """Check whether a label reads as the name of the person, or as a reserved one, apart from its case and marks."""
+    from sotbus.wire.address import RESERVED  # slow to import, and a plain poll does not need it
+
+    marks = "".join(character for character in label if not character.isalnum())
+    return label.strip(marks).lower() in (HUMAN, *RESERVED)
+
+
+def qualify(label: str, handle: str, instance: str) -> str:
+    """Tell a label apart from another's name, as in ``human (api-vm)``. Without a handle, the ID's beginning serves."""
+    suffix = f" ({handle if handle not in ('', label) else instance[:SHORT_ID]})"
+    return label[: max(1, MAX_LABEL - len(suffix))] + suffix
+
+
+def shown(label: str | None, attested: str) -> str:
+    """Format a sender for display as ``label · address``, or as just the address if there is no label.
+
+    :param label: the name that the sender chose, as returned by :func:`clean`.
+    :param attested: the sender's address as verified by the node: ``id@node``, ``name@node`` or ``anon@node``. It is
+        never truncated.
+    """
+    return f"{label}{SEPARATOR}{attested}" if label else attested
+
+
+def is_from(line: Mapping[str, Any], named: str) -> bool:
+    """Return whether a stored message comes from the sender that ``named`` describes.
+
+    ``named`` may have any form that sotbus prints: a handle (also ``@handle`` and ``handle:repo``), a label, an ID, a
+    service, ``name@node`` or ``label · id@node``. A message without an ``origin`` field does not say which node it came
+    from, so it matches ``handle@node`` for any node.
+    """
+    from sotbus.wire.address import without_label  # slow to import, and a plain poll does not need it
+
+    more = line.get("sotbus")
+    origin = more.get("origin") if isinstance(more, dict) else None
+    origin = origin if isinstance(origin, dict) else {}
+    sender, label, identity = line.get("from"), origin.get("label"), str(origin.get("id", ""))
+    named, plain = named.removeprefix("@"), f"{sender}:{line.get('repo')}"
+    if named in (sender, plain, f"[{plain}]"):
+        return True
+    address = without_label(named)
+    name, _, node = address.partition("@")
+    if node and origin and not f".{origin.get('node')}".lower().endswith(f".{node.lower()}"):
+        return False
+    head, slash, child = name.partition("/")
+    own_head, own_slash, own_child = identity.partition("/")
+    is_same = bool(origin) and (head.lower(), slash) == (own_head.lower(), own_slash) and child in (own_child, label)
+    if address != named and SEPARATOR in named:  # the attested part counts; anonymous senders differ only by label
+        pasted = named.partition(SEPARATOR)[0].replace("\\]", "]")
+        return is_same and (name != ANONYMOUS or pasted in (label, f"[{label}"))
+    return is_same or name in (sender, label, origin.get("handle"))

@@ -1,0 +1,24 @@
+"""The recipients that a peer's ``targets`` let it reach."""
+
+import pytest
+from support.agents import U, V
+
+from sotbus.config.peers import Peer
+from sotbus.links.rights import may_reach
+
+KINDS = {"guard": "service", "review": "handle", U: "instance", f"{U}/helper": "subagent", V: "instance"}
+
+
+@pytest.mark.parametrize(
+    ("targets", "reached"),
+    [
+        (None, list(KINDS)),
+        ((), []),
+        (("Guard", "review"), ["guard"]),
+        (("@guard", "@review"), ["review"]),
+        ((U,), [U, f"{U}/helper"]),
+    ],
+)
+def test_a_peer_reaches_only_its_targets(targets, reached):
+    peer = Peer("bob", "desk", targets=targets)
+    assert [name for name, kind in KINDS.items() if may_reach(peer, kind, name)] == reached

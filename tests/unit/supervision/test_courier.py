@@ -1,0 +1,196 @@
+"""Held mail for a scripted peer, with a mock clock: its order, its return, and attempts that get no answer."""
+
+import json
+import time
+from contextlib import closing
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+import trio
+from support.address_node import AddressNode, outgoing
+from support.agents import U
+
+from sotbus.config.peers import Peer
+from sotbus.core.send.held import HeldMail, HoldFull
+from sotbus.links.links import Links
+from sotbus.machine.times import DAY_S
+from sotbus.plugin.link_delivery import LinkDelivery
+from sotbus.protocols import NotSentError
+from sotbus.state.sessions.successors import Successors
+from sotbus.state.tasks import TaskFailures
+from sotbus.supervision.held.courier import RETRY_MAX_S, Courier
+from sotbus.supervision.held.returns import Returns
+from sotbus.supervision.notices import Notices
+from sotbus.wire import link_frames
+from sotbus.wire.operations import SendRequest
+
+pytestmark = pytest.mark.never_rerun
+
+HOLD_DAYS = 7
+MAX_HELD = 3
+
+FULL, CUT = "the mailbox is full", "the message is filed, and the link is cut before the response"
+
+
+class Laptop:
+    """A transport to a peer that remembers no message ID. Each send meets the next of ``faults``, if any is left."""
+
+    def __init__(self):
+        self.is_up = False
+        self.faults = []
+        self.filed = []
+
+    def reaches(self, node):
+        return True
+
+    async def request(self, node, request, deadline_s):
+        if not self.is_up:
+            raise NotSentError("down")
+        op, payload, *_ = link_frames.decode_request(request)
+        if op == "send":
+            return link_frames.encode_response(await self._file(payload))
+        if op == "message":
+            return link_frames.encode_response({"error": "unknown message", "code": "not_found"})
+        return link_frames.encode_response({"ok": True})
+
+    async def _file(self, payload):
+        fault = self.faults.pop(0) if self.faults else None
+        if fault == FULL:
+            return {"error": FULL, "code": "mailbox_full"}
+        self.filed.append(payload["text"])
+        if fault == CUT:
+            self.is_up = False
+            await trio.sleep_forever()
+        to = {"kind": "service", "address": f"{payload['to']}@u.laptop", "label": "", "live": True}
+        return {"ok": True, "outcome": "delivered", "id": payload["sotbus"]["id"], "to": to}
+
+
+class Desk(AddressNode):
+    """A node that holds mail for the laptop."""
+
+    def __init__(self, world, laptop):
+        super().__init__(str(world.base / "state"), world.box())
+        self.store.clock = time.time
+        peer = Peer("u", "laptop", allow=(), hold=f"{HOLD_DAYS}d")
+        self.pipeline = pipeline = self.build_pipeline(Links({"fake": LinkDelivery(laptop)}, [peer]), {})
+        pipeline.held = HeldMail(pipeline.router, pipeline.deliveries.remote, self.receipts, MAX_HELD, 1 << 20)
+        notices = Notices(self.store, self.receipts, Successors(self.instances, self.store), 1 << 16)
+        log = SimpleNamespace(warning=lambda *_, **__: None)
+        returns = Returns(self.store, self.receipts.held, notices, self.recipients.person, log, print)
+        self.courier = Courier(pipeline.held, pipeline, self.receipts, self.store, returns)
+
+    async def post(self, text, to="api", **options):
+        sent = await self.pipeline.send(outgoing(U, SendRequest(f"{to}@u.laptop", text, hold=True, **options)))
+        return sent.message_id
+
+    async def deliver(self):
+        """Run the courier for several rounds."""
+        with trio.move_on_after(RETRY_MAX_S):
+            await self.courier.run()
+
+    def returned(self):
+        """Return the message ID and the reason of each notice for the sender."""
+        rows = self.store.read("SELECT fields FROM notices WHERE recipient = ? ORDER BY id", [U])
+        notices = [json.loads(fields) for (fields,) in rows]
+        return [(notice["message"], notice["reason"]) for notice in notices]
+
+
+@pytest.fixture
+def laptop():
+    return Laptop()
+
+
+@pytest.fixture
+def desk(world, laptop, monkeypatch, autojump_clock):
+    async def inline(work, _limiter):  # a mock clock would jump while a thread works
+        return work()
+
+    for module in (
+        "links.remote",
+        "core.send.repeats",
+        "core.send.held",
+        "supervision.held.courier",
+        "supervision.held.returns",
+    ):
+        monkeypatch.setattr(f"sotbus.{module}.run_in_thread", inline)
+    began = time.time()
+    monkeypatch.setattr(time, "time", lambda: began + autojump_clock.current_time())
+    with closing(Desk(world, laptop)) as node:
+        yield node
+
+
+async def test_only_mail_for_others_overtakes_a_message_that_a_full_mailbox_refused(desk, laptop, autojump_clock):
+    await desk.post("first")
+    await desk.post("second")
+    await desk.post("other", to="web")
+    laptop.is_up = True
+    laptop.faults = [FULL]
+    await desk.deliver()
+    assert laptop.filed == ["other", "first", "second"]
+    assert desk.returned() == []
+
+
+async def test_the_sender_is_told_when_mail_expires_after_an_unanswered_attempt(desk, laptop, autojump_clock):
+    tried = await desk.post("tried")
+    untried = await desk.post("untried")
+    laptop.is_up = True
+    laptop.faults = [CUT]
+    await desk.deliver()
+    assert desk.returned() == []
+    await trio.sleep(HOLD_DAYS * DAY_S)
+    await desk.deliver()
+    assert desk.returned() == [(tried, "outcome unknown"), (untried, "expired")]
+
+
+async def test_a_message_that_crashes_holds_up_no_other(desk, laptop, autojump_clock):
+    bad = await desk.post("bad")
+    desk.store.commit("UPDATE crossings SET line = ?", (b"{}",))
+    await desk.post("good")
+    laptop.is_up = True
+    failures = TaskFailures(Mock())
+    await failures.supervise("courier", desk.deliver)
+    assert laptop.filed == ["good"]
+    [work] = failures.current()
+    assert bad in work.name
+    assert work.is_lasting
+
+
+async def test_new_mail_follows_held_mail_when_the_link_is_back(desk, laptop, autojump_clock):
+    await desk.post("first")
+    laptop.is_up = True
+    await desk.post("second")
+    await desk.deliver()
+    assert laptop.filed == ["first", "second"]
+
+
+async def test_an_attempt_that_the_peer_may_have_forgotten_is_not_repeated(desk, laptop, autojump_clock):
+    tried = await desk.post("once")
+    laptop.is_up = True
+    laptop.faults = [CUT]
+    await desk.deliver()
+    await trio.sleep(DAY_S)
+    laptop.is_up = True
+    await desk.deliver()
+    assert laptop.filed == ["once"]
+    assert desk.returned() == [(tried, "outcome unknown")]
+
+
+async def test_a_key_is_remembered_for_as_long_as_its_message_is_held(desk, laptop, autojump_clock):
+    first = await desk.post("once", key="k")
+    await trio.sleep(2 * DAY_S)
+    desk.pipeline.repeats.expire()
+    assert await desk.post("once", key="k") == first
+    laptop.is_up = True
+    await desk.deliver()
+    assert laptop.filed == ["once"]
+
+
+async def test_mail_over_the_limit_is_refused_and_never_sent(desk, laptop, autojump_clock):
+    for _ in range(MAX_HELD):
+        await desk.post("held")
+    with pytest.raises(HoldFull):
+        await desk.post("refused")
+    laptop.is_up = True
+    await desk.deliver()
+    assert laptop.filed == ["held"] * MAX_HELD
