@@ -27,7 +27,7 @@ from sotbus.wire.address import Address
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.core.send.pipeline import File
+    from sotbus.core.send.dispatching import File
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.sessions.person import PersonInbox
     from sotbus.state.values import Dispatch

@@ -14,11 +14,13 @@ from sotbus.client.session.mail import Mailbox
 from sotbus.config.loader import config_folder
 from sotbus.config.pool import members
 from sotbus.core.send.admission import Admission, Rates
+from sotbus.core.send.counters import Counters
 from sotbus.core.send.deadlines import Deadlines
 from sotbus.core.send.deliveries import Deliveries
 from sotbus.core.send.held import HeldMail
-from sotbus.core.send.pipeline import Counters, Pipeline, Waiters
+from sotbus.core.send.pipeline import Pipeline
 from sotbus.core.send.repeats import Repeats
+from sotbus.core.send.waiters import Waiters
 from sotbus.core.wake.loop import WakeLoop, build_wake_loop
 from sotbus.core.wake.mail import Changes, SessionMail
 from sotbus.core.wake.reach import WakerReach
@@ -426,7 +428,7 @@ def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str]
 
     bus.pipeline.subscribe(filed=state.open_work.filed, failed=disk.failed)
     passing_on = PassingOn(state.sessions.recipients.person, state.notices, state.receipts, lambda: notifications.is_on)
-    bus.pipeline.pass_on = passing_on.file
+    bus.pipeline.dispatcher.pass_on = passing_on.file
     bus.pipeline.announcer = MailAlerts(
         notifications=notifications,
         router=bus.router,

@@ -135,7 +135,20 @@ def parse_target(text: str) -> Target:
 
     *Errors*: BadRequest.
     """
-    return AtHandle(text[1:]) if text.startswith("@") else parse(without_label(text))
+    return parse_handle(text) or parse(without_label(text))
+
+
+def parse_handle(text: str) -> AtHandle | None:
+    """Parse ``@name``. Return None for any other text."""
+    return AtHandle(text[1:]) if text.startswith("@") else None
+
+
+def without_subagent(stored_id: str) -> str:
+    """Return the parent's ID for ``PARENT/CHILD``, and any other sender's ID unchanged.
+
+    This is for IDs that come from a mailbox line, which need not be valid. It never raises.
+    """
+    return stored_id.partition("/")[0]
 
 
 def without_label(text: str) -> str:

@@ -14,10 +14,10 @@ def begin() -> None:
 
         listener.LOOK_S = float(os.environ["TEST_LOOK_S"])
     if "TEST_QUIET_S" in os.environ:
-        from sotbus.core.send import pipeline
+        from sotbus.core.send import waiters
         from sotbus.supervision.expect import turn_ends
 
-        turn_ends.QUIET_S = pipeline.LOOK_EVERY_S = float(os.environ["TEST_QUIET_S"])
+        turn_ends.QUIET_S = waiters.LOOK_EVERY_S = float(os.environ["TEST_QUIET_S"])
         turn_ends.TICK_S = turn_ends.IDLE_TICK_S = turn_ends.QUIET_S / 4
     if "TEST_HANGS" in os.environ:
         hang_while_there(os.environ["TEST_HANGS"])

@@ -7,9 +7,10 @@ from typing import Any
 
 import trio
 
+from sotbus.core.send.counters import Counters
 from sotbus.core.send.deadlines import Deadlines
 from sotbus.core.send.deliveries import Deliveries
-from sotbus.core.send.pipeline import Counters, Pipeline
+from sotbus.core.send.pipeline import Pipeline
 from sotbus.core.send.repeats import Repeats
 from sotbus.errors import SotbusError
 from sotbus.folder.lock.managers import FlockManager

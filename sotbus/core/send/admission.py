@@ -17,7 +17,7 @@ from sotbus.folder.registry.entry import Entry
 from sotbus.links.outages import RateLimited
 from sotbus.state.filing.unread_limit import Quota
 from sotbus.wire.message import ASK, FROM_SERVICE, OTHER_USER
-from sotbus.wire.resolve.local import HANDLE, SERVICE
+from sotbus.wire.resolve.local import HANDLE, SERVICE, SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -52,11 +52,15 @@ class Rates:
         """Charge one message to a sender. *Errors*: :class:`RateLimited`, with the time to wait."""
         now = self._clock()
         left, at = self._left.pop(sender, (float(self._per_minute), now))
-        left = min(self._per_minute, left + (now - at) * self._per_minute / 60)
-        self._left[sender] = (left - 1 if left >= 1 else left, now)
+        earned = (now - at) * self._per_minute / 60
+        left = min(self._per_minute, left + earned)
+        is_allowed = left >= 1
+        if is_allowed:
+            left -= 1
+        self._left[sender] = (left, now)
         if len(self._left) > SENDERS_KEPT:
             self._left.popitem(last=False)
-        if left < 1:
+        if not is_allowed:
             wait_s = math.ceil((1 - left) * 60 / self._per_minute)
             raise RateLimited(f"rate limit reached ({self._per_minute} messages a minute); nothing was filed", wait_s)
 
@@ -102,7 +106,7 @@ class FreeAnswers:
         is_forgotten = bool(question.ts) and question.ts < self._forgotten_to.get(responder, "")
         if question.re or question.message_id in self._answered or is_forgotten:
             return False
-        self._answered[question.message_id] = responder, question.ts
+        self._answered[question.message_id] = (responder, question.ts)
         if len(self._answered) > ANSWERS_KEPT:
             self._forget_oldest()
         return True
@@ -152,7 +156,7 @@ class Admission:
         question = new.replied_to
         if question is not None and new.fields.get(FROM_SERVICE):
             self._note_answered(question.message_id)  # before the delivery, after which the asker sends again
-        if question is None or not self._free.take(question, new.hop.peer or new.sender.principal):
+        if question is None or not self._take_free_answer(new, question):
             self._pay(new, message_id)
             yield
             return
@@ -166,10 +170,15 @@ class Admission:
         if new.peer_charge is not None:
             new.peer_charge.waive()
 
+    def _take_free_answer(self, reply: Outgoing, question: Indexed) -> bool:
+        responder = reply.hop.peer or reply.sender.principal
+        return self._free.take(question, responder)
+
     def _pay(self, new: Outgoing, message_id: str) -> None:
         if new.peer_charge is not None:
             new.peer_charge.pay()
-        if "notice" in new.fields and not new.hop.peer:  # a thousand jobs may end together
+        is_own_notice = "notice" in new.fields and not new.hop.peer
+        if is_own_notice:  # a thousand jobs may end together
             return
         self.count(new.sender)
         self._charges[message_id] = Charge(new.sender, is_awaited=_counts_as_awaited(new))
@@ -178,12 +187,14 @@ class Admission:
 
     def note_fetched(self, message_id: str) -> None:
         """Note that a message's sender has fetched its replies, which is how a question is asked over HTTP."""
-        if charge := self._charges.get(message_id):
+        charge = self._charges.get(message_id)
+        if charge is not None:
             charge.is_awaited = True
             self._settle(message_id, charge)
 
     def _note_answered(self, message_id: str) -> None:
-        if charge := self._charges.get(message_id):
+        charge = self._charges.get(message_id)
+        if charge is not None:
             charge.is_answered = True
             self._settle(message_id, charge)
 
@@ -209,12 +220,20 @@ class Admission:
 
         *Errors*: Refused with the code ``op_denied``.
         """
-        recipient = to.mailbox.partition("/")[0]
-        if to.kind == HANDLE:
-            recipient = Entry.find_or_empty(agents, to.mailbox).instance or recipient
         origin: Any = new.fields["origin"]  # mail for a handle may have one too, from another box
-        sender = f"{origin['id']}@{origin['node']}" if new.hop.peer else origin["id"]
-        self.mutes.check(recipient, sender, origin.get("label", ""), origin.get("handle", ""))
+        sender = origin["id"]
+        if new.hop.peer:
+            sender = f"{sender}@{origin['node']}"
+        self.mutes.check(_find_mute_owner(to, agents), sender, origin.get("label", ""), origin.get("handle", ""))
+
+
+def _find_mute_owner(to: ResolvedTarget, agents: Mapping[str, Any]) -> str:
+    """Return the recipient whose mute list applies: a subagent's parent, a handle's session, or the recipient."""
+    if to.kind == SUBAGENT and to.child is not None:
+        return str(to.child.parent)
+    if to.kind == HANDLE:
+        return Entry.find_or_empty(agents, to.mailbox).instance or to.mailbox
+    return to.mailbox
 
 
 def _counts_as_awaited(new: Outgoing) -> bool:
@@ -260,7 +279,9 @@ def _is_from_other_user(router: Router, new: Outgoing) -> bool:
         return OTHER_USER in new.fields
     if new.fields.get("same_user"):
         return False
-    return is_other_users_peer(router, new.hop.peer) or not is_named_for(origin["node"], router.recipients.own.user)
+    if is_other_users_peer(router, new.hop.peer):
+        return True
+    return not is_named_for(origin["node"], router.recipients.own.user)
 
 
 def is_other_users_peer(router: Router, node: str) -> bool:

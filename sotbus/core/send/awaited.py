@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.wire.address import without_subagent
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
@@ -97,8 +98,9 @@ class AwaitedReplies:
 
     async def wait_for_asker(self, question: Indexed, deadline: float) -> bool:
         """Give the asker of a question from before this node's start time to reconnect. Return whether it waits."""
-        may_reconnect = time.time() < self._started_s + GAP_S and question.ts <= stamp(self._started_s)
-        if not may_reconnect:
+        has_just_started = time.time() < self._started_s + GAP_S
+        was_asked_before_start = question.ts <= stamp(self._started_s)
+        if not (has_just_started and was_asked_before_start):
             return False
         with trio.move_on_at(min(deadline, trio.current_time() + RECONNECT_S)):
             while _key(question.sender, question.message_id) not in self._waits:
@@ -129,11 +131,14 @@ class AwaitedReplies:
                 self._paused[key] = wait
 
     def _forget_lapsed(self) -> None:
-        while self._paused and next(iter(self._paused.values())).is_over:
-            key, _ = self._paused.popitem(last=False)
+        while self._paused:
+            key, oldest = next(iter(self._paused.items()))
+            if not oldest.is_over:
+                return
+            del self._paused[key]
             del self._waits[key]
 
 
 def _key(sender: str, message_id: str) -> Key:
     """Identify a wait. A session may wait for the reply to its subagent, whose ID is ``PARENT/CHILD``."""
-    return sender.partition("/")[0].lower(), message_id
+    return without_subagent(sender).lower(), message_id

@@ -37,7 +37,8 @@ class Deadlines:
         fields = dict(new.fields)
         deadline = Moment.read(fields[UNTIL])
         if deadline is not None and sent.kind == HANDLE:
-            fields[UNTIL] = (await self._by_folder_clock(deadline)).fields()
+            deadline = await self._by_folder_clock(deadline)
+            fields[UNTIL] = deadline.fields()
         if self._is_service(sent) or await self._has_become_service(sent, new.deadline):
             fields[FOR_SERVICE] = True
         return replace(new, fields=fields)
@@ -50,7 +51,8 @@ class Deadlines:
         snapshot = self._router.view.last
         if snapshot is None:
             return False
-        return snapshot.manager is not None or Entry.find_or_empty(snapshot.agents, handle).is_on(self._router.host)
+        has_locks = snapshot.manager is not None
+        return has_locks or Entry.find_or_empty(snapshot.agents, handle).is_on(self._router.host)
 
     async def _by_folder_clock(self, deadline: Moment) -> Moment:
         """Give a deadline's date by the comm folder's clock, since the handle may be read on another host."""
@@ -71,15 +73,19 @@ class Deadlines:
 
     def _is_service(self, sent: Dispatch) -> bool:
         """Check whether a recipient is a service. The person's inbox and an agent with a registered name are none."""
-        recipients = self._router.recipients
         snapshot = self._router.view.last
         agents = snapshot.agents if snapshot else {}
         if sent.kind == HANDLE:
             return Entry.find_or_empty(agents, sent.mailbox).is_service
         if sent.kind == INSTANCE:
             return any(entry.is_service and entry.instance == sent.mailbox for _, entry in Entry.items(agents))
-        registration = recipients.services.registered(sent.mailbox) if sent.kind == SERVICE else None
-        if registration is None or recipients.services.is_inbox(sent.mailbox):
+        return sent.kind == SERVICE and self._is_programs_name(sent.mailbox)
+
+    def _is_programs_name(self, name: str) -> bool:
+        """Check whether a service's name is registered by a program, as opposed to an agent or the person's inbox."""
+        recipients = self._router.recipients
+        registration = recipients.services.registered(name)
+        if registration is None or recipients.services.is_inbox(name):
             return False
         holders = (session for session in recipients.instances.running() if session.process == registration.process)
         return not any(session.harness for session in holders)

@@ -24,7 +24,7 @@ from sotbus.protocols import NotSentError
 from sotbus.state.messages.held_table import NO_ATTEMPT, Attempt, HeldRecord, ReturnRecord
 from sotbus.state.messages.lines import id_on_links
 from sotbus.wire import subcodes
-from sotbus.wire.address import Address, parse_target
+from sotbus.wire.address import Address, parse, parse_target
 from sotbus.wire.deadline import UNTIL, Moment
 from sotbus.wire.message import HELD_FOR
 from sotbus.wire.results import RETURNED, HeldSummary, LinkStatus, PeerStatus
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from sotbus.state.messages.crossings import Crossing
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.values import Dispatch, Outgoing
+    from sotbus.wire.address import Target
 
 Status = TypeVar("Status", LinkStatus, PeerStatus)
 
@@ -93,7 +94,8 @@ class HeldQueue:
 
     def is_ahead_of(self, address: str) -> bool:
         """Check whether a new message to an address must wait for this queue."""
-        return address in self.addresses or len(self.addresses) > len(self.blocked)
+        has_unblocked_mail = len(self.addresses) > len(self.blocked)
+        return address in self.addresses or has_unblocked_mail
 
 
 class HeldMail:
@@ -121,12 +123,14 @@ class HeldMail:
         """Take up the mail that an earlier run held, given the result of :meth:`HeldTable.totals`."""
         queues: dict[tuple[str, str], HeldQueue] = {}
         for peer, node, address, count, size, at in totals:
-            queues.setdefault((peer, node), HeldQueue(peer, node)).add(address, count, size, at)
+            queue = queues.setdefault((peer, node), HeldQueue(peer, node))
+            queue.add(address, count=count, size=size, at=at)
         self.queues += queues.values()
 
     def summary(self, peer: str) -> HeldSummary | None:
         """Describe the mail that waits for a peer and for the nodes behind it, or return None if there is none."""
-        if not (queues := [queue for queue in self.queues if queue.peer == peer and queue.addresses]):
+        queues = [queue for queue in self.queues if queue.peer == peer and queue.addresses]
+        if not queues:
             return None
         oldest = min(queues, key=lambda queue: queue.since)
         return HeldSummary(
@@ -138,7 +142,8 @@ class HeldMail:
 
     def add_to(self, status: Status) -> Status:
         """Add the field ``held`` to a peer's status if mail waits for it, and return the status."""
-        if (held := self.summary(status.node)) is not None:
+        held = self.summary(status.node)
+        if held is not None:
             status["held"] = held
         return status
 
@@ -161,66 +166,104 @@ class HeldMail:
         """Return what the person must do before mail for a peer can leave, or ``""`` if waiting may be enough."""
         return link_remedy(self._router.links, peer)
 
-    def _promise(self, new: Outgoing, peer: str) -> str:
-        if new.wait_s:  # the asker is told the rest when its wait ends
-            return NEEDS_PERSON if self.remedy(peer) else "the question waits for it"
-        when = f"{NEEDS_PERSON}; it will be delivered then" if self.remedy(peer) else "it will be delivered later"
-        return f"{when}, or you will get a notice. Do not send it again"
-
-    async def send(self, new: Outgoing, sent: Dispatch, *, is_repeat: bool) -> Dispatch:
+    async def send(self, new: Outgoing, sent: Dispatch, *, is_repeat: bool, resolved: Target | None = None) -> Dispatch:
         """Send a message to another node, or hold it if it may be held and must wait.
 
         :param is_repeat: the sender has sent this message before.
+        :param resolved: ``sent.address`` as a value, unless that was read from the store.
 
         *Durability*: a held message is synced when this returns.
         *Errors*: those of :meth:`Remote.send`; :class:`HoldFull`; StoreError; Refused for a returned message.
         """
-        if new.hop.peer and HELD_FOR in new.fields and "notice" not in new.fields:
+        is_held_elsewhere = bool(new.hop.peer) and HELD_FOR in new.fields and "notice" not in new.fields
+        if is_held_elsewhere:
             return await self._forward_held(new, sent)
-        attempt, earlier = None, None
+
+        earlier = None
         if is_repeat and not new.hop.peer:
             link_id = id_on_links(sent.message_id, new.sender.node)
             state, earlier = await run_in_thread(partial(self._look_up, link_id), self._threads)
             if isinstance(state, HeldRecord):
-                until = Moment.read(new.fields.get(UNTIL))
-                if earlier is not None and until is not None:  # its asker waits again
-                    await self.set_deadline(earlier, until, new.deadline)
-                return sent._replace(mailbox="", waits=f"it is already held; {self._promise(new, sent.node)}")
+                return await self._keep_holding(new, sent, earlier)
             if isinstance(state, ReturnRecord):
                 raise Refused(f"this message was returned ({state.reason}): {state.detail}", RETURNED)
-            if earlier is not None:  # the elapsed time of that attempt is not known
-                attempt = Attempt(earlier.at, float("inf"))
-        if not self._may_hold(new, sent) or (earlier is not None and earlier.filed):
+
+        was_filed = earlier is not None and earlier.filed
+        if was_filed or not self._may_hold(new, sent):
             return await self._remote.send(new, sent)
-        node = sent.address.rpartition("@")[2]
+        address = resolved if isinstance(resolved, Address) else parse(sent.address)
+        return await self._send_or_hold(new, sent, address.node, earlier)
+
+    async def _keep_holding(self, new: Outgoing, sent: Dispatch, earlier: Crossing | None) -> Dispatch:
+        """Answer the repeat of a message that is still held. If it is a question, its asker waits again."""
+        until = Moment.read(new.fields.get(UNTIL))
+        if earlier is not None and until is not None:
+            await self.set_deadline(earlier, until, new.deadline)
+        return self._report_held(new, sent, "it is already held")
+
+    async def _send_or_hold(self, new: Outgoing, sent: Dispatch, node: str, earlier: Crossing | None) -> Dispatch:
+        """Send a message to ``node``. Hold it if that is unreachable, or if it would overtake held mail.
+
+        :param earlier: the record of an earlier attempt, which may have filed the message.
+        """
         began = Attempt.now()
-        if (queue := self._queue(sent.node, node)) is not None and queue.is_ahead_of(sent.address):
+        tried = None
+        if earlier is not None:
+            tried = Attempt(earlier.at, elapsed=float("inf"))  # the elapsed time of that attempt is not known
+
+        queue = self._find_queue(sent.node, node)
+        if queue is not None and queue.is_ahead_of(sent.address):
             why = f"it follows {counted(queue.addresses.total(), 'message')} held for {node}"
-            return await self._hold(new, sent, attempt, why, began.at)
+            return await self._hold(new, sent, node, why=why, at=began.at, tried=tried)
+
         new = replace(new, is_first=not new.is_repeatable)
         try:
             return await self._remote.send(new, sent, once=True)
         except SotbusError as error:
-            # An inbox is never down, so its former node has failed to pass the message on.
-            has_moved = error.code == NotSentError.code and sent.address == self._router.full_inbox_address()
-            if not (has_moved or is_unreachable(error, sent.node, node)):
+            if not self._is_worth_waiting(error, sent, node):
                 raise
             failure = error
-        why = f"{node} did not answer" if failure.outcome_unknown else f"{node} is unreachable"
-        if failure.subcode == subcodes.INBOX_AWAY or not is_unreachable(failure, sent.node, node):
-            why = f"{node} cannot reach the inbox"
-        elif is_relay_failure(failure, sent.node, node) and not failure.outcome_unknown:
-            why = f"{failure.raised_by} cannot pass it on"
-        elif node != sent.node and isinstance(failure, NotSentError):
-            why = f"{node} is not a known box, and {sent.node}, which may know it, is unreachable"
-            if self._router.nodes.spokes.on_host(node):
-                why = f"{node} is reached through {sent.node}, which is unreachable"
+
+        if tried is None and failure.outcome_unknown:
+            tried = began
+        why = self._explain(failure, peer=sent.node, node=node)
         try:
-            return await self._hold(new, sent, attempt or (began if failure.outcome_unknown else None), why, began.at)
+            return await self._hold(new, sent, node, why=why, at=began.at, tried=tried)
         except SotbusError as error:
             if failure.outcome_unknown:
                 raise failure from error
             raise
+
+    def _is_worth_waiting(self, failure: SotbusError, sent: Dispatch, node: str) -> bool:
+        """Check whether a failed send may succeed later."""
+        # An inbox is never down, so its former node has failed to pass the message on.
+        has_moved = failure.code == NotSentError.code and sent.address == self._router.full_inbox_address()
+        return has_moved or is_unreachable(failure, sent.node, node)
+
+    def _explain(self, failure: SotbusError, *, peer: str, node: str) -> str:
+        """Say why a message must wait, given the failure to send it through ``peer`` to ``node``."""
+        if failure.subcode == subcodes.INBOX_AWAY or not is_unreachable(failure, peer, node):
+            return f"{node} cannot reach the inbox"
+        if is_relay_failure(failure, peer, node) and not failure.outcome_unknown:
+            return f"{failure.raised_by} cannot pass it on"
+        if node != peer and isinstance(failure, NotSentError):
+            if self._router.nodes.spokes.on_host(node):
+                return f"{node} is reached through {peer}, which is unreachable"
+            return f"{node} is not a known box, and {peer}, which may know it, is unreachable"
+        if failure.outcome_unknown:
+            return f"{node} did not answer"
+        return f"{node} is unreachable"
+
+    def _report_held(self, new: Outgoing, sent: Dispatch, why: str) -> Dispatch:
+        """Return the result for a held message, which says why it waits and what will happen to it."""
+        return sent._replace(mailbox="", waits=f"{why}; {self._promise(new, sent.node)}")
+
+    def _promise(self, new: Outgoing, peer: str) -> str:
+        needs_person = bool(self.remedy(peer))
+        if new.wait_s:  # the asker is told the rest when its wait ends
+            return NEEDS_PERSON if needs_person else "the question waits for it"
+        when = f"{NEEDS_PERSON}; it will be delivered then" if needs_person else "it will be delivered later"
+        return f"{when}, or you will get a notice. Do not send it again"
 
     async def set_deadline(self, crossing: Crossing, until: Moment, deadline: float) -> None:
         """Change when a question's wait ends, if it is held. An attempt in progress is awaited until ``deadline``.
@@ -228,7 +271,9 @@ class HeldMail:
         *Durability*: synced when this returns.
         *Errors*: StoreError.
         """
-        queue = None if crossing.filed else self._queue(crossing.peer, crossing.node)
+        if crossing.filed:
+            return
+        queue = self._find_queue(crossing.peer, crossing.node)
         if queue is None:
             return
         with trio.CancelScope(shield=True):
@@ -240,7 +285,7 @@ class HeldMail:
 
     async def _forward_held(self, new: Outgoing, sent: Dispatch) -> Dispatch:
         """Forward a message that its sender's node holds. Only this node can tell why it still waits."""
-        key = sent.node, new.sender.node
+        key = (sent.node, new.sender.node)
         try:
             forwarded = await self._remote.send(new, sent)
         except SotbusError as error:
@@ -255,14 +300,14 @@ class HeldMail:
 
     def _may_hold(self, new: Outgoing, sent: Dispatch) -> bool:
         """Check whether a message may be held. It must name its node, as a reply and the person's inbox do."""
-        if not (new.may_hold and self.hold_s(sent.node)):
+        if not new.may_hold or not self.hold_s(sent.node):
             return False
         if new.replied_to is not None:
             return True
         target = self._router.recipients.person.expand(parse_target(new.to))
         return isinstance(target, Address) and bool(target.node)
 
-    def _queue(self, peer: str, node: str) -> HeldQueue | None:
+    def _find_queue(self, peer: str, node: str) -> HeldQueue | None:
         """Return the queue for a node. Behind a peer, the spellings of one node's name share one."""
         for queue in self.queues:
             is_behind = peer not in (node, queue.node) and self._router.nodes.spokes.is_same(node, queue.node)
@@ -277,30 +322,64 @@ class HeldMail:
         def is_colleagues(node: str) -> bool:
             return peer == spokes.hub and node != peer and "." in node and not spokes.is_own(node)
 
-        queues = [queue for queue in self.queues if queue.peer == peer]
-        queues = [queue for queue in queues if is_colleagues(queue.node) == is_colleagues(node)]
-        count = sum(queue.addresses.total() for queue in queues)
-        return count < self._max_count and size + sum(queue.size for queue in queues) <= self._max_bytes
+        peers_queues = [queue for queue in self.queues if queue.peer == peer]
+        counted_together = [queue for queue in peers_queues if is_colleagues(queue.node) == is_colleagues(node)]
+        held_count = sum(queue.addresses.total() for queue in counted_together)
+        held_bytes = sum(queue.size for queue in counted_together)
+        return held_count < self._max_count and held_bytes + size <= self._max_bytes
 
-    async def _hold(self, new: Outgoing, sent: Dispatch, attempt: Attempt | None, why: str, at: float) -> Dispatch:
-        peer, node = sent.node, sent.address.rpartition("@")[2]
-        crossing, line = describe(new, sent, id_on_links(sent.message_id, new.sender.node), node, at)
+    async def _hold(
+        self, new: Outgoing, sent: Dispatch, node: str, *, why: str, at: float, tried: Attempt | None
+    ) -> Dispatch:
+        """Put a message into the queue for ``node``.
+
+        :param at: when it was written, in seconds since the epoch.
+        :param tried: the first attempt that may have filed it, if any.
+        """
+        peer = sent.node
+        link_id = id_on_links(sent.message_id, new.sender.node)
+        crossing, line = describe(new, sent, link_id=link_id, node=node, at=at)
         if not self._has_room(peer, node, len(line)):
             raise HoldFull(
                 f"{why}, and no more mail can be held for {peer} (limit: {self._max_count} messages or "
                 f"{self._max_bytes} bytes); nothing was sent",
                 hint="run 'sotbus held' to list or cancel what waits",
             )
-        if (queue := self._queue(peer, node)) is None:
-            self.queues.append(queue := HeldQueue(peer, node, why=why))
-            self.added.set()
-        until = crossing.at + self.hold_s(peer)
-        if isinstance(expires := new.fields.get("exp"), str):
-            until = min(until, datetime.fromisoformat(expires).timestamp())
-        got = new.replied_to.mailbox if new.replied_to else ""
-        place = (crossing.link_id, peer, queue.node, sent.address, got)
-        record = HeldRecord(0, *place, len(line), crossing.at, until, *(attempt or NO_ATTEMPT))
-        queue.add(sent.address, 1, record.size, record.at)  # first, so that no later message overtakes it
+        queue = self._find_queue(peer, node) or self._add_queue(peer, node, why)
+        tried = tried or NO_ATTEMPT
+        record = HeldRecord(
+            number=0,  # the store assigns it
+            link_id=link_id,
+            peer=peer,
+            node=queue.node,
+            address=sent.address,
+            got=new.replied_to.mailbox if new.replied_to else "",
+            size=len(line),
+            at=at,
+            until=self._return_time(new, peer, at),
+            tried_at=tried.at,
+            tried_elapsed=tried.elapsed,
+        )
+        await self._store(queue, record, crossing, line)
+        return self._report_held(new, sent, why)
+
+    def _add_queue(self, peer: str, node: str, why: str) -> HeldQueue:
+        queue = HeldQueue(peer, node, why=why)
+        self.queues.append(queue)
+        self.added.set()
+        return queue
+
+    def _return_time(self, new: Outgoing, peer: str, written_at: float) -> float:
+        """Return when a held message goes back to its sender: after the peer's hold time, or when it expires."""
+        until = written_at + self.hold_s(peer)
+        expires = new.fields.get("exp")
+        if isinstance(expires, str):
+            return min(until, datetime.fromisoformat(expires).timestamp())
+        return until
+
+    async def _store(self, queue: HeldQueue, record: HeldRecord, crossing: Crossing, line: bytes) -> None:
+        """Add a message to its queue's summary and to the store."""
+        queue.add(record.address, count=1, size=record.size, at=record.at)  # first, so that none overtakes it
         try:
             with trio.CancelScope(shield=True):  # the summary must agree with the store
                 await run_in_thread(partial(self._table.add, record, crossing, line), self._threads)
@@ -309,4 +388,3 @@ class HeldMail:
             raise
         finally:
             queue.changed.set()
-        return sent._replace(mailbox="", waits=f"{why}; {self._promise(new, peer)}")

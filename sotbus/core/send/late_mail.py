@@ -37,13 +37,20 @@ async def check_project(view: FolderView, new: Outgoing, handle: str) -> None:
         owner = await run_in_thread(partial(read_owner, folder, handle), view.limiter)
     if waiting.cancelled_caught:
         raise FilingFailed(f"the comm folder {folder.root} did not respond in time; nothing was filed")
-    if owner is not None and owner.taken_at and _find_age_s(new) > time.time() - owner.taken_at:
+    if owner is None or not owner.taken_at:
+        return
+    owned_s = time.time() - owner.taken_at
+    if _find_age_s(new) > owned_s:
         raise Gone(f"@{handle} has since passed to another project; nothing was filed")
 
 
 def _find_age_s(new: Outgoing) -> float:
     """Return the seconds since a message was written, or since its job began."""
     fields: Any = new.fields
-    age_s: float = time.time() - new.written_at if new.written_at else fields.get(HELD_FOR, 0)
+    age_s: float = fields.get(HELD_FOR, 0)
+    if new.written_at:
+        age_s = time.time() - new.written_at
     tracked_s = fields.get("notice", {}).get("tracked_s")
-    return age_s + tracked_s if isinstance(tracked_s, int) else age_s
+    if isinstance(tracked_s, int):
+        age_s += tracked_s
+    return age_s

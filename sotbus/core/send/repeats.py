@@ -24,6 +24,7 @@ from sotbus.machine.text import bounded
 from sotbus.machine.threads import run_in_thread
 from sotbus.state.store.store import NOT_FILED, OPEN
 from sotbus.state.values import CLAIMED, Dispatch
+from sotbus.wire.address import parse_handle
 from sotbus.wire.message import check_message_id
 from sotbus.wire.resolve.local import HANDLE, HERE
 
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
     from sotbus.state.store.store import Store
     from sotbus.state.values import Outgoing
 
+    Read = Callable[[str, Sequence[object]], list[Any]]
+
 MAX_KEY = 128
 """Maximum length of an idempotency key, in characters."""
 
@@ -44,6 +47,8 @@ _STORED = ("message_id", "kind", "mailbox", "address", "waits", "name", "header"
 """The leading fields of a :class:`Dispatch`, which hold its destination. Each is a column of ``sends``."""
 
 _SENT = ", ".join(_STORED)
+
+_SELECT_SEND = f"SELECT {_SENT}, sender, target, text_hash FROM sends"
 
 
 @dataclass(frozen=True)
@@ -76,10 +81,22 @@ class IdempotencyKey:
             return None
         if new.id is not None:
             check_message_id(new.id)
-        if new.key is not None and not (new.key.isprintable() and 0 < len(new.key) <= MAX_KEY):
-            raise BadRequest(f"the key must be 1 to {MAX_KEY} printable characters; nothing was sent")
-        text_hash = hashlib.sha256(new.text.encode()).digest()
-        return cls(sender.retry_owner, new.retry_to or new.to, text_hash, new.key, new.id, new.is_first)
+        if new.key is not None:
+            _check_key(new.key)
+        return cls(
+            sender=sender.retry_owner,
+            target=new.retry_to or new.to,
+            text_hash=hashlib.sha256(new.text.encode()).digest(),
+            key=new.key,
+            message_id=new.id,
+            is_first=new.is_first,
+        )
+
+
+def _check_key(key: str) -> None:
+    is_valid = key.isprintable() and 0 < len(key) <= MAX_KEY
+    if not is_valid:
+        raise BadRequest(f"the key must be 1 to {MAX_KEY} printable characters; nothing was sent")
 
 
 class Repeats:
@@ -113,17 +130,23 @@ class Repeats:
             why = "another request is still sending this message; the outcome is unknown"
             raise FilingFailed(why, outcome_unknown=True)
         try:
-            yield await run_in_thread(partial(self._earlier, once), self._threads)
+            yield await run_in_thread(partial(self._find_earlier, once), self._threads)
         finally:
             mutex.release()
 
-    def _earlier(self, once: IdempotencyKey) -> Dispatch | None:
-        by_key, by_id = _find(self._store.read, once)
-        if by_key is None and by_id is not None and once.key:  # the key names that message from now on
-            self._store.change(partial(_note_key, once, by_id.message_id))
-        if not (by_key or by_id) and once.message_id and not once.is_first and self._is_taken(once.message_id):
+    def _find_earlier(self, once: IdempotencyKey) -> Dispatch | None:
+        """Return the destination of an earlier send with the same key, or else with the same ID. This blocks."""
+        by_key = _find_by_key(self._store.read, once)
+        by_id = _find_by_id(self._store.read, once)  # even if the key is known, since the ID may conflict
+        if by_key is not None:
+            return by_key
+        if by_id is not None:
+            if once.key:  # the key names that message from now on
+                self._store.change(partial(_note_key, once, by_id.message_id))
+            return by_id
+        if once.message_id and not once.is_first and self._is_taken(once.message_id):
             raise Conflict(f"the message ID {bounded(once.message_id)} is already in use; nothing was sent")
-        return by_key or by_id
+        return None
 
     async def by_id(self, message_id: str) -> Dispatch | None:
         """Return the stored record of where a message was sent, or None."""
@@ -134,7 +157,9 @@ class Repeats:
     async def went_away_before(self, message_id: str, before_s: float) -> bool:
         """Check whether a message was passed to another node before ``before_s``, and may have been filed there."""
         query = "SELECT 1 FROM sends WHERE message_id = ? AND node <> ? AND at < ?"
-        return bool(await run_in_thread(partial(self._store.read, query, (message_id, HERE, before_s)), self._threads))
+        read = partial(self._store.read, query, (message_id, HERE, before_s))
+        rows = await run_in_thread(read, self._threads)
+        return bool(rows)
 
     async def state(self, sent: Dispatch) -> int:
         """Return whether an earlier attempt wrote its message: ``FILED``, ``NOT_FILED`` or ``OPEN`` (unknown).
@@ -155,9 +180,12 @@ class Repeats:
         """
         if new.sender.kind != CLAIMED or new.id is None:
             return None
-        sent = Dispatch(new.id, HANDLE, new.to[1:], new.to, "", new.sender.name)
+        handle = parse_handle(new.to)
+        assert handle is not None  # such a request can name nothing else
+        sent = Dispatch(new.id, kind=HANDLE, mailbox=handle.name, address=new.to, waits="", name=new.sender.name)
         with trio.move_on_at(new.deadline):
-            return sent if await self._folder.was_filed(new.filing(sent)) else None
+            was_filed = await self._folder.was_filed(new.filing(sent))
+            return sent if was_filed else None
         raise FilingFailed(f"the node's store timed out checking for an earlier send to {new.to}", outcome_unknown=True)
 
     async def record(self, once: IdempotencyKey, sent: Dispatch) -> None:
@@ -167,7 +195,7 @@ class Repeats:
         """
 
         def work(database: sqlite3.Connection) -> None:
-            _find(lambda query, values: database.execute(query, values).fetchall(), once)
+            _check_no_conflict(database, once)
             destination = sent[: len(_STORED)]
             values = (*destination, once.sender, once.target, once.text_hash, self._store.clock())
             marks = ", ".join("?" * len(values))
@@ -209,28 +237,45 @@ def _note_key(once: IdempotencyKey, message_id: str, database: sqlite3.Connectio
     database.execute("INSERT OR REPLACE INTO send_keys (sender, target, key, message_id) VALUES (?, ?, ?, ?)", values)
 
 
-def _find(
-    read: Callable[[str, Sequence[object]], list[Any]], once: IdempotencyKey
-) -> tuple[Dispatch | None, Dispatch | None]:
-    """Return the records of earlier sends with the same idempotency key and with the same message ID.
+def _check_no_conflict(database: sqlite3.Connection, once: IdempotencyKey) -> None:
+    """Check, within a transaction, that no different message has taken the key or the ID. *Errors*: Conflict."""
 
-    Each of the two is None if there was no such send.
+    def read(query: str, values: Sequence[object]) -> list[Any]:
+        return database.execute(query, values).fetchall()
+
+    _find_by_key(read, once)
+    _find_by_id(read, once)
+
+
+def _find_by_key(read: Read, once: IdempotencyKey) -> Dispatch | None:
+    """Return the record of an earlier send with the same idempotency key, or None.
 
     :param read: runs a query and returns its rows.
 
-    *Errors*: Conflict if either belongs to a different message.
+    *Errors*: Conflict if the key belongs to a different message.
     """
+    if not once.key:
+        return None
+    keys_id = "SELECT message_id FROM send_keys WHERE sender = ? AND target = ? AND key = ?"
+    rows = read(f"{_SELECT_SEND} WHERE message_id = ({keys_id})", (once.sender, once.target, once.key))
+    if not rows:
+        return None
+    return _read_same_message(rows[0], once, found_by=f"key {bounded(once.key)}")
 
-    def named(what: str, name: str | None, where: str, *values: str) -> Dispatch | None:
-        query = f"SELECT {_SENT}, sender, target, text_hash FROM sends WHERE message_id = {where}"
-        rows = read(query, (*values, name)) if name else []
-        if not rows:
-            return None
-        *sent, sender, target, text_hash = rows[0]
-        if (sender, target, text_hash) != (once.sender, once.target, once.text_hash):
-            which = f"{what} {bounded(name or '')}"
-            raise Conflict(f"the {which} was already used with a different sender, address or text; nothing was sent")
-        return Dispatch(*sent)
 
-    by_key = "(SELECT message_id FROM send_keys WHERE sender = ? AND target = ? AND key = ?)"
-    return named("key", once.key, by_key, once.sender, once.target), named("message ID", once.message_id, "?")
+def _find_by_id(read: Read, once: IdempotencyKey) -> Dispatch | None:
+    """Return the record of an earlier send with the same message ID, or None; see :func:`_find_by_key`."""
+    if not once.message_id:
+        return None
+    rows = read(f"{_SELECT_SEND} WHERE message_id = ?", (once.message_id,))
+    if not rows:
+        return None
+    return _read_same_message(rows[0], once, found_by=f"message ID {bounded(once.message_id)}")
+
+
+def _read_same_message(row: Sequence[Any], once: IdempotencyKey, *, found_by: str) -> Dispatch:
+    """Return the destination in a row of ``_SELECT_SEND``. *Errors*: Conflict if it is a different message's."""
+    *destination, sender, target, text_hash = row
+    if (sender, target, text_hash) != (once.sender, once.target, once.text_hash):
+        raise Conflict(f"the {found_by} was already used with a different sender, address or text; nothing was sent")
+    return Dispatch(*destination)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.client.questions import has_turn_ended
-from sotbus.core.send.pipeline import LONGEST_WAIT_S, REPLY
+from sotbus.core.send.waiters import LONGEST_WAIT_S, REPLY
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.links.links import FOLLOW_UP_S
 from sotbus.links.reply_path import why_no_reply
@@ -34,7 +34,8 @@ from sotbus.wire.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, Resol
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
-    from sotbus.core.send.pipeline import Pipeline, Waiters
+    from sotbus.core.send.pipeline import Pipeline
+    from sotbus.core.send.waiters import Waiters
     from sotbus.links.name_hints import NameHints
     from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.authentication import Authenticator

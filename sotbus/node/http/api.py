@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 from starlette.responses import Response, StreamingResponse
 
-from sotbus.core.send.pipeline import LONGEST_WAIT_S, REPLY
+from sotbus.core.send.waiters import LONGEST_WAIT_S, REPLY
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.machine.text import quoted
 from sotbus.node.http import metrics, openapi
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from sotbus.core.send.pipeline import Waiters
+    from sotbus.core.send.waiters import Waiters
     from sotbus.node.handlers.table import NodeService
     from sotbus.node.http.guard import Guard
     from sotbus.node.http.metrics import Metrics

@@ -158,8 +158,8 @@ def test_a_node_of_another_release_gets_no_sessions(box):
         ("send", "from sotbus.state.values import Dispatch\nDispatch.result = lambda *_: {'id': 7}"),
         (
             "reply",
-            "from sotbus.errors import FilingFailed\nfrom sotbus.core.send.pipeline import Pipeline\n"
-            "def fail(*_):\n    raise FilingFailed('a bug')\nPipeline._resolve_reply = fail",
+            "from sotbus.errors import FilingFailed\nfrom sotbus.core.send.resolving import Resolver\n"
+            "def fail(*_):\n    raise FilingFailed('a bug')\nResolver._resolve_reply = fail",
         ),
         (
             "read",

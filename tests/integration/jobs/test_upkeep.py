@@ -13,7 +13,7 @@ from support.jobs import gated, listed, only_notice, until_notice
 from support.world import until
 
 from sotbus.admin.doctor.checks import jobs as job_checks
-from sotbus.core.send.pipeline import Counters
+from sotbus.core.send.counters import Counters
 from sotbus.errors import Refused
 from sotbus.node.handlers.overview import Events
 from sotbus.protocols import JobStatus

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from starlette.requests import Request
 
-from sotbus.core.send.pipeline import Waiters
+from sotbus.core.send.waiters import Waiters
 from sotbus.errors import FilingFailed
 from sotbus.node.http.api import Api, SharedState
 from sotbus.node.http.routes import ROUTES

@@ -74,11 +74,12 @@ class Desk(AddressNode):
         self.store.clock = time.time
         peer = Peer("u", "laptop", allow=(), hold=f"{HOLD_DAYS}d")
         self.pipeline = pipeline = self.build_pipeline(Links({"fake": LinkDelivery(laptop)}, [peer]), {})
-        pipeline.held = HeldMail(pipeline.router, pipeline.deliveries.remote, self.receipts, MAX_HELD, 1 << 20)
+        held = HeldMail(pipeline.router, pipeline.deliveries.remote, self.receipts, MAX_HELD, 1 << 20)
+        pipeline.dispatcher.held = held
         notices = Notices(self.store, self.receipts, Successors(self.instances, self.store), 1 << 16)
         log = SimpleNamespace(warning=lambda *_, **__: None)
         returns = Returns(self.store, self.receipts.held, notices, self.recipients.person, log, print)
-        self.courier = Courier(pipeline.held, pipeline, self.receipts, self.store, returns)
+        self.courier = Courier(held, pipeline, self.receipts, self.store, returns)
 
     async def post(self, text, to="api", **options):
         sent = await self.pipeline.send(outgoing(U, SendRequest(f"{to}@u.laptop", text, hold=True, **options)))

@@ -14,7 +14,7 @@ from support.world import World
 
 from sotbus.api import FolderDelivery
 from sotbus.config.peers import Peer
-from sotbus.core.send.pipeline import REPLY, Waiters
+from sotbus.core.send.waiters import REPLY, Waiters
 from sotbus.errors import FilingFailed, InboxLockHeld
 from sotbus.folder.folder import Folder
 from sotbus.links.links import Links
