@@ -1,1 +1,11 @@
-"""The bus on trio: the send pipeline (:mod:`sotbus.core.send`) and the wake loop (:mod:`sotbus.core.wake`)."""
+"""The bus on trio: the send pipeline, which files a message, and the wake loop, which wakes its recipient.
+
+Read in this order:
+
+1. :mod:`sotbus.hookspecs`: what plugins provide. A send uses their deliveries, and a wake their wakers.
+2. :mod:`sotbus.core.send`: ``Pipeline.send`` has a message appended to its mailbox, and announces the "filed" event.
+3. :mod:`sotbus.core.wake`: ``WakeSchedule.filed`` listens to that event, and ``WakeSteps.wake`` calls the wakers.
+
+The pipeline only calls listeners, which :mod:`sotbus.node.wiring` subscribes, and the wake runs in another task. So a
+sender never waits for a wake, and a message stays filed if the wake fails.
+"""

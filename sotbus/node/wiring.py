@@ -21,11 +21,13 @@ from sotbus.core.send.held import HeldMail
 from sotbus.core.send.pipeline import Pipeline
 from sotbus.core.send.repeats import Repeats
 from sotbus.core.send.waiters import Waiters
+from sotbus.core.wake.changes import Changes
+from sotbus.core.wake.command_waker import CommandWaker
 from sotbus.core.wake.loop import WakeLoop, build_wake_loop
-from sotbus.core.wake.mail import Changes, SessionMail
+from sotbus.core.wake.mail import SessionMail
 from sotbus.core.wake.reach import WakerReach
 from sotbus.core.wake.status import MailFacts, SessionFacts, Statuses, TurnFacts
-from sotbus.core.wake.wakers import COMMAND, CommandWaker, Wakers
+from sotbus.core.wake.wakers import COMMAND, Wakers
 from sotbus.errors import SotbusError
 from sotbus.links.name_hints import NameHints
 from sotbus.node.handlers.agents import AgentService

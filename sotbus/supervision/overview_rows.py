@@ -31,8 +31,8 @@ from sotbus.client.session.status import (
     judge,
     judge_service,
 )
+from sotbus.core.wake.backlog import Backlog, read_backlog
 from sotbus.core.wake.history import NO_WAKER
-from sotbus.core.wake.mail import Backlog, read_backlog
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox import served, shown_replies
 from sotbus.folder.mailbox.reader import UnlockedMailbox

@@ -78,11 +78,12 @@ class Attempts:
         run = self.find(key, failure)
         last_tried_at = max(failure.at, run.attempted_at)
         after_reset_at = failure.resets_at + AFTER_RESET_S
-        if not failure.resets_at or after_reset_at <= last_tried_at:  # there is no reset to wait for
+        awaits_reset = bool(failure.resets_at) and after_reset_at > last_tried_at
+        if awaits_reset:
+            due_at = after_reset_at
+        else:
             delay_s = DELAYS_S[min(run.attempts, len(DELAYS_S) - 1)]
             due_at = last_tried_at + delay_s
-        else:
-            due_at = after_reset_at
         give_up_at = failure.since + GIVE_UP_S
         if max(due_at, now) < give_up_at:
             return due_at

@@ -127,7 +127,8 @@ def decide(facts: WakeFacts) -> Decision:
         return Delay(BACKLOG, mail, until=facts.backlog_until)
     if status.delay:
         until = status.recheck_at or math.inf
-        return Delay(status.delay, mail, until, file=facts.own_file, is_polled=not status.recheck_at, is_busy=True)
+        is_polled = not status.recheck_at
+        return Delay(status.delay, mail, until=until, file=facts.own_file, is_polled=is_polled, is_busy=True)
     if _is_left_to_sotd(facts):
         return Delay(LEFT_TO_SOTD, mail, is_polled=True)
 

@@ -78,9 +78,10 @@ class WakeHistory:
         """Load the wakes from the store. *Errors*: StoreError."""
         rows = self._store.read("SELECT session, totals, at, is_repeat, by FROM wakes")
         for session, totals, at, is_repeat, by in rows:
-            self._last[session] = Wake(json.loads(totals), at, bool(is_repeat), by)
+            self._last[session] = Wake(json.loads(totals), at=at, is_repeat=bool(is_repeat), by=by)
 
     def of(self, session: str) -> Wake | None:
+        """Return a session's last wake, or None. No I/O."""
         return self._last.get(session)
 
     def put(self, session: str, wake: Wake) -> None:

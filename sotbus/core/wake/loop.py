@@ -25,12 +25,14 @@ from sotbus.machine.shared_thread import SharedThread
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from sotbus.core.wake.changes import Changes
     from sotbus.core.wake.decision import WakeFacts
     from sotbus.core.wake.history import WakeHistory
-    from sotbus.core.wake.mail import Changes, SessionMail
+    from sotbus.core.wake.mail import SessionMail
     from sotbus.core.wake.schedule import Pass
     from sotbus.core.wake.status import Statuses
-    from sotbus.core.wake.wakers import Wakers, Watchers
+    from sotbus.core.wake.wakers import Wakers
+    from sotbus.core.wake.watchers import Watchers
     from sotbus.machine.shared_thread import Job
     from sotbus.state.log.log import EventLog
     from sotbus.state.sessions.instances import Instances
@@ -82,7 +84,8 @@ class WakeLoop:
                 if this_pass.is_full:
                     self.recorder.flush(nursery)
                 for session, queued in await self._find_due(this_pass):
-                    self.schedule.start_wake(nursery, session, partial(self._steps.wake_guarded, session, queued))
+                    wake = partial(self._steps.wake_guarded, session, queued)
+                    self.schedule.start_wake(nursery, session, wake)
                 await self.schedule.wait_after(this_pass)
 
     async def _find_due(self, this_pass: Pass) -> DueSessions:
@@ -129,7 +132,25 @@ def build_wake_loop(
     threads = trio.CapacityLimiter(THREADS)
     jobs = SharedThread(threads)
     schedule = WakeSchedule(instances, mail, changes, history, full_pass_s=LOOK_S, clock=clock)
-    gatherer = Gatherer(mail, statuses, history, wakers, schedule.backlog_until, agents, jobs, clock)
-    recorder = Recorder(history, mail, charge, jobs, schedule.start_pass, threads, log, clock)
-    steps = WakeSteps(gatherer, wakers, recorder, mail, threads)
-    return WakeLoop(schedule, steps, wakers.watchers, instances, agents, jobs)
+    gatherer = Gatherer(
+        mail=mail,
+        statuses=statuses,
+        history=history,
+        wakers=wakers,
+        backlog_until=schedule.backlog_until,
+        agents=agents,
+        jobs=jobs,
+        clock=clock,
+    )
+    recorder = Recorder(
+        history=history,
+        mail=mail,
+        charge=charge,
+        jobs=jobs,
+        start_pass=schedule.start_pass,
+        threads=threads,
+        log=log,
+        clock=clock,
+    )
+    steps = WakeSteps(gatherer=gatherer, wakers=wakers, recorder=recorder, mail=mail, threads=threads)
+    return WakeLoop(schedule, steps, watchers=wakers.watchers, instances=instances, agents=agents, jobs=jobs)

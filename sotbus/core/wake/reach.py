@@ -10,7 +10,8 @@ import trio
 
 from sotbus.client.session.status import NO_WATCHER
 from sotbus.core.wake.history import NO_WAKER
-from sotbus.core.wake.wakers import COMMAND, HOOK, RETURN_S, wake_key, watcher_key
+from sotbus.core.wake.wakers import COMMAND, HOOK, wake_key
+from sotbus.core.wake.watchers import RETURN_S, watcher_key
 from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.threads import run_in_thread
@@ -69,14 +70,17 @@ class WakerReach:
                 continue
             if not session.harness or self._has_watcher(session) or not self._instances.is_live(session):
                 continue
-            record = self._mail.last_record(session)
-            environ = await run_in_thread(partial(self._wakers.environ, session), self._threads)
-            transcript = record.transcript if record else ""
-            try:
-                waker = await self._wakers.first_reaching(session, environ, transcript)
-                self._answers[key] = _Answer(now, waker)
-            except SotbusError as error:
-                self._answers[key] = _Answer(now, problem=error)
+            self._answers[key] = await self._ask_about(session, now)
+
+    async def _ask_about(self, session: RegisteredSession, now: float) -> _Answer:
+        record = self._mail.last_record(session)
+        transcript = record.transcript if record else ""
+        environ = await run_in_thread(partial(self._wakers.environ, session), self._threads)
+        try:
+            waker = await self._wakers.first_reaching(session, environ, transcript)
+        except SotbusError as error:
+            return _Answer(now, problem=error)
+        return _Answer(now, waker)
 
     def add_waker(self, facts: Facts, session: RegisteredSession) -> None:
         """Add to ``facts`` the waker that reaches an agent, or why none does. ``facts.refusal`` must be set."""

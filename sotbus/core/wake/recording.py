@@ -19,7 +19,7 @@ from sotbus.core.wake.decision import AGAIN_S, AlreadyWoken, Delay, NoMail
 from sotbus.core.wake.history import Wake, process_totals
 from sotbus.core.wake.mail import holds
 from sotbus.core.wake.retries import SELDOM_S, SOON_S, Retry
-from sotbus.core.wake.wakers import wake_key
+from sotbus.core.wake.wakers import session_id_in, wake_key
 from sotbus.errors import SotbusError
 from sotbus.machine.threads import run_in_thread
 from sotbus.state.tasks import CRASH_RETRY_S
@@ -118,12 +118,7 @@ class Recorder:
         key = wake_key(session)
         match result:
             case NoMail():
-                self._history.clear_refusal(key)
-                self._history.forget(key)
-                may_get_handle = bool(session.handle) and not holds(session, session.handle, facts.agents)
-                if may_get_handle:  # and with it the handle's mail
-                    return self._retry_on_change(session, poll_s=SELDOM_S)
-                return None
+                return self._record_no_mail(session, facts)
             case AlreadyWoken():
                 self._history.clear_refusal(key)
                 return Retry(since=self._clock(), poll_s=SELDOM_S, until=result.due_at)
@@ -140,11 +135,7 @@ class Recorder:
             case Unfinished():
                 return self._retry_on_change(session, result.decision.mail, poll_s=SOON_S)
             case Failed():
-                refused_s = self._history.note_refusal(key, result.why, self._clock())
-                poll_s = SOON_S
-                if result.is_unreachable:
-                    poll_s = min(max(SOON_S, refused_s), UNREACHABLE_S)
-                return self._retry_on_change(session, result.decision.mail, poll_s=poll_s)
+                return self._record_failed(session, result)
 
     def record_error(self, session: RegisteredSession, error: Exception) -> Retry:
         """Record an error as the reason for not waking a session, and return when to try again."""
@@ -158,13 +149,31 @@ class Recorder:
     def flush(self, nursery: trio.Nursery) -> None:
         """Log, once, each refusal that has lasted ``REFUSED_S``, and start a task that commits the unsaved wakes."""
         for key, why in self._history.take_unreported(began_by=self._clock() - REFUSED_S):
-            self._log.info("not woken", address=key.partition(" ")[0], reason=why)
+            self._log.info("not woken", address=session_id_in(key), reason=why)
         if self._history.has_unsaved:
             nursery.start_soon(self._save)
 
     async def _save(self) -> None:
         with suppress(SotbusError):  # the wakes are kept in memory
             await run_in_thread(self._history.save, self._saving)
+
+    def _record_no_mail(self, session: RegisteredSession, facts: WakeFacts) -> Retry | None:
+        """Forget a session's last wake, so that its next mail wakes it at once."""
+        key = wake_key(session)
+        self._history.clear_refusal(key)
+        self._history.forget(key)
+        may_get_handle = bool(session.handle) and not holds(session, session.handle, facts.agents)
+        if may_get_handle:  # and with it the handle's mail
+            return self._retry_on_change(session, poll_s=SELDOM_S)
+        return None
+
+    def _record_failed(self, session: RegisteredSession, result: Failed) -> Retry:
+        """Note why a session was not woken. The longer no waker reaches it, the less often they are tried."""
+        refused_s = self._history.note_refusal(wake_key(session), result.why, self._clock())
+        poll_s = SOON_S
+        if result.is_unreachable:
+            poll_s = min(max(SOON_S, refused_s), UNREACHABLE_S)
+        return self._retry_on_change(session, result.decision.mail, poll_s=poll_s)
 
     async def _record_completed(self, session: RegisteredSession, result: Completed) -> Retry:
         """Store, charge, count and log a wake. A watcher's wake is charged by the next pass, to save a thread hop."""

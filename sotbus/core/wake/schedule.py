@@ -14,8 +14,9 @@ from sotbus.machine.ticks import next_tick
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
 
+    from sotbus.core.wake.changes import Changes
     from sotbus.core.wake.history import WakeHistory
-    from sotbus.core.wake.mail import Changes, SessionMail
+    from sotbus.core.wake.mail import SessionMail
     from sotbus.core.wake.retries import Retry
     from sotbus.state.sessions.instances import Instances
     from sotbus.state.values import Dispatch, Outgoing
@@ -100,7 +101,10 @@ class WakeSchedule:
         self._between_passes.cancel()
 
     def filed(self, _: Outgoing | None, sent: Dispatch) -> None:
-        """Schedule a check of the mailbox that a message was just written to, in case its session must be woken."""
+        """Schedule a check of the mailbox that a message was just written to, in case its session must be woken.
+
+        This listens to the send pipeline's "filed" event, and so leads from a send to a wake.
+        """
         path = self._local_mailbox(sent)
         if path is None or not self._changes.is_read(path):
             return
@@ -169,7 +173,7 @@ class WakeSchedule:
                 self._changed.add(key)
         checks_retries = is_full and bool(self._retries.waiting)
         expects_work = self._has_new_mail or bool(self._changed) or checks_retries
-        this_pass = Pass(self._filed, is_full, self._has_new_mail, expects_work)
+        this_pass = Pass(self._filed, is_full=is_full, has_new_mail=self._has_new_mail, expects_work=expects_work)
         self._filed = set()
         self._touched = set()
         self._has_new_mail = False
@@ -236,10 +240,12 @@ class WakeSchedule:
         """
         self._filed.add(path)
         readers = self._changes.readers(path)
-        if readers and all(map(self._is_program, readers)):
+        is_for_programs = bool(readers) and all(self._is_program(key) for key in readers)
+        if is_for_programs:
             return
         self._has_new_mail = True
-        if not readers or not self._under_way.issuperset(readers):
+        are_all_under_way = bool(readers) and self._under_way.issuperset(readers)
+        if not are_all_under_way:
             self.start_pass()
 
     def _is_program(self, key: str) -> bool:

@@ -1,4 +1,4 @@
-"""The gathering of the facts from which :func:`sotbus.client.session.status.judge` decides on this node's sessions."""
+"""The facts about this node's sessions, from which :func:`sotbus.client.session.status.judge` derives each status."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ class SessionFacts:
         entry = own_entry(session, agents)
         if entry is None and is_live and holds(session, session.handle, agents):  # another program wrote the entry
             entry = Entry.find(agents, session.handle)
-        facts = Facts(record, entry, self._budget, is_agent=bool(session.harness))
+        facts = Facts(record, entry, budget=self._budget, is_agent=bool(session.harness))
         facts.is_shared = session.shared
         is_replaced = record is not None and record.instance != instance
         facts.is_alive = is_live and not is_replaced

@@ -67,13 +67,18 @@ class WakeSteps:
         return self.recorder.retry_after_crash(session)  # the Step has logged and suppressed the exception
 
     async def _try_wakers(self, session: RegisteredSession, facts: WakeFacts, decision: WakeNow) -> Result:
-        """Ask each waker in turn until one does not refuse."""
+        """Ask each waker in turn until one does not refuse.
+
+        This is the only place that has a :class:`~sotbus.protocols.Waker` wake a session, including those that plugins
+        return from the hook ``sotbus_wake``.
+        """
         wakers = self._wakers.allowed(session)
         if decision.begun_by:  # only the waker that typed the prompt may press Enter
             wakers = [(name, waker) for name, waker in wakers if name == decision.begun_by]
         why = NO_WAKER
         for position, (name, waker) in enumerate(wakers):
-            if position > 0 and await self._has_read_its_mail(session, facts):
+            is_fallback = position > 0
+            if is_fallback and await self._has_read_its_mail(session, facts):
                 return Unfinished(decision)
             try:
                 recipient = describe(session, waker.facts(facts.environ))

@@ -16,8 +16,8 @@ from support.conversations import poll, send
 from support.subagents import Parent
 from support.world import until
 
-from sotbus.core.wake import wakers
-from sotbus.core.wake.wakers import CommandWaker
+from sotbus.core.wake import command_waker
+from sotbus.core.wake.command_waker import CommandWaker
 from sotbus.machine.processes import is_alive, start_ticks
 from sotbus.protocols import WakeOutcome
 from sotbus.sync import open_bus
@@ -200,7 +200,7 @@ async def test_a_wake_program_gets_the_recipient_but_not_the_message(tmp_path: P
 
     async def time_out() -> None:
         await trio.to_thread.run_sync(until, (tmp_path / "notify.pid").exists)
-        mock_clock.jump(wakers.COMMAND_TIMEOUT_S)
+        mock_clock.jump(command_waker.COMMAND_TIMEOUT_S)
 
     nursery.start_soon(time_out)
     assert await waker.wake(recipient, 3) is WakeOutcome.REFUSED

@@ -10,7 +10,7 @@ import pytest
 
 from sotbus.client.session.mail import Mailbox, needs_attention
 from sotbus.client.state_folder import StateMail
-from sotbus.core.wake.mail import read_backlog
+from sotbus.core.wake.backlog import read_backlog
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.mailbox import cursor, prune, reader, shown_replies
 from sotbus.state.filing import removal

@@ -14,7 +14,7 @@ from sotbus.client.session.record import BLOCKED, Record, Records
 from sotbus.client.session.status import FAILURES, SILENT, SUSPENDED, UNREAD
 from sotbus.client.session.unprompted import unprompted
 from sotbus.client.state_folder import FOLDERS, find_state_folder
-from sotbus.core.wake.wakers import RETURN_S
+from sotbus.core.wake.watchers import RETURN_S
 from sotbus.errors import NeedsNode
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.settings import Settings

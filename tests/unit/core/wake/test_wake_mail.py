@@ -9,8 +9,9 @@ import pytest
 
 from sotbus.client.session.mail import Mailbox, needs_attention
 from sotbus.client.state_folder import StateMail
-from sotbus.core.wake import mail as changes_module
-from sotbus.core.wake.mail import Changes, read_backlog
+from sotbus.core.wake import changes as changes_module
+from sotbus.core.wake.backlog import read_backlog
+from sotbus.core.wake.changes import Changes
 from sotbus.core.wake.wakers import wake_key
 from sotbus.folder.mailbox import blocks, reader, shown_replies
 from sotbus.machine import mounts, system
