@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +21,7 @@ from sotbus.wire.resolve.local import HANDLE, SERVICE, SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
+    from contextlib import AbstractContextManager
 
     from sotbus.links.routing import Router
     from sotbus.state.messages.mutes import MuteLists
@@ -144,9 +145,8 @@ class Admission:
         self._free = FreeAnswers()
         self._charges: OrderedDict[str, Charge] = OrderedDict()  # by message ID
 
-    @contextmanager
-    def charge(self, new: Outgoing, message_id: str) -> Iterator[None]:
-        """Apply the rate limits to a message that the block sends.
+    def charge(self, new: Outgoing, message_id: str) -> AbstractContextManager[None]:
+        """Apply the rate limits to a message. Use the result in a ``with`` block that sends the message.
 
         The first answer to a message that is not itself a reply is free, because its asker has paid. If it fails, the
         attempt is charged, and the next one is free instead. Beyond the limit it is not, which ends a loop of failures.
@@ -156,19 +156,23 @@ class Admission:
         question = new.replied_to
         if question is not None and new.fields.get(FROM_SERVICE):
             self._note_answered(question.message_id)  # before the delivery, after which the asker sends again
-        if question is None or not self._take_free_answer(new, question):
-            self._pay(new, message_id)
-            yield
-            return
+        if question is not None and self._take_free_answer(new, question):
+            return self._pay_on_failure(new, message_id, question)
+        self._pay(new, message_id)
+        return nullcontext()
+
+    @contextmanager
+    def _pay_on_failure(self, reply: Outgoing, message_id: str, question: Indexed) -> Iterator[None]:
+        """Charge a free answer only if the block fails to send it."""
         try:
             yield
         except BaseException:
             with suppress(RateLimited):
-                self._pay(new, message_id)
+                self._pay(reply, message_id)
                 self._free.give_back(question)
             raise
-        if new.peer_charge is not None:
-            new.peer_charge.waive()
+        if reply.peer_charge is not None:
+            reply.peer_charge.waive()
 
     def _take_free_answer(self, reply: Outgoing, question: Indexed) -> bool:
         responder = reply.hop.peer or reply.sender.principal
