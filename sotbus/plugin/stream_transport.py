@@ -55,6 +55,7 @@ class StreamTransport:
         self._links = {peer.name: _Link(peer) for peer in box.peers}
         self._inbound: Inbound
         self._tasks: trio.Nursery | None = None
+        self._server_report: dict[str, str] = {}
 
     async def connect(self, peer: Peer) -> trio.abc.Stream:
         """Open a stream to ``peer.address``. It is called again whenever the stream fails or ends.
@@ -72,6 +73,18 @@ class StreamTransport:
     async def wait_to_redial(self, peer: Peer, failure: Exception, delay_s: float) -> None:
         """Wait before the next call of :meth:`connect`. A subclass may return early if the cause has gone."""
         await trio.sleep(delay_s)
+
+    def report_server(self, server: str, failure: Exception | str | None = None) -> None:
+        """Report the state of the server that all streams pass through, such as a broker. It holds until the next call.
+
+        :param server: the server's name for users, without a password.
+        :param failure: why the server cannot be used, or None if it works. ``sotbus doctor`` reports it as a fault,
+            and it becomes the reason of each link that is down.
+        """
+        if failure is None:
+            self._server_report = {"server": server}
+        else:
+            self._server_report = {"fault": f"cannot use {server}: {str(failure) or type(failure).__name__}"}
 
     async def accept(self, stream: trio.abc.Stream, peer: str | None = None) -> None:
         """Serve a stream that a peer has opened, and close it when the connection ends.
@@ -109,7 +122,7 @@ class StreamTransport:
         if (link := self._links.get(node)) is None:
             raise NotSentError(f"no link to {node}; nothing was sent")
         if not link.connections:
-            why = link.why or "waiting for it to connect"
+            why = self._why_down(link) or "waiting for it to connect"
             raise NotSentError(f"{node} is not connected: {why}; nothing was sent", hint=link.hint)
         return await [*link.connections.values()][-1].request(node, request, deadline_s)
 
@@ -144,7 +157,7 @@ class StreamTransport:
         return commit
 
     def statistics(self) -> dict[str, Any]:
-        """Return the state of each link, for ``sotbus peers``, ``top`` and ``doctor``."""
+        """Return the state of the server and of each link, for ``sotbus peers``, ``top`` and ``doctor``."""
 
         def describe(link: _Link) -> dict[str, Any]:
             wait_s, hint = 0.0 if link.next_dial is None else link.next_dial - trio.current_time(), link.hint
@@ -153,11 +166,15 @@ class StreamTransport:
             return {
                 "name": link.peer.name,
                 "state": "up" if link.connections else "down",
-                "why": link.why,
+                "why": link.why if link.connections else self._why_down(link),
                 "hint": hint,
             }
 
-        return {"listening": self._tasks is not None, "peers": [describe(link) for link in self._links.values()]}
+        peers = [describe(link) for link in self._links.values()]
+        return {"listening": self._tasks is not None, "peers": peers, **self._server_report}
+
+    def _why_down(self, link: _Link) -> str:
+        return self._server_report.get("fault", link.why)
 
     def _greeting(self, to: str) -> Greeting:
         return Greeting(self.box.name, to, self._timing.heartbeat_s)

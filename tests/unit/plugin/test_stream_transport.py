@@ -95,6 +95,30 @@ async def serving(near=NEAR, far=FAR, answer=None):
         nursery.cancel_scope.cancel()
 
 
+async def test_a_failed_server_is_the_fault_and_the_reason_of_a_link_that_is_down(autojump_clock):
+    async with serving() as (near, _):
+        assert {"server", "fault"}.isdisjoint(near.statistics())
+        near.failures = [OSError("no route")]
+        near.report_server("broker:1", TimeoutError())
+        await trio.sleep(1)
+        assert near.statistics()["fault"] == near.state()["why"] == "cannot use broker:1: TimeoutError"
+        assert "server" not in near.statistics()
+        with pytest.raises(NotSentError, match="broker:1"):
+            await near.request(FAR.name, b"hello", 1)
+
+        near.report_server("broker:1")
+        assert (near.statistics()["server"], near.state()["why"]) == ("broker:1", "no route")
+        assert "fault" not in near.statistics()
+
+
+async def test_a_failed_server_leaves_a_working_link_up(autojump_clock):
+    async with serving() as (near, _):
+        await trio.sleep(1)
+        near.report_server("broker:1", "too many clients")
+        assert (near.state()["state"], near.state()["why"]) == ("up", "")
+        assert await near.request(FAR.name, b"hello", 1) == b"hello"
+
+
 async def test_output_before_the_greeting_is_skipped(autojump_clock):
     async with serving() as (near, _):
         near.noise = b"Welcome!\n\x01\xff" * 5000 + b"no line break"
