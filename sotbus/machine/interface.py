@@ -193,6 +193,9 @@ class System(Protocol):
         :param data_only: metadata that is not needed to read the data back may be skipped, as in fdatasync(2).
         """
 
+    def refresh_status(self, fd: int) -> None:
+        """Make the kernel fetch an open file's status from its file system again, if it can. Never raises."""
+
     def has_open_writers(self, path: str) -> bool:
         """Return whether any local process has a file open for writing; False if unknown. *Errors*: OSError."""
 

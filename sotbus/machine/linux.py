@@ -32,6 +32,11 @@ MAX_SOCKET_PATH_BYTES = 107
 FILE_DATED_NOW = "/proc/self"
 NEW_SESSION: tuple[str, ...] = ("setsid",)
 
+AT_EMPTY_PATH = 0x1000
+AT_STATX_FORCE_SYNC = 0x2000
+STATX_BASIC_STATS = 0x7FF
+STATX_BYTES = 256
+
 UNINITIALIZED = "uninitialized"
 """The content of /etc/machine-id before systemd assigns an ID (machine-id(5)). It identifies no machine."""
 
@@ -273,6 +278,17 @@ def sync_file(fd: int, *, data_only: bool = False) -> None:
         os.fdatasync(fd)
     else:
         os.fsync(fd)
+
+
+def refresh_status(fd: int) -> None:
+    try:
+        import ctypes
+    except ImportError:  # a Python that was built without libffi
+        return
+    statx = getattr(libc(), "statx", None)  # since glibc 2.28
+    if statx is not None:
+        status = ctypes.create_string_buffer(STATX_BYTES)
+        statx(fd, b"", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_BASIC_STATS, status)
 
 
 def has_open_writers(path: str) -> bool:

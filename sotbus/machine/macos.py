@@ -276,6 +276,10 @@ def sync_file(fd: int, *, data_only: bool = False) -> None:
         os.fsync(fd)
 
 
+def refresh_status(fd: int) -> None:
+    """macOS has no call for this."""
+
+
 def has_open_writers(path: str) -> bool:
     return False
 

@@ -41,7 +41,7 @@ class NetworkFileSystem(api.FileSystem):
     types = frozenset(
         [
             *("cifs", "smb3", "smbfs", "ncpfs", "afs", "coda", "9p", "ceph", "ocfs2", "gfs2"),
-            *("pvfs2", "orangefs", "fuse.sshfs", "fuse.glusterfs", "fuse.ceph-fuse", "fuse.s3fs"),
+            *("pvfs2", "orangefs", "fuse.glusterfs", "fuse.ceph-fuse", "fuse.s3fs"),
             *("fuse.rclone", "fuse.davfs", "fuse.gcsfuse", "fuse.juicefs", "fuse.curlftpfs", "fuse.mfs"),
             *("wekafs", "panfs", "dvs", "cvfs", "snfs", "acfs", "ibrix", "fhgfs", "gfs", "auristorfs", "ncp"),
             *("glusterfs", "davfs", "sshfs", "fuse.daos", "fuse.quobyte", "fuse.lizardfs", "fuse.moosefs"),
@@ -55,6 +55,18 @@ class NetworkFileSystem(api.FileSystem):
         "nobrl",  # CIFS
         "flock=local",  # AFS
     )
+
+
+class Sshfs(NetworkFileSystem):
+    """It asks the server for a file's size at each open, but the kernel keeps the old size for up to a second."""
+
+    types = frozenset(["fuse.sshfs"])
+
+    def open(self, path: str, flags: int, mode: int) -> int:
+        """Open a file and refresh its size. Reads would end at the old size, and miss what another box has written."""
+        fd = super().open(path, flags, mode)
+        api.system.refresh_status(fd)
+        return fd
 
 
 class Lustre(api.FileSystem):
@@ -95,7 +107,7 @@ class BeeGfs(api.FileSystem):
         return "" if is_global else "is mounted without tuneUseGlobalFileLocks"
 
 
-FILE_SYSTEMS = (Disk(), Tmpfs(), Ramfs(), Overlay(), NetworkFileSystem(), Lustre(), Gpfs(), BeeGfs())
+FILE_SYSTEMS = (Disk(), Tmpfs(), Ramfs(), Overlay(), NetworkFileSystem(), Sshfs(), Lustre(), Gpfs(), BeeGfs())
 
 
 def lock_manager(mount: api.Mount | None, machine_id: str | None) -> api.FlockManager | None:

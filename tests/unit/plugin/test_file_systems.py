@@ -16,7 +16,7 @@ from sotbus.api import FilingFailed, Mount, stale_read_reason
 from sotbus.comm import Inbox, Outbox, join
 from sotbus.errors import PluginError
 from sotbus.folder.lock.managers import choose
-from sotbus.machine import mounts
+from sotbus.machine import mounts, system
 from sotbus.plugin.lock_managers import resolve
 from sotbus.plugin.manager import Plugins
 
@@ -111,6 +111,14 @@ def test_a_description_that_commands_would_miss_is_refused(install):
     with pytest.raises(PluginError) as caught:
         Plugins.load(["lustre"], pytest.fail)
     assert "sotbus.lock_managers" in caught.value.hint
+
+
+def test_opening_a_file_on_sshfs_refreshes_its_size(tmp_path, monkeypatch):
+    refreshed = []
+    monkeypatch.setattr(system, "refresh_status", refreshed.append)
+    fd = mounts.of_type("fuse.sshfs").open(str(tmp_path / "inbox"), os.O_RDONLY | os.O_CREAT, 0o600)
+    os.close(fd)
+    assert refreshed == [fd]
 
 
 def test_omitting_a_bundled_plugin_removes_only_its_lock_manager():
