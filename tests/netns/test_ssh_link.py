@@ -230,8 +230,7 @@ def test_a_link_changes_its_transport_and_a_second_cluster_becomes_a_peer(networ
 
 
 def test_the_transport_of_the_plugin_tutorial_links_boxes(network):
-    page = (ROOT / "docs/write-a-plugin.md").read_text()
-    source = re.search(r"### `sotbus_flag/unix.py`\n\n```python\n(.*?)```", page, re.DOTALL)[1]
+    source = (ROOT / "examples/plugin/sotbus_flag/unix.py").read_text()
     desk, gpu = network.shell("desk", nfs_home=True), network.shell("gpu", nfs_home=True)
     assert '"unix" is not installed' in desk.run("sotbus link gpu --via unix --yes", 1)
     assert "does not support 'sotbus link'" in desk.run("sotbus link gpu --via tmux --yes", 1)

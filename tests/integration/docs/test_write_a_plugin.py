@@ -16,6 +16,8 @@ import pytest
 from support.doc_examples import code_blocks, page_section, write_files
 from support.installed import install, run
 from support.paths import ROOT
+from support.redis_server import free_port
+from support.tools import require_tool
 
 from sotbus import testing
 
@@ -43,6 +45,20 @@ box two sotbus reply $id 'step 4200'
 wait $!
 """
 
+OUTAGE = """
+kill $server
+until box one sotbus node | grep 'link .*down.*cannot use Redis'; do sleep 0.1; done
+box one sotbus doctor || echo doctor failed
+{restart}
+server=$!
+until box one sotbus peers | grep 'two: up'; do sleep 0.1; done
+until box one sotbus node | grep 'connected to Redis'; do sleep 0.1; done
+box one sotbus send trainer@two 'after the outage'
+box two sotbus poll --wait
+box one sotbus doctor
+kill $server
+"""
+
 
 @pytest.fixture(scope="module")
 def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -64,9 +80,9 @@ def test_the_page_has_as_many_files_as_it_says(tmp_path: Path) -> None:
         "pyproject.toml",
         "sotbus_flag/__init__.py",
         "tests/test_contract.py",
-        "sotbus_flag/unix.py",
+        "sotbus_flag/redis.py",
     ]
-    assert len((tmp_path / "sotbus_flag/unix.py").read_text().splitlines()) < 80
+    assert len((tmp_path / "sotbus_flag/redis.py").read_text().splitlines()) < 80
     assert "Three files" in PAGE
     assert PAGE.count("```") == 2 * 5
 
@@ -88,17 +104,22 @@ def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, t
 
 @pytest.mark.slow
 def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -> None:
+    require_tool("redis-server", "redis-server")
     done = run(target, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error", cwd=source)
     assert done.returncode == 0, done.stdout
-    assert re.search(r"\b65 passed, 1 skipped in", done.stdout), done.stdout
+    assert re.search(r"\b94 passed, 1 skipped in", done.stdout), done.stdout
 
 
 @pytest.mark.slow
-def test_the_transport_links_the_two_boxes_of_the_tutorial(target: Path, tmp_path: Path) -> None:
+def test_the_transport_links_two_boxes_and_reports_its_server(target: Path, tmp_path: Path) -> None:
+    require_tool("redis-server", "redis-server")
     configs, box, *_, cleanup = code_blocks(page_section("tutorial.md", "Two boxes on one machine"), "sh")
     [start] = code_blocks(PAGE, "sh")
     box = box.replace("env -i", f"env -i PYTHONPATH={target}")
-    command = ["bash", "-ec", configs + box + start + EXCHANGE + cleanup]
+    port = free_port()
+    start = start.replace("7700", str(port))
+    outage = OUTAGE.format(restart=start.splitlines()[0])
+    command = ["bash", "-ec", configs + box + start + EXCHANGE + outage + cleanup]
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
     with subprocess.Popen(command, cwd=tmp_path, env=environ, stdout=subprocess.PIPE, start_new_session=True) as shell:
         try:
@@ -108,6 +129,9 @@ def test_the_transport_links_the_two_boxes_of_the_tutorial(target: Path, tmp_pat
                 os.killpg(shell.pid, signal.SIGKILL)
     assert shell.returncode == 0, output
     assert b"] step 4200" in output
+    assert f"its transport reports: cannot use Redis at 127.0.0.1:{port}".encode() in output
+    assert b"doctor failed" in output
+    assert b"] after the outage" in output
 
 
 def test_the_page_names_every_suite_and_fake() -> None:
