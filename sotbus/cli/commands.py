@@ -1587,6 +1587,7 @@ def _link(parser: Parser) -> None:
         "  sotbus link gpu --roaming         link from a laptop that is often offline\n"
         "  sotbus link gpu --via ssh         open no port; the node keeps an ssh login open\n"
         "  sotbus link --invite              print a command for another person to run, then run theirs\n"
+        "  sotbus link --invite --via redis  invite over a plugin's transport\n"
         "  sotbus link --invite >> lab.txt   add your hub to a lab's list\n"
         "  sotbus link --accept-file lab.txt --all-boxes\n"
         "  sotbus link bob@lab --peer --allow reply\n\n"
@@ -1618,7 +1619,7 @@ def _link(parser: Parser) -> None:
     parser.add("--address", "the name or IP address of the box that listens", metavar="HOST", type=_host)
     parser.add("--port", "the TCP port to open (default: a free one from 7710 to 7809)", type=_port)
     parser.add("--no-listen", "do not open a port on this box", action="store_false", dest="listen")
-    parser.flag("--replace", "accept a new key for a known node", default=None)
+    parser.flag("--replace", "accept a new key or transport for a known node", default=None)
     parser.read = _read_link
 
 

@@ -27,7 +27,7 @@ from sotbus.terminal import output
 from sotbus.terminal.watchdog import watchdog
 
 NOT_FOR = {
-    "invite": ("peer", "remote_command", "replace", "nickname", "allow", "view", "via", "inbox", "all_boxes"),
+    "invite": ("peer", "remote_command", "replace", "nickname", "allow", "view", "inbox", "all_boxes"),
     "accept_file": ("remote_command", "via", "inbox", "replace", "nickname"),
     "accept": ("remote_command", "via", "inbox"),
     "peer": ("inbox",),
@@ -51,8 +51,10 @@ def run_link(given: Namespace) -> int:
         raise UsageError("sotbus link: --all-boxes is for links with other people", hint=hint)
     if given.via not in (None, DEFAULT) and (given.address or given.port):
         raise UsageError(f"sotbus link: --address and --port cannot be combined with --via {given.via}")
-    # The user writes a plugin's table before the link enables the plugin. The far end is told which one only later.
-    await_plugins(installed_plugins() if given.stdio else filter(None, [given.via]))
+    # The user writes a plugin's table before the link enables the plugin. The far end is told which one only later,
+    # as is a box that accepts an invitation.
+    may_use_any = given.stdio or given.accept or given.accept_file
+    await_plugins(installed_plugins() if may_use_any else filter(None, [given.via]))
     if given.stdio:
         _prepare()
         ssh.serve(this_box())

@@ -1,5 +1,8 @@
 """The invitation text that ``sotbus link --accept`` takes: a node's name, its address and its public key.
 
+    v1,USER,HOST,ADDRESS,KEY           for the default transport
+    v2,USER,HOST,PLUGIN+ADDRESS,KEY    for any other; the address is percent-encoded
+
 Having an invitation gives no access to that node.
 """
 
@@ -10,12 +13,14 @@ import re
 import unicodedata
 from contextlib import suppress
 from typing import NamedTuple
+from urllib.parse import quote, unquote
 
 from sotbus.admin.link import endpoints
 from sotbus.admin.link.facts import Facts
+from sotbus.config.config_edit import DEFAULT
+from sotbus.config.key import is_dotted
+from sotbus.config.peers import is_address
 from sotbus.errors import BadRequest
-
-VERSION = "v1"
 
 SEND = "Send this line to the other person. It contains no secret."
 VERIFY = "They will see the key fingerprint {}; verify it over another channel."
@@ -27,39 +32,45 @@ MAX_NAMED_LINES = 10
 _INVISIBLE = re.compile(r"\x1b\[[0-9;]*[mK]|=$|#.*", re.MULTILINE)
 """A terminal's colour code, mail's soft line break, or a comment."""
 
-_LINK_LABEL = re.compile(rf"(<[^<>|]*)\|(?![^<>]*\b{VERSION},)[^<>]*>")
+_LINK_LABEL = re.compile(r"(<[^<>|]*)\|(?![^<>]*\bv[12],)[^<>]*>")
 """A chat program's ``<ADDRESS|LABEL>``."""
 
 _DECORATION = re.compile(r"[^\S\n]|[<>|'\"`\\\u2018-\u201f\u00ab\u00bb\u2039\u203a\ufffd]")
 """Characters that pasting may add: any space, mail's ``>``, a shell's backslash, quotes, and undecodable bytes."""
 
-_INVITATION = re.compile(r"[vV]\s*1\s*,([^,]*),([^,]*),([^,]*),((?:[\s-]*[A-Za-z2-7]){64})(?!,?[a-z0-9])")
+_INVITATION = re.compile(r"[vV]\s*([12])\s*,([^,]*),([^,]*),([^,]*),((?:[\s-]*[A-Za-z2-7]){64})(?!,?[a-z0-9])")
 """An invitation that may be wrapped anywhere. The length of the key shows where it ends."""
 
-_FRAGMENT = re.compile(rf"\b{VERSION},\S|--accept +v\d|\w,tcp://|(?<![^\s,;])[a-z2-7]{{32,}}(?![^\s,.])")
+_FRAGMENT = re.compile(r"\bv1,\S|\bv2,[\w.-]+,\S|--accept +v\d|\w,tcp://|(?<![^\s,;])[a-z2-7]{32,}(?![^\s,.])")
 """A part of an invitation: its beginning, its address, or half of its key."""
 
 
 class ListedNode(NamedTuple):
-    """An invitation and the number of its first line. ``address`` is ``""`` if the node does not listen."""
+    """An invitation and the number of its first line. ``address`` is ``""`` if the node does not listen.
+
+    ``via`` is the transport plugin.
+    """
 
     line: int
     node: Facts
     address: str
+    via: str = DEFAULT
 
 
-def write(box: Facts, address: str) -> str:
+def write(box: Facts, address: str, via: str = DEFAULT) -> str:
     """Format the invitation text that another person passes to ``sotbus link --accept``.
 
     The public key is re-encoded, because its usual form (Z85) has characters that are special in a shell. It comes
     last, so that a truncated line is invalid.
     """
     key = base64.b32encode(box.public_key.encode()).decode().lower()
-    return ",".join((VERSION, box.user, box.host, address, key))
+    if via == DEFAULT:
+        return ",".join(("v1", box.user, box.host, address, key))
+    return ",".join(("v2", box.user, box.host, f"{via}+{quote(address, safe=':/@')}", key))
 
 
-def read(text: str, own_key: str = "") -> tuple[Facts, str]:
-    """Return the one node that invites in a text, and its address, which is ``""`` if it does not listen.
+def read(text: str, own_key: str = "") -> ListedNode:
+    """Return the one invitation in a text.
 
     :param own_key: the public key of the accepting node, whose invitation a reply may quote.
 
@@ -71,8 +82,7 @@ def read(text: str, own_key: str = "") -> tuple[Facts, str]:
         lines = _name_lines([listed.line for listed in others])
         hint = "give only one, or use --accept-file for a list"
         raise BadRequest(f"the text has several invitations, on {lines}; nothing was changed", hint=hint)
-    chosen = (others or invitations)[0]
-    return chosen.node, chosen.address
+    return (others or invitations)[0]
 
 
 def find(text: str, source: str) -> list[ListedNode]:
@@ -114,14 +124,18 @@ def _undecorate(text: str) -> str:
 
 def _decode(match: re.Match[str]) -> ListedNode | None:
     """Return the invitation in a match, or None if a field is invalid."""
-    user, host, address, key = ("".join(field.split()) for field in match.groups())
+    version, user, host, address, key = ("".join(field.split()) for field in match.groups())
+    via = DEFAULT
+    if version == "2":
+        via, _, address = unquote(address).partition("+")
+    is_valid_address = endpoints.can_dial if via == DEFAULT else is_address
     has_signature = not (key[1:].islower() or key.isupper())  # a name or greeting has filled up a truncated key
-    if has_signature or (address and not endpoints.can_dial(address)):
+    if has_signature or not is_dotted(via) or (address and not is_valid_address(address)):
         return None
     line = match.string.count("\n", 0, match.start()) + 1
     with suppress(ValueError, BadRequest):
         public_key = base64.b32decode(key.replace("-", ""), casefold=True).decode()
-        return ListedNode(line, Facts(user, host, public_key), address)
+        return ListedNode(line, Facts(user, host, public_key), address, via)
     return None
 
 

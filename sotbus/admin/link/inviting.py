@@ -8,14 +8,26 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from sotbus.admin.link import endpoints, grants, invitation, invitation_list, list_planning, planning, probes, report
+from sotbus.admin.link import (
+    endpoints,
+    grants,
+    invitation,
+    invitation_list,
+    list_planning,
+    planning,
+    probes,
+    report,
+    transports,
+)
 from sotbus.admin.link.facts import write_peers
 from sotbus.admin.link.invitation import ListedNode
 from sotbus.admin.link.local import UNIT, LocalBox
 from sotbus.admin.link.pairing import OTHERS_S, Confirm
 from sotbus.admin.link.planning import Options
 from sotbus.admin.link.side import Side
+from sotbus.admin.link.transports import LinkTransport
 from sotbus.admin.link.waiting_links import explain
+from sotbus.config.config_edit import DEFAULT
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
@@ -32,10 +44,14 @@ DIAL_S = 6.0
 
 
 class ListenOffer(NamedTuple):
-    """The address that this box listens on, and the one that others dial. Both are ``""`` if it does not listen."""
+    """The address that this box listens on, and the one that others dial. Both are ``""`` if it does not listen.
+
+    ``transport`` is None for the default one. Any other listens as its own settings say, so ``listen`` is ``""``.
+    """
 
     listen: str
     address: str
+    transport: LinkTransport | None = None
 
 
 @dataclass
@@ -57,15 +73,19 @@ class Inviting:
 
         Both owners must exchange invitations. This box opens no port until its user accepts the one sent in return.
         """
-        if options.listen and not (options.port or self.here.facts.listen):
-            probes.reserve_port()
-        offer = self._new_offer(options)
+        node = self.local.node
+        via = options.via or transports.choose_for_invitation(node.config, node.box.declared_host)
+        offer = self._plugin_offer(via, options)
+        if offer is None:
+            if options.listen and not (options.port or self.here.facts.listen):
+                probes.reserve_port()
+            offer = self._new_offer(options)
         if offer.listen and self.here.facts.listen:  # another user may have the configured port
             self.local.require_port()
-        self.here.do("invite", *offer)
+        self._save(offer)
         self.here.do("commit")
-        self._show_invitation(offer.address)
-        if offer.address:
+        self._show_invitation(offer)
+        if offer.listen:
             self.say(invitation.CONNECT.format(offer.address))
         self.say(invitation.NEXT)
         if hub := self.here.facts.hub_entry:
@@ -75,10 +95,11 @@ class Inviting:
         here = self.here
         if os.path.isfile(text):
             raise BadRequest(f"{quoted(text)} is a file; nothing was changed", hint="use --accept-file for a list")
-        other, other_address = invitation.read(text, here.facts.public_key)
+        invited = invitation.read(text, here.facts.public_key)
+        other = invited.node
         here.do("require_control")
-        offer = self._standing_offer(options)
-        change = planning.plan_invited(here.facts, other, other_address, offer.listen, options)
+        offer = self._plugin_offer(invited.via, options) or self._standing_offer(options)
+        change = planning.plan_invited(here.facts, other, invited.address, offer.listen, options, offer.transport)
         self._show(report.describe(here.facts, change, here.title))
         if self._confirm([change.entry]):
             self.accept(text, replace(options, all_boxes=True))
@@ -89,7 +110,7 @@ class Inviting:
         except SotbusError:
             self.say("This side is ready.")
             self._show(explain(self.local.await_dials([change.entry.name], DIAL_S), offer.address))
-            self._show_invitation(offer.address)
+            self._show_invitation(offer)
             self.say("'sotbus peers' shows the link, or why it is down.")
         else:
             self.say(report.round_trip(here.facts.name, other.name, seconds))
@@ -104,8 +125,9 @@ class Inviting:
         box = self.here.facts
         self.here.do("require_control")
         own = list_planning.find_own(box, invitations)
-        offer = self._standing_offer(options, own)
-        plan = list_planning.plan(box, invitations, offer.listen, options)
+        via = list_planning.choose_transport(invitations, own)
+        offer = self._plugin_offer(via, options) or self._standing_offer(options, own)
+        plan = list_planning.plan(box, invitations, offer.listen, options, offer.transport)
         self._show(report.describe_list(box, plan, offer.listen))
         notes = []
         if not plan.changed:
@@ -121,7 +143,7 @@ class Inviting:
         is_unlisted = own is None or own.address != offer.address
         if plan.linked and is_unlisted and not box.hub_entry:  # a spoke's line would clash with its hub's
             self.say("The list lacks the current invitation of this box. Add it, so that the others can accept it:")
-            self.say(self._invitation_line(offer.address))
+            self.say(self._invitation_line(offer))
 
     def _confirm(self, entries: Sequence[Peer]) -> bool:
         """Ask whether to go on. Return True if the user wants a plan for all boxes instead."""
@@ -135,7 +157,7 @@ class Inviting:
             here.do("add", write_peers(entries), "", offer.listen, [])
         here.grant([*entries, *upgraded])
         here.mark_roaming(entries)
-        here.do("invite", *offer)
+        self._save(offer)
         notes = here.restart()
         here.do("commit")
         here.do("await_others", OTHERS_S)
@@ -160,6 +182,24 @@ class Inviting:
             self.say("'sotbus peers' shows each link, or why it is down.")
         return [grants.why_one_sided(status) for status in answers]
 
+    def _save(self, offer: ListenOffer) -> None:
+        if offer.transport:
+            self.here.do("keep_key")
+        else:
+            self.here.do("invite", offer.listen, offer.address)
+
+    def _plugin_offer(self, via: str, options: Options) -> ListenOffer | None:
+        """Check that this box can link with a colleague over a plugin. Return the offer, or None for the default."""
+        transport = transports.load_for_colleague(via, self.local.node.config, self.local.node.box.declared_host)
+        if transport is None:
+            return None
+        if options.address or options.port or not options.listen:
+            raise BadRequest(
+                f"--address, --port and --no-listen do not apply to a link over {via}; nothing was changed",
+                hint=f"use the settings in [plugin.{via}], or invitations from '--invite --via {DEFAULT}'",
+            )
+        return ListenOffer("", transport.own_address, transport)
+
     def _new_offer(self, options: Options) -> ListenOffer:
         if not options.listen:
             return ListenOffer("", "")
@@ -180,12 +220,12 @@ class Inviting:
         promised = self.local.memo.invited
         configured = self.here.facts.listen
         if options.address or options.port or not options.listen or not (promised or own):
-            listen, address = self._new_offer(options)
+            listen, address, _ = self._new_offer(options)
         elif own and not own.address:
             listen = address = ""
         elif own and (not promised or promised[0]):  # but a list opens no port after --invite --no-listen
             host, port = endpoints.split(own.address)
-            listen, address = self._new_offer(Options(address=host, port=0 if configured else port))
+            listen, address, _ = self._new_offer(Options(address=host, port=0 if configured else port))
         else:
             listen, address = promised
         if not listen:
@@ -198,13 +238,15 @@ class Inviting:
             bound = probes.wildcard()
         return ListenOffer(endpoints.join(bound, port), endpoints.join(host, port))
 
-    def _invitation_line(self, address: str) -> str:
-        return f"  {shlex.join(['sotbus', 'link', '--accept', invitation.write(self.here.facts, address)])}"
+    def _invitation_line(self, offer: ListenOffer) -> str:
+        via = offer.transport.name if offer.transport else DEFAULT
+        return f"  {shlex.join(['sotbus', 'link', '--accept', invitation.write(self.here.facts, offer.address, via)])}"
 
-    def _show_invitation(self, address: str) -> None:
+    def _show_invitation(self, offer: ListenOffer) -> None:
         self.say(invitation.SEND)
-        self.say(self._invitation_line(address))
-        self.say(invitation.VERIFY.format(fingerprint(self.here.facts.public_key)))
+        self.say(self._invitation_line(offer))
+        if offer.transport is None or offer.transport.method.needs_key:
+            self.say(invitation.VERIFY.format(fingerprint(self.here.facts.public_key)))
 
     def _show_notes(self, notes: Iterable[str]) -> None:
         self._show(f"- {note}" for note in notes if note)

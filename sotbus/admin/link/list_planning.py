@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from statistics import mode
 
 from sotbus.admin.link import grants, planning
 from sotbus.admin.link.facts import Facts
 from sotbus.admin.link.invitation import ListedNode
 from sotbus.admin.link.planning import Options
+from sotbus.admin.link.transports import LinkTransport
+from sotbus.config.config_edit import DEFAULT
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
@@ -46,10 +49,18 @@ def find_own(box: Facts, invitations: Sequence[ListedNode]) -> ListedNode | None
     return None
 
 
-def plan(box: Facts, invitations: Sequence[ListedNode], listen: str, options: Options) -> ListPlan:
+def choose_transport(invitations: Sequence[ListedNode], own: ListedNode | None) -> str:
+    """Return the plugin over which a box links with a list: that of its own line, or else of most lines."""
+    return own.via if own else mode(listed.via for listed in invitations)
+
+
+def plan(
+    box: Facts, invitations: Sequence[ListedNode], listen: str, options: Options, transport: LinkTransport | None = None
+) -> ListPlan:
     """Plan the entries that ``box`` adds for a list. No existing entry changes, except that it may get the grant.
 
     :param listen: the address on which ``box`` has offered to listen, or ``""``.
+    :param transport: the plugin that carries the links, unless that is the default one. Other lines are skipped.
 
     *Errors*: BadRequest, which names the line.
     """
@@ -60,14 +71,14 @@ def plan(box: Facts, invitations: Sequence[ListedNode], listen: str, options: Op
     for listed in invitations:
         if listed is own:
             continue
-        if remark := _why_skipped(box, listed, listen):
+        if remark := _why_skipped(box, listed, listen, transport):
             planned.remarks.append(remark)
             continue
         if not box.entry_for(listed.node):
             _check_unique(listed, invitations)
         so_far = replace(box, peers=grants.with_entries(box.peers, planned.changed, box.user))
         try:
-            _include(planned, so_far, listed, listen, options)
+            _include(planned, so_far, listed, listen, options, transport)
         except BadRequest as error:
             raise BadRequest(f"line {listed.line} ({listed.node.name}): {error}", hint=error.hint) from error
     planned.remarks += _unmarked_rows([*planned.upgraded, *planned.kept], options)
@@ -76,10 +87,12 @@ def plan(box: Facts, invitations: Sequence[ListedNode], listen: str, options: Op
     return planned
 
 
-def _include(planned: ListPlan, box: Facts, listed: ListedNode, listen: str, options: Options) -> None:
+def _include(
+    planned: ListPlan, box: Facts, listed: ListedNode, listen: str, options: Options, transport: LinkTransport | None
+) -> None:
     old = box.entry_for(listed.node)
     if old is None:
-        planned.new.append(planning.plan_invited(box, listed.node, listed.address, listen, options).entry)
+        planned.new.append(planning.plan_invited(box, listed.node, listed.address, listen, options, transport).entry)
         return
     if options.all_boxes and not old.all_boxes:
         planned.upgraded.append(grants.grant(box, old))
@@ -89,7 +102,9 @@ def _include(planned: ListPlan, box: Facts, listed: ListedNode, listen: str, opt
         planned.remarks.append(_differs(listed, f"has another address, {listed.address}"))
 
 
-def _why_skipped(box: Facts, listed: ListedNode, listen: str) -> tuple[str, str] | None:
+def _why_skipped(
+    box: Facts, listed: ListedNode, listen: str, transport: LinkTransport | None
+) -> tuple[str, str] | None:
     node = listed.node
     old = box.entry_for(node)
     who = f"{node.name} (line {listed.line})"
@@ -99,8 +114,15 @@ def _why_skipped(box: Facts, listed: ListedNode, listen: str) -> tuple[str, str]
         return "skip", f"{who} is your own box"
     if node.user == box.user:
         return "skip", f"{who} has your user name; if it is another person's, use 'sotbus link --accept'"
+    if listed.via != (transport.name if transport else DEFAULT):
+        return "skip", f"{who} invites over {listed.via}; exchange invitations with 'sotbus link --accept'"
     if old is None:
-        return None if listed.address or listen else ("skip", f"{who} does not listen, and nor does this box")
+        has_listener = listed.address or listen or (transport and transport.own_address)
+        return None if has_listener else ("skip", f"{who} does not listen, and nor does this box")
+    if transport and old.via != transport.name:
+        return _differs(listed, "is linked over another transport", " --replace")
+    if transport and not transport.method.needs_key:
+        return None
     if not old.public_key:
         return "differs", f"{who} stays linked without a key, over another transport"
     if old.public_key != node.public_key:
@@ -148,6 +170,6 @@ def _shared_address_rows(invitations: Sequence[ListedNode]) -> Iterator[tuple[st
     first: dict[str, Facts] = {}
     for listed in invitations:
         holder = first.setdefault(listed.address.lower(), listed.node)
-        if listed.address and holder.user != listed.node.user:
+        if listed.via == DEFAULT and listed.address and holder.user != listed.node.user:
             clash = f"{holder.name} and {listed.node.name} both offer {listed.address}"
             yield "warning", f"{clash}; one of them must invite again with --port"

@@ -259,6 +259,11 @@ class LocalBox:
         if listen and (port := endpoints.split(listen)[1]) in probes.DEFAULT_PORTS:
             port_marks.mark(port)
 
+    def keep_key(self) -> None:
+        """Save this node's key, for an invitation that promises no port."""
+        self._begin()
+        self._save_key()
+
     def add(self, entries: str, hub: str, listen: str, ssh: list[str], own_folder: bool = False) -> None:
         """Write this box's settings for new links: its key file, its peers file and its config.
 

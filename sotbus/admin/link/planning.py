@@ -192,31 +192,51 @@ def plan(
     return change(first, second), change(second, first)
 
 
-def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: Options) -> Change:
+def plan_invited(
+    own: Facts, other: Facts, address: str, listen: str, options: Options, transport: LinkTransport | None = None
+) -> Change:
     """Plan the settings that the box ``own`` must write to accept an invitation from ``other`` (``link --accept``).
 
     ``other`` always gets the role ``peer``. Its rights are decided on this box; an invitation cannot ask for more.
 
     :param address: the address at which to connect to ``other``, or ``""`` if it does not listen.
     :param listen: the address that ``own`` promised to listen on in its own invitation, or ``""``.
+    :param transport: the plugin that carries the link, unless that is the default one.
 
     *Errors*: BadRequest.
     """
     check_distinct(own, other)
-    entry = _entry(own, other, PEER, options, same_user=False)
+    if transport:
+        _check_invited_via(own, other, address, transport, options)
+    entry = _entry(own, other, PEER, options, same_user=False, transport=transport)
     entry = replace(entry, address=address or entry.address)
     entry = _customized(oversight.decide(entry, GRANTS[PEER]), options)
     if options.roaming and entry.is_colleague:
         entry = replace(entry, marked_roaming=True)
     elif options.roaming:  # one of this user's own boxes
         entry = replace(entry, view=False)
-    if not (entry.address or listen):
+    if not (entry.address or listen or transport):
         raise BadRequest(
             f"neither {own.name} nor {other.name} offers to listen; nothing was changed",
             hint="on a box that the other can reach, run 'sotbus link --invite' without --no-listen",
         )
     addresses.check(own, entry)
     return _with_renames(own, other, Change(_with_grant(own, other, entry, options), listen=listen))
+
+
+def _check_invited_via(own: Facts, other: Facts, address: str, transport: LinkTransport, options: Options) -> None:
+    """Check an invitation over a plugin's transport. *Errors*: BadRequest."""
+    if not (address or transport.own_address):
+        hint = f"set its address in [plugin.{transport.name}] on one box, and invite from there"
+        raise BadRequest(f"neither box listens for links over {transport.name}; nothing was changed", hint=hint)
+    if address and (problem := transport.address_problem(address)):
+        raise BadRequest(f"{other.name} offers the address {address}; {problem}; nothing was changed")
+    old = own.entry_for(other)
+    if old and old.via != transport.name and not options.replace:  # anybody can write a linked node's name
+        raise BadRequest(
+            f"{old.name} is linked over another transport than {transport.name}; nothing was changed",
+            hint="if this invitation really comes from that node, add --replace",
+        )
 
 
 def _with_grant(box: Facts, other: Facts, entry: Peer, options: Options) -> Peer:

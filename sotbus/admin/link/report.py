@@ -53,9 +53,9 @@ def _format(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
 def _list_rows(box: Facts, plan: ListPlan, listen: str) -> Iterator[tuple[str, str]]:
     width = max((len(entry.name) for entry in plan.changed), default=0)
     for entry in plan.new:
-        yield "trust", f"{entry.name:<{width}}  {fingerprint(entry.public_key)}  {entry.address or 'dials this box'}"
+        yield "trust", f"{entry.name:<{width}}  {_proof(entry)}  {entry.address or 'dials this box'}"
     for entry in plan.upgraded:
-        yield "extend", f"{entry.name:<{width}}  {fingerprint(entry.public_key)}  to all boxes: {_rights(entry)}"
+        yield "extend", f"{entry.name:<{width}}  {_proof(entry)}  to all boxes: {_rights(entry)}"
     if plan.kept:
         yield "keep", ", ".join(entry.name for entry in plan.kept)
     if plan.new:
@@ -70,6 +70,10 @@ def _list_rows(box: Facts, plan: ListPlan, listen: str) -> Iterator[tuple[str, s
     yield "hold", f"while one is unreachable, mail for it waits here for up to {entry.hold_time}"
     yield from _outage_rows(plan.new)
     yield "port", _port(box, listen)
+
+
+def _proof(entry: Peer) -> str:
+    return fingerprint(entry.public_key) if entry.public_key else f"via {entry.via}"
 
 
 def _outage_rows(colleagues: Sequence[Peer]) -> Iterator[tuple[str, str]]:

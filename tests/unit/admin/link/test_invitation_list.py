@@ -69,7 +69,7 @@ def mail(text, width, quote="", *, splits_words=True):
 
 
 def accept(text, own_key=""):
-    node, address = invitation.read(text, own_key)
+    _, node, address, _ = invitation.read(text, own_key)
     return [(node.name, address)]
 
 
@@ -83,11 +83,12 @@ def accept(text, own_key=""):
         f"Ann:\n{ANN}\nBest regards\nAnn",
         f"here it is: sotbus\xa0link\xa0--accept\xa0{ANN} and thanks",
         f"{ANN}\nann",
+        f"Mine is not v2, so use: {ANN}",
         f"{ANN}Best regards",
         f"{ANN}\nOn Monday, Ann wrote:\n{ANN}\nAnn",
         f"It is v1, on srv1,srv2 and so on, tcp://srv1:7710. Run 'sotbus link --accept' with this.\n{ANN}\nBye",
     ],
-    ids=range(7),
+    ids=range(8),
 )
 def test_an_invitation_is_found_in_a_mail(read, quote, splits_words, text):
     for width in range(60, 80):

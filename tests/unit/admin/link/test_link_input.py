@@ -22,7 +22,16 @@ LINE = invitation.write(BOX, "tcp://desk:7710")
 
 def test_an_invitation_needs_no_quotes_and_has_only_name_key_and_address():
     assert shlex.quote(LINE) == LINE
-    assert invitation.read(LINE) == (Facts("a.b", "desk", ONE), "tcp://desk:7710")
+    assert invitation.read(LINE) == (1, Facts("a.b", "desk", ONE), "tcp://desk:7710", "zmq")
+    assert LINE.startswith("v1,a.b,desk,tcp://desk:7710,")
+
+
+@pytest.mark.parametrize("address", ["", "mq:desk", "mq://a,b/#c?d='e'&f=<%41>|+"])
+def test_an_invitation_over_a_plugin_has_any_address_and_may_be_wrapped_anywhere(address):
+    line = invitation.write(BOX, address, "mq-v1")
+    assert shlex.quote(line) == line
+    for cut in range(1, len(line) + 1):
+        assert invitation.read(f"{line[:cut]}\n> {line[cut:]}") == (1, Facts("a.b", "desk", ONE), address, "mq-v1")
 
 
 @pytest.mark.parametrize(
@@ -30,6 +39,9 @@ def test_an_invitation_needs_no_quotes_and_has_only_name_key_and_address():
     [
         *(LINE[:length] for length in (0, 10, -8, -1)),
         f"{LINE},forward",
+        invitation.write(BOX, "mq:a\x1b[2J", "mq"),
+        invitation.write(BOX, "mq:a", "../mq"),
+        f"{LINE}\n{invitation.write(BOX, 'mq:a', 'mq')[:16]}",
         LINE.replace("v1", "v2", 1),
         LINE.replace("a.b", "a\x1b[2J"),
         LINE.replace(",desk,", ",../desk,"),

@@ -37,7 +37,7 @@ def senders(named, hub):
 
 @pytest.mark.parametrize("form", ["peer", "invite", "accept"])
 def test_the_forms_for_other_people_take_no_inbox(form):
-    unset = dict.fromkeys((*NOT_FOR, *NOT_FOR["invite"], "roaming"))
+    unset = dict.fromkeys((*NOT_FOR, *NOT_FOR["invite"], "via", "roaming"))
     with pytest.raises(UsageError, match=f"--inbox.*--{form}"):
         run_link(Namespace(**unset | {form: True, "inbox": True}))
 
