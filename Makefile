@@ -22,7 +22,7 @@ SNAKEMAKE ?= $(VENV)/snakemake
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test medium slow compat wheel faults kills other-faults lab lab-slow slurm slurm-slow macos soak nights questions harness bench bench-tiny spec-map tiers versions lock docs plugin-index pictures lint types clean
+.PHONY: demo test medium slow compat wheel faults kills other-faults lab lab-slow slurm slurm-slow macos soak nights questions harness bench bench-tiny spec-map tiers versions lock docs pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two; a job wakes its session
 	@$(BIN)/python demo/demo.py
@@ -110,9 +110,6 @@ docs: $(VENV)/.dev        ## regenerate the command reference, the table of obst
 	$(BIN)/python docs/generate_commands.py
 	$(BIN)/python docs/generate_statuses.py
 	$(BIN)/python docs/generate_examples.py
-
-plugin-index: $(VENV)/.dev  ## regenerate the index of the bundled plugins' hooks in sotbus/package.py
-	$(BIN)/python bin/index_plugins.py
 
 pictures: $(VENV)/.dev    ## regenerate the screenshot of sotbus top; needs tmux
 	$(BIN)/python demo/pictures.py docs/top.svg

@@ -17,6 +17,9 @@ ROUNDS = sized(20, 1)
 TARGET = 4.0
 """A multiple of the CPU time of ``python -c pass``."""
 
+APPEND_TARGET = 9.0
+"""The same for a command that appends by itself, and so loads pluggy and a delivery."""
+
 COMMANDS = ("send NAME", "send @handle", "poll", "reply", "comm-poll.sh")
 """A wake that is typed into a terminal names the wrapper ``comm-poll.sh``."""
 
@@ -62,6 +65,10 @@ def commands(base: Path) -> None:
             timed("send @handle", alpha, SOTBUS, "send", f"@{beta.handle}", text, expect="filed")
             beta.woken()
             beta.run(SOTBUS, "poll", expect=text)
+            rest(beta)
+            timed("comm send", alpha, SOTBUS, "comm", "send", f"@{beta.handle}", text, expect="filed")
+            beta.woken()
+            beta.run(SOTBUS, "poll", expect=text)
             if other:
                 until_idle(node)
                 if sent := rival.attempt(partial(other.send, text)):
@@ -70,6 +77,7 @@ def commands(base: Path) -> None:
         print(f"{name}: {ms(times)}; CPU time {ms(cpu[name])}")
     for name in COMMANDS:
         at_most(f"CPU time of {name} / python -c pass", ratio(cpu[name], cpu["python"]), TARGET)
+    at_most("CPU time of comm send / python -c pass", ratio(cpu["comm send"], cpu["python"]), APPEND_TARGET)
     if other and not rival.has_failed:
         print(f"hcom send: {ms(hcom_wall)}")
         for name in ("send @handle", "send NAME"):

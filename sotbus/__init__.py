@@ -3,6 +3,7 @@
 ``docs/upgrading.md`` says what stays compatible.
 """
 
+import sotbus.package
 from sotbus.package import __version__ as __version__
 from sotbus.package import export_lazily
 
@@ -24,5 +25,14 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Recipient as Recipient
     from sotbus.bus.values import Sent as Sent
     from sotbus.errors import SotbusError as SotbusError
+
+
+def _default_plugins() -> object:
+    from sotbus.plugin.catalog import default_plugins
+
+    return default_plugins()
+
+
+sotbus.package.default_plugins = _default_plugins
 
 __all__, __getattr__, __dir__ = export_lazily(__name__)

@@ -1,7 +1,7 @@
 """Everything that a plugin may import from sotbus: ``__all__`` is public, and every other module is private.
 
 Each name is imported on first use, because plugins that lock inboxes are loaded by commands that must start fast. Such
-a plugin can import :class:`FlockManager` and :class:`Mount` from here without loading pluggy or trio.
+a plugin can import :func:`hookimpl`, :class:`FlockManager` and :class:`Mount` without loading pluggy or trio.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from sotbus.folder.lock.flock import LockTimeoutError as LockTimeoutError
     from sotbus.folder.lock.managers import FlockManager as FlockManager
     from sotbus.folder.lock.managers import identity_of as identity_of
+    from sotbus.folder.mailbox.inbox import Inbox as Inbox
     from sotbus.folder.registry.handles import is_handle as is_handle
-    from sotbus.hookspecs import hookimpl as hookimpl
     from sotbus.machine import system as system
     from sotbus.machine.files import read_lines_backwards as read_lines_backwards
     from sotbus.machine.files import read_tail as read_tail
@@ -56,10 +56,12 @@ if TYPE_CHECKING:
     from sotbus.plugin.base_harness import BaseHarness as BaseHarness
     from sotbus.plugin.base_harness import claude_hook_output as claude_hook_output
     from sotbus.plugin.folder_delivery import FolderDelivery as FolderDelivery
+    from sotbus.plugin.folder_delivery import StorageDelivery as StorageDelivery
     from sotbus.plugin.harnesses import harness_named as harness_named
     from sotbus.plugin.installer import Installer as Installer
     from sotbus.plugin.installer import Rules as Rules
     from sotbus.plugin.link_delivery import LinkDelivery as LinkDelivery
+    from sotbus.plugin.loading import hookimpl as hookimpl
     from sotbus.plugin.marketplace import MarketplaceInstaller as MarketplaceInstaller
     from sotbus.plugin.options import select_options as select_options
     from sotbus.plugin.stream_settings import StreamSettings as StreamSettings
@@ -101,5 +103,5 @@ if TYPE_CHECKING:
 
 
 __all__, __getattr__, __dir__ = export_lazily(
-    __name__, LOCAL_FILE_SYSTEMS="sotbus_filesystem", recovers_lost_locks="sotbus_nfs"
+    __name__, LOCAL_FILE_SYSTEMS="sotbus_filesystem.file_systems", recovers_lost_locks="sotbus_nfs.file_systems"
 )

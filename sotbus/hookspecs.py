@@ -26,7 +26,6 @@ from sotbus.protocols import (
 PROJECT = "sotbus"
 
 hookspec = pluggy.HookspecMarker(PROJECT)
-hookimpl = pluggy.HookimplMarker(PROJECT)
 
 
 @hookspec

@@ -1,4 +1,4 @@
-"""The package's version, folder, bundled plugins and lazy exports.
+"""The package's version, folder, default plugins and lazy exports.
 
 Modules import them from here instead of from ``sotbus/__init__.py``, because that file imports the whole API.
 """
@@ -16,33 +16,11 @@ __version__ = "0.7.0"
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 
-# Generated from the plugins by `make plugin-index`. Do not edit.
-BUNDLED_PLUGINS = {
-    "filesystem": "delivery file_systems lock_manager",
-    "nfs": "delivery file_systems lock_manager",
-    "zmq": "addresses delivery settings",
-    "nats": "addresses delivery identity server_config settings",
-    "ssh": "addresses delivery environment pairing settings",
-    "claude": "harness settings wake",
-    "codex": "harness wake",
-    "pi": "harness",
-    "opencode": "harness settings",
-    "hermes": "harness",
-    "antigravity": "harness",
-    "tmux": "wake",
-    "slurm": "scheduler settings",
-    "apprise": "environment settings wake",
-}
-"""The hooks that each bundled plugin implements, without ``sotbus_``. Plugin NAME is in the package ``sotbus_NAME``.
+default_plugins: "Callable[[], Any]"
+"""Returns this process's :class:`sotbus.plugin.catalog.DefaultPlugins`, for the packages below ``sotbus.plugin``.
 
-Commands use this index because reading the entry points and importing the plugins takes longer than a whole send.
+Importing ``sotbus`` sets it.
 """
-
-
-def bundled_plugins(*hooks: str) -> tuple[str, ...]:
-    """Return the bundled plugins that implement any of these hooks, in the order of their entry points."""
-    wanted = set(hooks)
-    return tuple([name for name, own in BUNDLED_PLUGINS.items() if not wanted.isdisjoint(own.split())])
 
 
 def export_lazily(package: str, **others: str) -> "tuple[list[str], Callable[[str], object], Callable[[], list[str]]]":

@@ -23,6 +23,7 @@ from sotbus.wire.wording import READ_MAIL
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
+    from sotbus.folder.context import Context
 
 
 @dataclass(frozen=True)
@@ -75,7 +76,7 @@ class BoxFacts:
     key_file: str = ""
     topology: Topology = NO_TOPOLOGY
     lock_managers: Sequence[Any] | None = field(default=None, compare=False, repr=False)
-    """The configured plugins' lock manager factories, used by ``FolderDelivery.of``; None to use the bundled ones."""
+    """The configured plugins' lock manager factories, used by ``FolderDelivery.of``; None to use the default ones."""
     identity: Identity | None = None
     """The node's name and owner as taken from a credential, if a plugin provides them.
 
@@ -83,6 +84,8 @@ class BoxFacts:
     """
     awaits_peers: bool = False
     """Whether peers are added while the node runs, as in a login pool. It may then listen before it has any."""
+    context: Context | None = field(default=None, compare=False, repr=False)
+    """The caller's own view of the comm folder, which ``FolderDelivery.of`` takes over. It is private to sotbus."""
 
     @property
     def name(self) -> str:

@@ -20,6 +20,7 @@ from support.push_server import push_server
 from support.world import World
 
 from sotbus.machine import system
+from sotbus.plugin.index import read_index
 
 __all__ = ["bench", "federation", "nodes", "one", "push_server", "two"]
 
@@ -76,6 +77,12 @@ def usual_umask() -> Iterator[None]:
     before = os.umask(0o022)
     yield
     os.umask(before)
+
+
+@pytest.fixture(autouse=True, scope="session")
+def plugins_scanned():
+    """Otherwise some test would pay for the scan, and write its cache into the real home."""
+    read_index((), "", "")
 
 
 @pytest.fixture(autouse=True)

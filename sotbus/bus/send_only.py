@@ -48,7 +48,7 @@ def send(
     ts = stamp(client.clock())
     request = SendRequest(to, text, key=key, quiet=quiet, sender=label, hold=hold)
     try:
-        with closing(client.writer_gate):
+        with closing(client):
             return make_sent(Mailer(client).send(request), ts)
     except Refused as error:
         classify(error, request)

@@ -13,8 +13,8 @@ import time
 from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
 
 from sotbus.cli.message_text import SELECTING, AmbiguousText, defer_name_check, looks_like_option, split_text
+from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
-from sotbus.machine.harnesses import BUNDLED
 from sotbus.package import __version__
 from sotbus.terminal import output
 from sotbus.terminal.parser import LITERAL, InvalidArguments, Parser, help_width
@@ -1522,7 +1522,7 @@ def _hooks(parser: Parser) -> None:
         "exit status: 0 success, 1 failure, 2 usage error",
     )
     parser.add("action", "the action", choices=("install", "status", "remove"))
-    parser.add("harness", "the agent; 'status' shows all agents by default", nargs="?", choices=_Agents(BUNDLED))
+    parser.add("harness", "the agent; 'status' shows all agents by default", nargs="?", choices=_Agents(AGENT_PLUGINS))
     parser.flag("--yes", "do not ask for confirmation")
 
 
@@ -1827,7 +1827,7 @@ def _mcp(parser: Parser) -> None:
         "exit status: 0 standard input was closed, 1 failure",
     )
     parser.add("action", "print client settings instead of running the server", nargs="?", choices=("config",))
-    parser.add("program", "the client to print settings for", nargs="?", choices=_Agents((*BUNDLED, "json")))
+    parser.add("program", "the client to print settings for", nargs="?", choices=_Agents((*AGENT_PLUGINS, "json")))
     parser.flag("--reply-only", "omit the tools that start a conversation (send, ask and track), and topics")
 
 

@@ -11,7 +11,6 @@ from sotbus.cli.context import this_box
 from sotbus.client.session.autostart import hosts_set_up
 from sotbus.config import loader as configuration
 from sotbus.config.key import OWN
-from sotbus.config.key_file import key_path
 from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
@@ -311,7 +310,9 @@ def _with_effective_value(row: SettingRow, config: Config, here: Box) -> Setting
             except NoDaemonError as error:
                 row.value, row.note = None, f"{error}; {row.note}" if row.note else str(error)
         case "node.key_file":
-            row.value = key_path(config.node_key_file, configuration.config_folder(os.environ), here.declared_host)
+            row.value = configuration.key_path(
+                config.node_key_file, configuration.config_folder(os.environ), here.declared_host
+            )
     return row
 
 

@@ -21,8 +21,8 @@ from sotbus.folder.folder import Folder
 from sotbus.folder.settings import Topology
 from sotbus.machine.box import Box
 from sotbus.machine.text import counted
+from sotbus.plugin.catalog import Catalog
 from sotbus.plugin.faults import PluginFaults
-from sotbus.plugin.lock_managers import resolve
 from sotbus.terminal import layout, output
 from sotbus.terminal.watchdog import watchdog
 
@@ -128,7 +128,8 @@ def place_here(box: Box | None = None) -> Place:
     here.declare_shared(config.shared_locks)
     faults = PluginFaults()
     try:
-        here.lock_managers = resolve(config.plugins, faults, config=config, at_once=True)
+        catalog = Catalog.of(config, environ, here.declared_host, faults, uses_pluggy=True)
+        here.lock_managers = catalog.lock_managers(at_once=True)
     except (SotbusError, ImportError):
         here.lock_managers = ()  # use the default rules; the plugins check reports the error
     folder, why = None, ""

@@ -15,7 +15,10 @@ from sotbus.agents.hook.events import handle
 from sotbus.cli.context import open_client, this_box
 from sotbus.config import loader
 from sotbus.errors import PluginError
-from sotbus.plugin import harnesses
+from sotbus.machine import harnesses
+from sotbus.plugin.base_harness import UnknownHarness
+from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.harnesses import harness_named
 from sotbus.wire.hook_events import BOUNDS_S
 
 TYPE_CHECKING = False
@@ -61,14 +64,14 @@ def _read_call(event: str, name: str, box: Box, log: HookLog) -> tuple[HookCall,
     Also change to the session's working directory, if it still exists.
     """
     given, data = read_input(0, log)
-    cache = loader.cache_folder(os.environ)
     config = loader.load_own(os.environ, box.declared_host, lenient=True)
-    harnesses.configure(config.plugins, cache, box.declared_host, lambda error: log(str(error)))
+    plugins = Catalog.of(config, os.environ, box.declared_host, lambda error: log(str(error)))
+    harnesses.register(plugins.harnesses())
     try:
-        harness = harnesses.harness_named(name)
+        harness = harness_named(name)
     except PluginError as error:  # the session can still join
         log(str(error))
-        harness = harnesses.unknown(name)
+        harness = UnknownHarness(name)
     call = HookCall(harness, event, given, os.environ, data)
     if os.path.isdir(call.folder):
         os.chdir(call.folder)

@@ -18,6 +18,7 @@ from sotbus.cli.context import this_box
 from sotbus.config import all_boxes, documents, editing, key_file, peers, peers_edit, roaming
 from sotbus.config import loader as configuration
 from sotbus.config.config_edit import DEFAULT
+from sotbus.config.loader import key_path
 from sotbus.config.peers import ADD, OVERSEE, Peer
 from sotbus.config.pool_cards import require_removable
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
@@ -52,7 +53,7 @@ class NodeKeyContext:
         self.own = OwnNode.of(config, self.host)
         self.user, self.name = self.own.user, self.own.name
         folder = configuration.config_folder(os.environ)
-        self.key_file = key_file.key_path(config.node_key_file, folder, self.host)
+        self.key_file = key_path(config.node_key_file, folder, self.host)
         self.peers_file = peers.peers_file(folder, self.host)
         self._plugins: Plugins | None = None
 

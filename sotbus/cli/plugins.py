@@ -11,7 +11,8 @@ from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, Sotb
 from sotbus.folder.folder import Folder
 from sotbus.plugin import unused_locks
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, entry_points, offers
-from sotbus.plugin.manager import LOCK_MANAGER_HOOK, Plugins
+from sotbus.plugin.loading import LOCK_MANAGER_HOOK
+from sotbus.plugin.manager import Plugins
 from sotbus.terminal import layout, output
 
 TYPE_CHECKING = False
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.machine.box import Box
-    from sotbus.plugin.manager import Loaded
+    from sotbus.plugin.loading import Loaded
 
 
 def _row(name: str, distribution: str = "", version: str = "", module: str = "") -> dict[str, Any]:

@@ -9,7 +9,7 @@ import json
 import os
 import stat
 
-from sotbus.folder.folder import make_folder, replace_file
+from sotbus.folder.folder import make_folders, replace_file
 from sotbus.machine.files import open_regular, read_to_end
 
 TYPE_CHECKING = False
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 class DocumentCache:
     """A best-effort cache of one document. On a miss, the caller computes it.
 
-    :param folder: the cache folder. It is created if needed, but its parent is not.
+    :param folder: the cache folder. It is created if needed, and so is its parent, such as ``~/.cache``.
     :param name: the name of the document's file, without an ending.
     """
 
@@ -57,10 +57,11 @@ class DocumentCache:
         """
         try:
             above = os.path.dirname(self._folder)
-            if os.stat(above).st_uid != os.geteuid():
+            nearest = above if os.path.exists(above) else os.path.dirname(above)
+            if os.stat(nearest).st_uid != os.geteuid():
                 return  # root with a user's HOME would make files there that the user cannot replace
             text = json.dumps({"key": key, "document": document})
-            make_folder(self._folder)
+            make_folders(self._folder)
             replace_file(self._path, text.encode(), syncs=False)
         except (OSError, TypeError, ValueError):
             return

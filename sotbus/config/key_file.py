@@ -62,14 +62,6 @@ class KeyPair:
         return cls(public.decode("ascii"), secret.decode("ascii"))
 
 
-def key_path(configured: str | None, config_folder: str, host: str) -> str:
-    """Return the key file's path: ``configured`` if set, or else a file in the config folder.
-
-    The default is named after the host, because several boxes may share a home folder.
-    """
-    return configured or f"{config_folder}/{host.replace('/', '_')}.key"
-
-
 def fingerprint(public: str) -> str:
     """Return a key's fingerprint for manual comparison: half the SHA-256 of its Z85 text, in groups of four digits."""
     digest = hashlib.sha256(public.encode("ascii")).hexdigest()[:32]

@@ -23,7 +23,6 @@ from sotbus.folder.settings import (
     config_pair,
 )
 from sotbus.machine.files import read_whole
-from sotbus.package import bundled_plugins
 from sotbus.wire.label import HUMAN
 from sotbus.wire.message import MAX_TEXT_BYTES
 
@@ -31,8 +30,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
-DEFAULT_PLUGINS = bundled_plugins("lock_manager", "harness")
-"""The plugins loaded by default: file locking for local disks and NFS v4, and the supported coding agents."""
+STORAGE_PLUGINS = ("filesystem", "nfs")
+AGENT_PLUGINS = ("claude", "codex", "pi", "opencode", "hermes", "antigravity")
+DEFAULT_PLUGINS = (*STORAGE_PLUGINS, *AGENT_PLUGINS)
+"""The default of ``plugins``: inboxes on local disks and NFS v4, and the supported coding agents."""
 
 OPTION, VARIABLE, HOST_FILE, COMMON_FILE = "--config", "$SOTBUS_CONFIG", "file of this host", "common file"
 """The sources of the config file's path, in order of precedence."""
@@ -254,6 +255,14 @@ def config_folder(environ: Mapping[str, str]) -> str:
 def peers_file(config_folder: str, declared_host: str) -> str:
     """Return the path of a box's peers file, which lists the other nodes that its node talks to."""
     return f"{config_folder}/{declared_host.replace('/', '_')}.peers.toml"
+
+
+def key_path(configured: str | None, config_folder: str, host: str) -> str:
+    """Return the key file's path: ``configured`` if set, or else a file in the config folder.
+
+    The default is named after the host, because several boxes may share a home folder.
+    """
+    return configured or f"{config_folder}/{host.replace('/', '_')}.key"
 
 
 def cache_folder(environ: Mapping[str, str]) -> str:

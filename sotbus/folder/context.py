@@ -5,11 +5,13 @@ from __future__ import annotations
 import time
 from functools import cached_property
 
+import sotbus.package as package
 from sotbus.folder.settings import NO_TOPOLOGY
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from typing import Any
 
     from sotbus.folder.folder import Folder
     from sotbus.folder.lock.gate import WriterGate
@@ -45,6 +47,14 @@ class Context:
         self.notify = notify
         self.topology = topology
         self.clock = clock
+        self.plugins: Any = None
+        """The :class:`sotbus.plugin.catalog.Catalog` of the config's plugins, or None to use the default ones."""
+
+    def with_box(self, box: Box) -> Context:
+        """Return a context with the same folder and settings, for another description of this machine."""
+        return Context(
+            self.folder, box, self.environ, self.settings, notify=self.notify, topology=self.topology, clock=self.clock
+        )
 
     @cached_property
     def writer_gate(self) -> WriterGate:
@@ -52,3 +62,14 @@ class Context:
         from sotbus.folder.lock.gate import WriterGate  # a send through the node needs no locks
 
         return WriterGate(self.folder, self.box, self.topology)
+
+    @cached_property
+    def delivery(self) -> Any:
+        """The :class:`sotbus.plugin.own_delivery.OwnDelivery` by which this process files mail. It imports pluggy."""
+        return (self.plugins or package.default_plugins()).open_delivery(self)
+
+    def close(self) -> None:
+        """Close the files that appends have left open, instead of leaving them to the garbage collector."""
+        for name in ("writer_gate", "delivery"):
+            if name in vars(self):
+                getattr(self, name).close()

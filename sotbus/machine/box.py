@@ -40,7 +40,7 @@ class Box:
     :param proc: the proc file system's mount point.
 
     The attribute ``lock_managers`` lists the plugin functions that choose how files on a mount are locked. They are
-    tried in order. If the attribute is None, the functions of the bundled plugins are used. ``shared_locks`` is the
+    tried in order. If the attribute is None, the functions of the default plugins are used. ``shared_locks`` is the
     config key of that name; see :meth:`declare_shared`.
     """
 

@@ -1,22 +1,19 @@
 """The table of known agent programs (harnesses), used to recognise them by their command lines.
 
 Plugins supply all entries; the core knows no agent program by name. A process has one table. The agent programs of the
-bundled plugins are in it even if the config omits those plugins. Otherwise their processes would no longer be
-recognised, and their sessions would change identity. :mod:`sotbus.plugin.harnesses` fills the table from a cache, so
+default plugins are in it even if the config omits those plugins. Otherwise their processes would no longer be
+recognised, and their sessions would change identity. :mod:`sotbus.plugin.catalog` fills the table from a cache, so
 most commands import no plugin.
 """
 
 from __future__ import annotations
 
-from sotbus.package import bundled_plugins
+import sotbus.package as package
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
     from typing import Any
-
-BUNDLED = bundled_plugins("harness")
-"""The names of the bundled plugins that support an agent program. Each has a module ``sotbus_NAME.harness``."""
 
 INTERPRETERS = ("node", "python", "bun")
 """Interpreters that may run an agent program as a script."""
@@ -34,12 +31,13 @@ SUBCOMMANDS = ("run", "x")
 class HarnessKind:
     """The data needed to recognise one agent program (harness) and its sessions, without importing its plugin.
 
-    :param row: the harness's attributes, as returned by :func:`describe_harness`.
+    :param row: the harness's attributes, as returned by :func:`describe_harness`, and the ``plugin``'s name.
     :param load: imports the plugin and returns its harness object. It is called only when ``row`` is not enough.
     """
 
     def __init__(self, row: Mapping[str, Any], load: Callable[[], Any]) -> None:
         self.name: str = row["name"]
+        self.plugin: str = row.get("plugin", "")
         self.programs: Sequence[str] = row["programs"]
         self.packages: Sequence[str] = row["packages"]
         self.variables: Sequence[str] = row["variables"]
@@ -97,46 +95,34 @@ def describe_harness(harness: Any) -> dict[str, Any]:
     return lists | {name: getattr(harness, name) for name in values}
 
 
-def load_bundled(name: str) -> Any:
-    return __import__(f"sotbus_{name}.harness", fromlist=["make"]).make()
-
-
-def _bundled_kind(row: Mapping[str, Any]) -> HarnessKind:
-    return HarnessKind(row, lambda: load_bundled(row["name"]))
-
-
 def make_harness_kind(harness: Any) -> HarnessKind:
     """Build the :class:`HarnessKind` for a plugin's harness object that is already loaded."""
     return HarnessKind(describe_harness(harness), lambda: harness)
 
 
-_bundled: list[HarnessKind] = []
+_defaults: list[HarnessKind] = []
 _added: dict[str, HarnessKind] = {}
 
 
-def bundled(rows: Sequence[Mapping[str, Any]] = ()) -> list[HarnessKind]:
-    """Return the agent programs that the bundled plugins support.
-
-    :param rows: cached results of :func:`describe_harness`. Without them, the first call imports the plugins.
-    """
-    if not _bundled:
-        rows = rows or [describe_harness(load_bundled(name)) for name in BUNDLED]
-        _bundled[:] = list(map(_bundled_kind, rows))
-    return _bundled
+def defaults() -> list[HarnessKind]:
+    """Return the agent programs that the default plugins support."""
+    if not _defaults:
+        _defaults[:] = package.default_plugins().harnesses()
+    return _defaults
 
 
 def register(kinds: Iterable[HarnessKind]) -> None:
-    """Add the agent programs of the configured plugins to the table, replacing bundled entries of the same name."""
+    """Add the agent programs of the configured plugins to the table, replacing default entries of the same name."""
     global _added
     _added = {**_added, **{kind.name: kind for kind in kinds}}  # another thread may be iterating
 
 
 def known() -> list[HarnessKind]:
-    return list(({kind.name: kind for kind in bundled()} | _added).values()) if _added else bundled()
+    return list(({kind.name: kind for kind in defaults()} | _added).values()) if _added else defaults()
 
 
 def named(name: str) -> HarnessKind | None:
-    return _added.get(name) or next((kind for kind in bundled() if kind.name == name), None)
+    return _added.get(name) or next((kind for kind in defaults() if kind.name == name), None)
 
 
 def is_shared(name: str) -> bool:
@@ -185,7 +171,7 @@ def harness_name(argv: Sequence[str]) -> str:
     Unlike :func:`recognise_harness`, this compares only program and package names, and never calls a plugin's
     ``runs_in`` method.
     """
-    kinds, program = (*bundled(), *_added.values()), Program(argv)
+    kinds, program = (*defaults(), *_added.values()), Program(argv)
     return next((kind.name for kind in kinds if program.is_one_of(kind.programs, kind.packages)), "")
 
 

@@ -1,7 +1,7 @@
 """Lookup of the mount that holds a path (proc_pid_mountinfo(5)), and of the capabilities of its file system.
 
 The core knows no file system by name: plugins describe each kind with a :class:`FileSystem`. These descriptions are
-facts about the machine, so each process has a single table of them. A bundled plugin's descriptions apply even if the
+facts about the machine, so each process has a single table of them. A default plugin's descriptions apply even if the
 config omits the plugin. Omitting it disables the plugin's way of locking inboxes, but does not change how a file system
 such as NFS behaves.
 """
@@ -12,15 +12,12 @@ import errno
 import os
 import time
 
+import sotbus.package as package
 from sotbus.machine import system
-from sotbus.package import bundled_plugins
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-BUNDLED = {name: f"sotbus_{name}" for name in bundled_plugins("file_systems", "lock_manager")}
-"""The plugins for the file systems of the sot-comm specification, and their packages."""
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
 MOUNTINFO = "/proc/self/mountinfo"
 
@@ -227,7 +224,6 @@ UNKNOWN = FileSystem()
 DECLARED = DeclaredFileSystem()
 
 _declared: set[str] = set()
-_bundled: list[FileSystem] = []
 _added: dict[str, Sequence[FileSystem]] = {}
 _device_types: dict[int, str] = {}
 _last_found: tuple[tuple[str, str], Mount | None] = ("", ""), None
@@ -235,7 +231,7 @@ _recent: dict[str, tuple[FileSystem, float]] = {}
 
 
 def register(plugin: str, kinds: Sequence[FileSystem]) -> None:
-    """Register the file system descriptions of a third-party plugin."""
+    """Register the file system descriptions of a plugin that is no default one."""
     global _added
     _added = {**_added, plugin: kinds}  # another thread may be iterating
 
@@ -245,21 +241,21 @@ def declare(name: str) -> None:
     _declared.add(name)
 
 
-def bundled() -> list[FileSystem]:
-    if not _bundled:
-        _bundled[:] = [kind for package in BUNDLED.values() for kind in __import__(package).FILE_SYSTEMS]
-    return _bundled
+def defaults() -> Iterator[FileSystem]:
+    """Yield the descriptions of the default plugins. A plugin is loaded only when the search gets to it."""
+    found: Iterator[FileSystem] = package.default_plugins().file_systems()
+    return found
 
 
-def known() -> list[FileSystem]:
+def known() -> Iterable[FileSystem]:
     """Return the descriptions of all known file systems, highest precedence first.
 
-    First come the bundled descriptions of file systems whose locking the sot-comm specification prescribes, so that no
-    plugin can override them. Then come those of third-party plugins, and last the other bundled ones.
+    First come the default descriptions of file systems whose locking the sot-comm specification prescribes, so that no
+    plugin can override them. Then come those of the other plugins, and last the remaining default ones.
     """
     if not _added:
-        return bundled()
-    fixed, others = ([kind for kind in bundled() if bool(kind.lock_name) is has] for has in (True, False))
+        return defaults()
+    fixed, others = ([kind for kind in defaults() if bool(kind.lock_name) is has] for has in (True, False))
     return [*fixed, *(kind for kinds in _added.values() for kind in kinds), *others]
 
 
@@ -281,10 +277,12 @@ def of_lock(identity: str | None) -> FileSystem:
         file system's ``lock_name``. The string may have been read from a file, or sent by another machine.
     """
     name, space, _ = (identity or "").partition(" ")
-    for kind in (*known(), DECLARED) if name and space else ():
+    if not (name and space):
+        return UNKNOWN
+    for kind in known():
         if kind.lock_name == name:
             return kind
-    return UNKNOWN
+    return DECLARED if name == DECLARED.lock_name else UNKNOWN
 
 
 def for_sharing() -> FileSystem:
@@ -312,7 +310,7 @@ def open_file(path: str, flags: int, mode: int = 0o777) -> int:
     try:
         return kind.open(path, flags, mode)
     except Exception as error:
-        if isinstance(error, OSError) or kind is UNKNOWN or kind in _bundled:
+        if isinstance(error, OSError) or kind is UNKNOWN:
             raise
         raise OSError(errno.EIO, f"{type(kind).__module__}: open raised {error!r}") from error
 
@@ -326,7 +324,7 @@ def _of_folder(folder: str) -> FileSystem:
     except OSError:
         return UNKNOWN  # the open that follows reports the error
     if os.major(device) and not _added:
-        return UNKNOWN  # a block device, for which no bundled plugin overrides open; this saves reading mountinfo
+        return UNKNOWN  # a block device, for which no default plugin overrides open; this saves reading mountinfo
     if device not in _device_types:
         _read_devices()
     kind = of_type(_device_types.setdefault(device, ""))

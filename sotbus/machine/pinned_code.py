@@ -10,7 +10,8 @@ import os
 import sys
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 
-from sotbus.package import BUNDLED_PLUGINS, FOLDER
+import sotbus.package
+from sotbus.package import FOLDER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ def pin_code(*unused: str) -> None:
     if any(isinstance(finder, PinnedFinder) for finder in sys.meta_path):
         return
     packages = {"sotbus": FOLDER}
-    for name in (f"sotbus_{plugin}" for plugin in BUNDLED_PLUGINS):
+    for name in sotbus.package.default_plugins().packages():
         if (spec := PathFinder.find_spec(name)) and spec.origin:
             packages[name] = os.path.dirname(spec.origin)
     found = (module for name, folder in packages.items() for module in _read_package(name, folder, unused))

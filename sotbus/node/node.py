@@ -32,7 +32,6 @@ from sotbus.machine.threads import Worker, mount_limiter, run_in_thread
 from sotbus.node import preflight
 from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.node.handlers.table import NodeService
-from sotbus.node.plugin_hangs import HangWatch
 from sotbus.node.sockets.connection import Clients, SocketServer
 from sotbus.node.sockets.listener import AgentListening, Listening
 from sotbus.node.sockets.node_lock import NodeLock
@@ -156,9 +155,7 @@ class Node:
         own = await steps.run(lambda: config.own_lock(client.folder, client.box))
         lock = await steps.run(lambda: NodeLock.take(setup.socket, root, setup.runtime, host, own))
         self.lock = lock
-        hangs = HangWatch(setup.faults, setup.socket)
         try:
-            await steps.run(hangs.start)
             self.listening = Listening(setup, lock, self.log)
             self.agent_listening = AgentListening(setup, lock, self.log, self.listening)
             state_folder = os.path.dirname(setup.store)
@@ -185,7 +182,6 @@ class Node:
             finally:
                 await self._close_store()
         finally:
-            hangs.stop()
             await _bounded(lock.release)
 
     async def _serve(

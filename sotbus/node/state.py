@@ -62,7 +62,7 @@ if TYPE_CHECKING:
 
     from sotbus.client.session.client import Client
     from sotbus.folder.settings import Settings
-    from sotbus.plugin.guards import GuardedHarness
+    from sotbus.plugin.harness_guard import GuardedHarness
     from sotbus.state.config import Setup
     from sotbus.state.log.log import EventLog
     from sotbus.state.store.store import Store

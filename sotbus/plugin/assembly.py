@@ -8,8 +8,8 @@ from sotbus.client.session.client import Client
 from sotbus.config import loader as configuration
 from sotbus.folder.folder import Folder
 from sotbus.folder.settings import Settings, Topology
-from sotbus.plugin import harnesses
-from sotbus.plugin.lock_managers import resolve
+from sotbus.machine import harnesses
+from sotbus.plugin.catalog import Catalog
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,6 +29,8 @@ def assemble(
     notify: Callable[[str], None],
     kind: Callable[..., AnyClient],
     report: Callable[[SotbusError], None] | None = None,
+    *,
+    uses_pluggy: bool = False,
 ) -> AnyClient:
     """Build the client that sends and reads mail in the comm folder (``~/.sot-comm``), from config and environment.
 
@@ -39,16 +41,18 @@ def assemble(
     :param notify: receives messages for the user, including the errors of plugins.
     :param kind: the client's class, or a factory that takes the arguments of :class:`Client`.
     :param report: receives the errors of plugins instead of ``notify``.
+    :param uses_pluggy: have pluggy call the hooks from the start, as in a node, and not only for an append.
 
     *Errors*: ConfigError, FolderError, PluginError.
     """
     if box.machine_id is None:
         box.machine_id = config.machine_id
     box.declare_shared(config.shared_locks)
-    cache = configuration.cache_folder(environ)
     report = report or (lambda error: notify(str(error)))
-    box.lock_managers = resolve(config.plugins, report, cache, box.declared_host, config)
-    harnesses.configure(config.plugins, cache, box.declared_host, report)
+    plugins = Catalog.of(config, environ, box.declared_host, report, uses_pluggy=uses_pluggy)
+    plugins.report_missing()
+    box.lock_managers = plugins.lock_managers()
+    harnesses.register(plugins.harnesses())
     settings = _settings(box, environ, config)
     folder = Folder.of(environ, config.comm_home, config.trust_owner)
     topology = Topology.of(environ, config.hub, config.own_folder).at(folder.root, box)
@@ -67,7 +71,7 @@ def assemble(
     def reread() -> None:
         own = configuration.load_own(environ, box.declared_host, lenient=True)
         if own.path != config.path:
-            new = assemble(box, environ, own, notify, Client, report)
+            new = assemble(box, environ, own, notify, Client, report, uses_pluggy=uses_pluggy)
             vars(settings).update(vars(new.settings), reread=lambda: None)
             for name in Topology.__slots__:
                 setattr(topology, name, getattr(new.topology, name))
@@ -76,7 +80,9 @@ def assemble(
     own = configuration.host_file(environ, box.declared_host)
     settings.may_enrol = config.path is None or config.own_path == own
     settings.config_path, settings.reread, settings.peer_roles = config.path, reread, peer_roles
-    return kind(folder, box, environ, settings=settings, notify=notify, topology=topology, has_others=has_others)
+    client = kind(folder, box, environ, settings=settings, notify=notify, topology=topology, has_others=has_others)
+    client.plugins = plugins
+    return client
 
 
 def _settings(box: Box, environ: Mapping[str, str], config: configuration.Config) -> Settings:

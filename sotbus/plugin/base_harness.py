@@ -345,3 +345,13 @@ class BaseHarness:
     def installer(self, environ: Mapping[str, str]) -> Installer | None:
         """Return the installer with which ``sotbus setup`` connects the agent; None if there is nothing to install."""
         return None
+
+
+class UnknownHarness(BaseHarness):
+    """A placeholder for an agent program whose plugin is missing or broken."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def answer(self, event: str, text: str) -> str:
+        return ""  # the agent's format for hook output is unknown

@@ -7,11 +7,10 @@ then import only that entry point's module instead of the whole plugin.
 
 from __future__ import annotations
 
-import os
 import sys
 
+from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import PluginError
-from sotbus.package import BUNDLED_PLUGINS, __version__
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -19,6 +18,8 @@ if TYPE_CHECKING:
 
 GROUP = "sotbus"
 """The entry-point group of all plugins."""
+
+OWN_DISTRIBUTION = "sotbus"
 
 LOCK_GROUP = "sotbus.lock_managers"
 """The entry-point group for modules with ``sotbus_lock_manager``. A plugin has the same name in both groups."""
@@ -81,71 +82,22 @@ def entry_points() -> list[EntryPoint]:
     return list(found.values())
 
 
-def cached_entry_points(wanted: Collection[str], folder: str, host: str) -> list[EntryPoint]:
-    """Return :func:`entry_points`, using a cache file in ``folder`` for this host and Python environment.
-
-    The cache is used only if it has all ``wanted`` plugins, and neither the distributions on ``sys.path`` nor their
-    plugin entry points have changed. A cache that cannot be read or written costs only time.
-    """
-    from sotbus.config.document_cache import DocumentCache
-
-    cache = DocumentCache(folder, cache_name("entry-points", host))
-    distributions = installed_versions()
-    key = ascii(distributions)
-    try:
-        kept = cache.read(key) or {}
-        points = [EntryPoint(*map(str, fields)) for fields in kept["points"]]
-        is_current = all(_declared(path) == text for path, text in kept["declared"].items())
-        if is_current and {point.name for point in points}.issuperset(wanted):
-            return points
-    except (KeyError, TypeError, AttributeError, ValueError):
-        pass
-    # Read before the scan, so that an installation during the scan invalidates its result.
-    declared = {path: text for path, _ in distributions if f"[{GROUP}" in (text := _declared(path))}
-    points = entry_points()
-    cache.write(key, {"declared": declared, "points": [[*vars(point).values()] for point in points]})
-    return points
-
-
-def cache_name(content: str, host: str) -> str:
-    """Return the name of a cache file for this host, Python environment and release.
-
-    A process that was started before an upgrade would otherwise fill the new release's cache from its old code.
-    """
-    environment = int.from_bytes(os.fsencode(f"{host} {sys.prefix} {__version__}")) % 0xFFFF_FFFF_FFFF_FFC5  # a prime
-    return f"{content}-{environment:x}"
-
-
-def installed_versions() -> list[tuple[str, int]]:
-    """Return a value that changes when a distribution is installed, upgraded or removed, for use in cache keys.
-
-    It lists the metadata folders and archives on ``sys.path``, each with its path entry's modification time.
-    """
-    found = []
-    for entry in sys.path:
-        try:
-            entry = os.path.abspath(entry)
-            changed = os.stat(entry).st_mtime_ns
-            names = sorted(name for name in os.listdir(entry) if name.lower().endswith(("dist-info", "egg-info")))
-        except OSError:
-            if not os.path.isfile(entry):
-                continue
-            names = [""]
-        found += [(f"{entry}/{name}", changed) for name in names]
-    return found
-
-
-def _declared(distribution: str) -> str:
-    try:
-        with open(f"{distribution}/entry_points.txt", "rb") as file:
-            return file.read().decode(errors="replace")
-    except OSError:
-        return ""
-
-
 def offers(name: str, group: str, installed: list[EntryPoint]) -> list[EntryPoint]:
     """Return the entry points of one plugin in one group."""
     return [point for point in installed if point.name == name and point.group == group]
+
+
+def find_entry_point(name: str, group: str, installed: list[EntryPoint]) -> EntryPoint:
+    """Return a plugin's entry point in a group. *Errors*: PluginError unless exactly one distribution provides it."""
+    found = offers(name, group, installed)
+    if name in AGENT_PLUGINS:  # a third-party plugin for this agent overrides the bundled one
+        found = [point for point in found if point.distribution != OWN_DISTRIBUTION] or found
+    if not found:
+        raise not_installed(name, installed)
+    if len({described(point) for point in found}) > 1:
+        both = " and ".join(sorted(described(point) for point in found))
+        raise PluginError(f"plugin {name!r} is provided by {both}", hint="uninstall one of them")
+    return found[0]
 
 
 def described(point: EntryPoint) -> str:
@@ -177,9 +129,8 @@ def skipped(name: str, installed: list[EntryPoint]) -> PluginError:
 
 def skipped_among(names: Collection[str]) -> list[PluginError]:
     """Return :func:`skipped` for each of these plugins that is not installed."""
-    others = [name for name in names if name not in BUNDLED_PLUGINS]
-    installed = entry_points() if others else []
-    return [skipped(name, installed) for name in others if all(point.name != name for point in installed)]
+    installed = entry_points()
+    return [skipped(name, installed) for name in names if all(point.name != name for point in installed)]
 
 
 def require_installed(names: Collection[str]) -> None:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 from sotbus.errors import SotbusError
 
 
@@ -28,11 +25,12 @@ def flatten(error: BaseException) -> None:
         error.hint = one_line(str(error.hint or ""))
 
 
-@contextmanager
-def flattening() -> Iterator[None]:
-    """Apply :func:`flatten` to an error that the ``with`` block raises."""
-    try:
-        yield
-    except SotbusError as error:
-        flatten(error)
-        raise
+class Flattening:
+    """A context manager that applies :func:`flatten` to a SotbusError from its ``with`` block."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if isinstance(error, SotbusError):
+            flatten(error)

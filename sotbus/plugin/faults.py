@@ -1,39 +1,34 @@
 """The record of plugins' faults, which the node's log, its status, ``serve --check`` and ``doctor`` read.
 
 A fault is something that a plugin's protocol does not allow: an undocumented exception, a result of the wrong kind, a
-call that does not return. An outcome that a plugin reports with a documented error, such as a peer that is down, is
-none.
+call that does not return in time. An outcome that a plugin reports with a documented error, such as a peer that is
+down, is none.
+
+Frequent commands import this module, so the code that describes a fault is imported when one occurs.
 """
 
 from __future__ import annotations
 
-import math
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass, field, replace
-from functools import partial
-from types import FrameType
-from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import PluginError, SotbusError
-from sotbus.plugin import locations
 from sotbus.plugin.error_text import error_hint, one_line
 from sotbus.wire.message import to_valid_unicode
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from sotbus.wire.results import PluginFault
 
-Report = Callable[[SotbusError], object]
-"""A callback that shows an error to the user: a plugin's own SotbusError, or a PluginError that names it."""
+    Report = Callable[[SotbusError], object]
+    """A callback that shows an error to the user: a plugin's own SotbusError, or a PluginError that names it."""
 
-Stack = Callable[[], Iterable[tuple[FrameType, int]]]
+NEVER = float("inf")
 
 UNKNOWN = "; the outcome is unknown"
 """The text appended to an error message if the plugin's method may have taken effect before it failed."""
-
-HANGS_HINT = "in the plugin, give that call a timeout"
 
 MAX_MESSAGE = 300
 """Maximum length of the message of a plugin's exception, in characters."""
@@ -55,7 +50,6 @@ def kind_of(value: object) -> str:
     return f"the class {value.__name__}" if isinstance(value, type) else f"an object of type {type(value).__name__}"
 
 
-@dataclass(frozen=True)
 class Fault:
     """One failure of a plugin.
 
@@ -66,12 +60,21 @@ class Fault:
     :param original: the SotbusError with which a hook refused the user's settings.
     """
 
-    plugin: str
-    method: str
-    problem: str
-    where: str = ""
-    hint: str = ""
-    original: SotbusError | None = None
+    def __init__(
+        self,
+        plugin: str,
+        method: str,
+        problem: str,
+        where: str = "",
+        hint: str = "",
+        original: SotbusError | None = None,
+    ) -> None:
+        self.plugin = plugin
+        self.method = method
+        self.problem = problem
+        self.where = where
+        self.hint = hint
+        self.original = original
 
     @classmethod
     def raised(cls, plugin: str, method: str, error: BaseException, owner: object, *, quote: bool = True) -> Fault:
@@ -79,6 +82,8 @@ class Fault:
 
         :param quote: whether to include the exception's message.
         """
+        from sotbus.plugin import locations
+
         error, frames = locations.unwrap(error)
         at = locations.own_frame(frames, owner)
         where = locations.definition(owner, method) if at is None else locations.file_and_line(frames, at)
@@ -89,6 +94,8 @@ class Fault:
     @classmethod
     def of(cls, plugin: str, method: str, problem: str, owner: object, hint: str = "") -> Fault:
         """Describe a fault that has no traceback, and locate it at the method's definition."""
+        from sotbus.plugin import locations
+
         return cls(plugin, method, problem, locations.definition(owner, method), hint)
 
     @property
@@ -109,36 +116,16 @@ def _message(error: BaseException) -> str:
     return text if len(text) <= MAX_MESSAGE else f"{text[:MAX_MESSAGE]}..."
 
 
-@dataclass
 class _Episode:
     """The failures of one method. ``logged`` has the time at which each location was last passed to the log."""
 
-    fault: Fault
-    subject: str = ""
-    count: int = 0
-    last_at: float = 0.0
-    ends_at: float = math.inf
-    logged: dict[str, float] = field(default_factory=dict)
-
-
-class Call(NamedTuple):
-    """A call into a plugin that is in progress, and that cannot be interrupted if it exceeds its time limit."""
-
-    plugin: str
-    method: str
-    owner: object
-    limit_s: float
-    began_at: float
-    frames: Stack
-
-
-@contextmanager
-def _listed(calls: dict[object, Call], call: Call) -> Iterator[None]:
-    calls[key := object()] = call
-    try:
-        yield
-    finally:
-        del calls[key]
+    def __init__(self, fault: Fault) -> None:
+        self.fault = fault
+        self.subject = ""
+        self.count = 0
+        self.last_at = 0.0
+        self.ends_at = NEVER
+        self.logged: dict[str, float] = {}
 
 
 class PluginFaults:
@@ -146,19 +133,14 @@ class PluginFaults:
 
     It is itself a :data:`Report`, so that it reaches every plugin wherever that is loaded.
 
-    - ``third_party``: the descriptions of the plugins that are not bundled.
-    - ``calls``: the calls in progress, or None unless something watches them for hangs.
-
     :param report: receives each error that no caller gets, because the plugin was passed over.
     :param clock: returns monotonic time in seconds.
     """
 
     def __init__(self, report: Report = lambda _error: None, clock: Callable[[], float] = time.monotonic) -> None:
-        self.third_party: set[str] = set()
-        self.calls: dict[object, Call] | None = None
         self.clock = clock
         self._report = report
-        self._owners: dict[str, str] = {}  # by package, and by class, since a package may have several plugins
+        self._owners: dict[str, str] = {}  # by top-level package
         self._names: dict[str, str] = {}
         self._episodes: dict[tuple[str, str], _Episode] = {}
         self._log: Callable[[PluginFault], object] | None = None
@@ -172,31 +154,24 @@ class PluginFaults:
     def __call__(self, error: SotbusError) -> None:
         self._report(error)
 
-    def register(self, plugin: str, name: str) -> None:
-        """Note the name in the config of the plugin with this description."""
+    def register(self, plugin: str, name: str, package: str) -> None:
+        """Note the name in the config, and the top-level package, of the plugin with this description."""
         self._names[plugin] = name
+        self._owners.setdefault(package, plugin)
 
-    def claim(self, plugin: str, package: str, class_name: str = "") -> None:
-        """Note that a top-level package, and perhaps a class in it, is a third-party plugin's."""
-        self.third_party.add(plugin)
-        if package not in locations.PASSED_THROUGH:
-            self._owners.setdefault(package, plugin)
-            self._owners.setdefault(f"{package}:{class_name}", plugin)
-
-    def add(self, fault: Fault, subject: str = "", topic: str = "") -> None:
+    def add(self, fault: Fault, subject: str = "") -> None:
         """Record a failure. It is logged if its location is new, and then once in ``KEPT_S`` seconds.
 
         :param subject: the peer, handle or session for which the call was made.
-        :param topic: the key under which the fault is kept and ended; by default its method.
         """
-        now, key = self.clock(), (fault.plugin, topic or fault.method)
+        now, key = self.clock(), (fault.plugin, fault.method)
         with self._lock:
             episode = self._episodes.get(key)
             if episode is None or now >= episode.ends_at + KEPT_S:
                 episode = self._episodes[key] = _Episode(fault)
-            episode.fault, episode.subject, episode.last_at, episode.ends_at = fault, subject, now, math.inf
+            episode.fault, episode.subject, episode.last_at, episode.ends_at = fault, subject, now, NEVER
             episode.count += 1
-            if (log := self._log) is None or now < episode.logged.get(fault.where, -math.inf) + KEPT_S:
+            if (log := self._log) is None or now < episode.logged.get(fault.where, -NEVER) + KEPT_S:
                 return
             episode.logged[fault.where] = now
         log(self._describe(episode, now))
@@ -206,10 +181,10 @@ class PluginFaults:
         self.add(fault, subject)
         self._report(fault.error())
 
-    def end(self, plugin: str, topic: str, subject: str = "", after_s: float = 0.0) -> None:
+    def end(self, plugin: str, method: str, subject: str = "", after_s: float = 0.0) -> None:
         """Record that a method has worked, or will have if it does not fail within ``after_s`` seconds."""
-        episode = self._episodes.get((plugin, topic))
-        if episode is not None and episode.ends_at == math.inf:
+        episode = self._episodes.get((plugin, method))
+        if episode is not None and episode.ends_at == NEVER:
             now = self.clock()
             if subject == episode.subject or now >= episode.last_at + OTHERS_S:
                 episode.ends_at = now + after_s
@@ -236,31 +211,18 @@ class PluginFaults:
         for status in self.statuses():
             log(status)
 
-    def watching(
-        self, plugin: str, method: str, owner: object, limit_s: float, frames: Stack | None = None
-    ) -> AbstractContextManager[None]:
-        """List a third-party plugin's call in ``calls`` during the block. An async one must pass its ``frames``."""
-        if self.calls is None or plugin not in self.third_party:
-            return nullcontext()
-        frames = frames or partial(locations.thread_frames, threading.get_ident())
-        return _listed(self.calls, Call(plugin, method, owner, limit_s, self.clock(), frames))
-
-    def blame(self, frames: locations.Frames, problem: str, hint: str = "") -> Fault | None:
-        """Return a fault of the third-party plugin in whose code a stack ends, or None if it ends in none."""
-        at = locations.innermost(frames, self._owners)
-        if at is None or not (where := locations.waiting_at(frames, at)):
-            return None
-        package = locations.frame_package(frames[at][0])
-        while at and locations.frame_package(frames[at - 1][0]) == package:
-            at -= 1  # to the function that we called
-        code = frames[at][0].f_code
-        plugin = self._owners.get(f"{package}:{code.co_qualname.partition('.')[0]}", self._owners[package])
-        return Fault(plugin, code.co_name, problem, where, hint)
-
     def blame_error(self, error: BaseException) -> Fault | None:
-        """Return a fault of the third-party plugin whose code raised an exception, or None."""
-        fault = self.blame(locations.unwrap(error)[1], "")
-        return fault and replace(fault, problem=Fault.raised("", "", error, None).problem)
+        """Return a fault of the plugin whose code raised an exception, or None if no plugin's did."""
+        from sotbus.plugin import locations
+
+        _, frames = locations.unwrap(error)
+        at = locations.innermost(frames, self._owners.keys() - locations.PASSED_THROUGH)
+        if at is None:
+            return None
+        frame = frames[at][0]
+        plugin = self._owners[locations.frame_package(frame)]
+        problem = Fault.raised(plugin, "", error, None).problem
+        return Fault(plugin, frame.f_code.co_name, problem, locations.file_and_line(frames, at))
 
     def _describe(self, episode: _Episode, now: float) -> PluginFault:
         from sotbus.wire.results import PluginFault

@@ -1,42 +1,50 @@
 """Delivery of messages by appending them to the mailbox files in a comm folder, such as ``~/.sot-comm``.
 
-The ``filesystem`` and ``nfs`` plugins use this module, and other plugins may too.
+:class:`FolderDelivery` has what every such delivery needs. The ``filesystem`` and ``nfs`` plugins subclass
+:class:`StorageDelivery`, and add the way to append on their kind of mount.
+
+A command that appends imports this module, so trio is imported only inside async methods.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from contextvars import ContextVar
-
-import trio
+from typing import TYPE_CHECKING, Self
 
 from sotbus.errors import FILE_HINT, BadRequest, FilingFailed, NoThread
+from sotbus.folder.context import Context
 from sotbus.folder.folder import Folder
-from sotbus.folder.lock.gate import WriterGate
-from sotbus.folder.lock.managers import inbox_lock_manager
+from sotbus.folder.lock.gate import own_identity
 from sotbus.folder.mailbox.inbox import Inbox
-from sotbus.folder.mailbox.search import append_once
 from sotbus.folder.registry import handles
-from sotbus.folder.settings import NO_TOPOLOGY, Topology
+from sotbus.folder.settings import NO_TOPOLOGY, Settings, Topology
 from sotbus.machine.box import Box
 from sotbus.machine.text import seconds
-from sotbus.machine.threads import run_in_thread
 from sotbus.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    import trio
+
+    from sotbus.folder.mailbox.inbox import Work
+
+    Write = Callable[[Filing, float, "FolderDelivery"], Awaitable[Receipt]]
+
 DELIVERED = "delivered"
 
-NODE_WRITER: ContextVar[tuple[str, Callable[..., Awaitable[Receipt]]] | None] = ContextVar("node_writer", default=None)
-"""The node's comm folder, and the function with which the node appends messages to its mailboxes in batches.
+THREADS = 8
+"""The default limit of the threads that wait on a folder's mount."""
 
-The variable is set only while the node calls a delivery.
+NODE_WRITER: ContextVar[tuple[str, Write] | None] = ContextVar("node_writer", default=None)
+"""The node's comm folder, and the function that queues a message for the next batch of its inbox.
 
-It is a context variable so that it passes through a plugin's wrapper, which knows only the ``Delivery`` protocol.
+The variable is set only while the node calls a delivery. It is a context variable so that it passes through a plugin's
+wrapper, which knows only the ``Delivery`` protocol.
 """
 
 
@@ -83,8 +91,16 @@ class FolderDelivery:
         self.folder = folder
         self.node = node
         self.manager = manager
-        self._limiter = limiter or trio.CapacityLimiter(8)
+        self._limiter = limiter
         self._max_text_bytes = max_text_bytes
+        self._clock: Callable[[], float] = time.time
+        self._notify: Callable[[str], object] = lambda _note: None
+        self._lock_wait_s = math.inf
+
+    @property
+    def appender(self) -> StorageDelivery | None:
+        """The delivery that opens, locks and appends for this one; None to leave that to a default plugin's."""
+        return None
 
     @classmethod
     def of(cls, facts: BoxFacts, kind: str, topology: Topology = NO_TOPOLOGY) -> FolderDelivery | None:
@@ -96,14 +112,22 @@ class FolderDelivery:
             the ``identity`` string of the folder's lock manager starts with it.
         :param topology: says which machine owns the folder; ``facts.topology`` by default.
         """
-        box = Box.here(os.environ, facts.machine_id)
-        box.lock_managers = facts.lock_managers
-        folder = Folder(facts.comm_home)
-        manager = inbox_lock_manager(folder.inboxes, box)
-        if manager is None or not manager.identity.startswith(kind):
-            return None
-        gate = WriterGate(folder, box, facts.topology if topology is NO_TOPOLOGY else topology)
-        return cls(folder, facts.name, gate.manager)
+        context = _find_context(facts, topology)
+        return cls._in_context(context, facts.name) if _is_locked_as(context, kind) else None
+
+    @classmethod
+    def for_box(cls, facts: BoxFacts) -> Self:
+        """Create a delivery into this machine's comm folder, on whichever mount that is."""
+        return cls._in_context(_find_context(facts), facts.name)
+
+    @classmethod
+    def _in_context(cls, context: Context, node: str) -> Self:
+        delivery = cls(context.folder, node, context.writer_gate.manager)
+        delivery._max_text_bytes = context.settings.max_text_bytes
+        delivery._lock_wait_s = context.settings.inbox_lock_wait_s
+        delivery._clock = context.clock
+        delivery._notify = context.notify
+        return delivery
 
     def reaches(self, destination: Destination) -> bool:
         """Return whether the destination's node is ``self.node``, and its mailbox name is a valid handle."""
@@ -120,33 +144,112 @@ class FolderDelivery:
         *Cancellation*: an append that has started completes in its thread, and its receipt is still returned.
         """
         handles.check(filing.to)
-        if (lent := NODE_WRITER.get()) is not None and lent[0] == self.folder.root:
-            return await lent[1](filing, deadline_s, manager=self.manager)  # the node has applied its own limits
+        root, write = NODE_WRITER.get() or ("", None)
+        if write is not None and root == self.folder.root:
+            return await write(filing, deadline_s, self)  # the node has applied its own limits
         message.check_sender(filing.sender)
         message.check_text(filing.text, self._max_text_bytes)
+        return await self._file_in_thread(filing, deadline_s)
+
+    def file(self, filing: Filing, deadline_s: float) -> Receipt:
+        """Append a valid message in the calling thread, as a command does. See :meth:`deliver`."""
+        from sotbus.folder.mailbox.search import append_once
+
+        def note_cut(count: int) -> None:
+            self._notify(f"note: cut {count} bytes of an unterminated line a dead writer left in @{filing.to}'s inbox")
+
+        bound_s = min(deadline_s, self._lock_wait_s)
+        line = line_of(filing, message.stamp(self._clock()))
+        inbox = Inbox(self.folder, filing.to, self.manager(), note_cut, self.appender)
+        if filing.message_id is None:
+            inbox.append(line, bound_s)
+        else:
+            append_once(inbox, filing.message_id, line, time.monotonic() + bound_s)
+        return Receipt(DELIVERED, inbox.path)
+
+    async def _file_in_thread(self, filing: Filing, deadline_s: float) -> Receipt:
+        import trio
+
+        from sotbus.machine.threads import run_in_thread
+
         deadline = time.monotonic() + deadline_s
+
+        def work() -> Receipt:
+            if not os.path.isdir(self.folder.inboxes):
+                self.folder.ensure()
+            return self.file(filing, max(0.0, deadline - time.monotonic()))
+
+        self._limiter = self._limiter or trio.CapacityLimiter(THREADS)
         with trio.move_on_after(max(0.0, deadline_s)):  # cancels the wait for a thread, but not a running append
             try:
-                await run_in_thread(lambda: self._append(filing, deadline), self._limiter, abandon_on_cancel=False)
+                return await run_in_thread(work, self._limiter, abandon_on_cancel=False)
             except NoThread as error:
                 raise FilingFailed(f"{error} — nothing was appended", hint=error.hint) from error
-            return Receipt(DELIVERED, self.folder.inbox(filing.to))
         raise FilingFailed(
             f"no worker thread for {self.folder.root} was free within {seconds(deadline_s)} to append for "
             f"@{filing.to} — nothing was appended"
         )
 
-    def _append(self, filing: Filing, deadline: float) -> None:
-        line = line_of(filing, message.stamp())
-        if not os.path.isdir(self.folder.inboxes):
-            self.folder.ensure()
-        inbox = Inbox(self.folder, filing.to, self.manager())
-        if filing.message_id is None:
-            inbox.append(line, max(0.0, deadline - time.monotonic()))
-        else:
-            append_once(inbox, filing.message_id, line, deadline)
-
     async def serve(self, inbound: Inbound) -> None:
         """Return immediately; a folder has no incoming requests."""
+        import trio
+
         del inbound
         await trio.lowlevel.checkpoint()
+
+
+class StorageDelivery(FolderDelivery):
+    """A folder delivery that itself opens, locks and appends, in the way that one kind of mount needs.
+
+    :meth:`deliver` ends in :meth:`append`, for one message or for a batch.
+    """
+
+    is_for_comm_folder = True
+    """Whether the comm folder is on this delivery's kind of mount. If not, it gets no :meth:`deliver`."""
+
+    @classmethod
+    def for_mount(cls, facts: BoxFacts, kind: str) -> Self:
+        """Create the delivery for one kind of mount; see :meth:`FolderDelivery.of` for ``kind``.
+
+        It exists on any mount, because it may still suit other mailboxes, such as those in the node's state folder.
+        """
+        context = _find_context(facts)
+        delivery = cls._in_context(context, facts.name)
+        delivery.is_for_comm_folder = _is_locked_as(context, kind)
+        return delivery
+
+    @property
+    def appender(self) -> StorageDelivery:
+        return self
+
+    def suits(self, inbox: Inbox) -> bool:
+        """Return whether :meth:`append` is safe with this inbox's lock manager, which a remount can change."""
+        raise NotImplementedError
+
+    def append(self, inbox: Inbox, work: bytes | Work, bound_s: float) -> None:
+        """Lock and open an inbox, and pass ``work`` to its file's ``append``. This blocks; see :meth:`Inbox.append`."""
+        raise NotImplementedError
+
+
+def _find_context(facts: BoxFacts, topology: Topology = NO_TOPOLOGY) -> Context:
+    """Return the caller's context, or make one if a plugin asks for another folder or topology."""
+    folder = Folder(facts.comm_home)
+    topology = facts.topology if topology is NO_TOPOLOGY else topology
+    own = facts.context
+    if own is not None and own.folder.root == folder.root and own.topology is topology:
+        return own
+    box = Box.here(os.environ, facts.machine_id)
+    box.lock_managers = facts.lock_managers
+    settings = Settings(inbox_lock_wait_s=math.inf)  # only the deadline of each call limits its wait
+    return Context(folder, box, os.environ, settings, notify=lambda _note: None, topology=topology)
+
+
+def _is_locked_as(context: Context, kind: str) -> bool:
+    identity = own_identity(context.folder, context.box)
+    return identity is not None and identity.startswith(kind)
+
+
+def has_plain_deliver(delivery: object) -> bool:
+    """Check whether a delivery's ``deliver`` is that of :class:`FolderDelivery`, which keeps its deadline itself."""
+    method = getattr(delivery, "deliver", None)
+    return getattr(method, "__func__", None) is FolderDelivery.deliver

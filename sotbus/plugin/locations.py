@@ -1,11 +1,11 @@
-"""The search for a plugin's own file and line: in a traceback, in a stack, or where a method is defined."""
+"""The search for a plugin's own file and line: in a traceback, or where a method is defined."""
 
 from __future__ import annotations
 
 import inspect
 import sys
 from collections.abc import Container, Sequence
-from traceback import walk_stack, walk_tb
+from traceback import walk_tb
 from types import FrameType, ModuleType
 
 Frames = Sequence[tuple[FrameType, int]]
@@ -36,12 +36,6 @@ def unwrap(error: BaseException) -> tuple[BaseException, Frames]:
     return error, frames
 
 
-def thread_frames(thread: int) -> Frames:
-    """Return the current stack of a thread, which is empty if it has ended."""
-    innermost = sys._current_frames().get(thread)
-    return [] if innermost is None else list(walk_stack(innermost))[::-1]
-
-
 def innermost(frames: Frames, packages: Container[str]) -> int | None:
     """Return the index of the innermost frame of one of these packages, or None."""
     return next((at for at in reversed(range(len(frames))) if frame_package(frames[at][0]) in packages), None)
@@ -54,14 +48,6 @@ def own_frame(frames: Frames, owner: object) -> int | None:
     """
     called = [package for frame, _ in frames if (package := frame_package(frame)) not in PASSED_THROUGH]
     return innermost(frames, [package_of(owner)] if package_of(owner) in called else called[:1])
-
-
-def waiting_at(frames: Frames, at: int | None) -> str:
-    """Return the ``file:line`` of a plugin's frame in a stack.
-
-    Return ``""`` if there is none, or if the plugin has called back into the core, which may be waiting for a mount.
-    """
-    return "" if at is None or innermost(frames[at:], [CORE]) is not None else file_and_line(frames, at)
 
 
 def file_and_line(frames: Frames, at: int) -> str:

@@ -5,10 +5,12 @@ Both depend on the node's identity (a name taken from a credential such as a cer
 
 from __future__ import annotations
 
+import os
+
 from sotbus.config import loader
 from sotbus.config.node_name import check_hub, own_user
 from sotbus.errors import ConfigError, PluginError
-from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
+from sotbus.plugin.catalog import Catalog
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,8 +22,10 @@ if TYPE_CHECKING:
     from sotbus.plugin.manager import Plugins
     from sotbus.protocols import Identity
 
-WITHOUT_IDENTITY = frozenset(BUNDLED_PLUGINS).difference(bundled_plugins("identity"))
-"""The bundled plugins that never provide the node's name. An agent's hook can find the name without loading them."""
+
+def may_have_identity(config: Config, host: str) -> bool:
+    """Check whether a configured plugin may provide the node's name. An agent's hook can ask, since this loads none."""
+    return bool(Catalog.of(config, os.environ, host, lambda _: None).having("sotbus_identity"))
 
 
 class OwnNode:
@@ -56,7 +60,7 @@ class OwnNode:
 
         *Errors*: as for the class; also SotbusError for an unusable credential.
         """
-        if WITHOUT_IDENTITY.issuperset(config.plugins):
+        if not may_have_identity(config, declared_host):
             return cls(config, declared_host, None)
         from sotbus.plugin.manager import Plugins
 

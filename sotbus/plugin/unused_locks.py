@@ -1,16 +1,16 @@
-"""The third-party lock managers that a comm folder does not get, and why, for ``doctor``, ``plugins`` and the log."""
+"""The lock managers that a comm folder does not get, and why, for ``doctor``, ``plugins`` and the log."""
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from sotbus.config.loader import STORAGE_PLUGINS
 from sotbus.errors import SotbusError
-from sotbus.folder.lock.managers import choose, identity_of, is_fallback
-from sotbus.machine import mounts, system
-from sotbus.package import BUNDLED_PLUGINS
-from sotbus.plugin import lock_managers
-from sotbus.plugin.entry_points import entry_points
+from sotbus.folder.lock.managers import identity_of, is_fallback
+from sotbus.machine import system
+from sotbus.plugin.catalog import Catalog
 
 if TYPE_CHECKING:
     from sotbus.config.loader import Config
@@ -31,26 +31,26 @@ class UnusedLockManager:
 
 
 def find(config: Config, box: Box, inboxes: str) -> list[UnusedLockManager]:
-    """Ask each third-party plugin for a lock manager for the inbox folder, and describe those that are passed over.
+    """Ask each plugin for a lock manager for the inbox folder, and describe those that are passed over.
 
     Plugins that return none for this mount are omitted. So are those that fail, which is reported when they are used.
     """
-    if BUNDLED_PLUGINS.keys() >= set(config.plugins) or (mount := box.mount_of(inboxes)) is None:
+    mount = box.mount_of(inboxes)
+    if mount is None:
         return []
-    installed, machine_id = entry_points(), box.machine_id or config.machine_id
+    catalog = Catalog.of(config, os.environ, box.declared_host, lambda _: None)
+    machine_id = box.machine_id or config.machine_id
     found, winner = [], ""
-    for name in config.plugins:
-        if name in BUNDLED_PLUGINS:
-            bundled = choose(mount, machine_id, lock_managers.resolve([name], lambda _: None))
-            winner = winner or ("" if is_fallback(bundled.identity) else name)
-            continue
+    for name in catalog.with_lock_module():
         try:
-            plugins = lock_managers.load(name, lambda _: None, installed, config)
+            plugins = catalog.load_lock_module(name)
         except SotbusError:
             continue
         is_accepted = plugins.lock_manager(mount, machine_id) is not None
         if is_accepted and system.SHARES_FOLDERS and not winner:
             winner = name
+            continue
+        if name in STORAGE_PLUGINS:  # the lock that sot-comm prescribes is in use, whichever plugin has made it
             continue
         reason, remedy = (f"{winner!r} comes first", "") if is_accepted and winner else _obstacle(mount, machine_id)
         if reason and any(plugins.offered_lock_managers(mount, machine_id)):
@@ -70,5 +70,5 @@ def _obstacle(mount: Mount, machine_id: str | None) -> tuple[str, str]:
     return (
         f"the comm folder is on {mount.fstype}, where sot-comm fixes the lock ({specified})",
         "to use it, keep the comm folder on another kind of file system, such as FUSE or NFS v3; otherwise list the "
-        f"plugin after {' and '.join(map(repr, mounts.BUNDLED))} in 'plugins'",
+        f"plugin after {' and '.join(map(repr, STORAGE_PLUGINS))} in 'plugins'",
     )

@@ -11,7 +11,6 @@ from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import SOCKET, NodeClient
 from sotbus.client.session.client import Client
 from sotbus.config import loader as configuration
-from sotbus.config.key_file import key_path
 from sotbus.config.peers import Peer, peers_file
 from sotbus.config.pool import card_path
 from sotbus.errors import ConfigError, FolderError
@@ -105,11 +104,12 @@ class Setup:
             client.folder.root,
             peers=self.peers if peers is None else peers,
             config_folder=folder,
-            key_file=key_path(self.config.node_key_file, folder, self.box.declared_host),
+            key_file=configuration.key_path(self.config.node_key_file, folder, self.box.declared_host),
             topology=client.topology,
             lock_managers=client.box.lock_managers,
             identity=self.own.identity,
             awaits_peers=self.in_pool,
+            context=client,
         )
 
     def read_peers(
@@ -195,7 +195,7 @@ def listening_path(environ: Mapping[str, str], config: Config, host: str) -> str
 
 
 def _client(environ: Mapping[str, str], config: Config, faults: PluginFaults) -> Client:
-    return assemble(Box.here(environ), environ, config, lambda _: None, Client, faults)
+    return assemble(Box.here(environ), environ, config, lambda _: None, Client, faults, uses_pluggy=True)
 
 
 def own_lock(folder: Folder, box: Box) -> str | None:

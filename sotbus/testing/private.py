@@ -18,11 +18,11 @@ from pathlib import Path
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import NodeClient
 from sotbus.config import loader
+from sotbus.config.loader import STORAGE_PLUGINS
 from sotbus.errors import ConfigError, NeedsNode
 from sotbus.folder.settings import COMMON_LEAF
 from sotbus.machine import system
 from sotbus.machine.box import Box, host_problem
-from sotbus.package import bundled_plugins
 from sotbus.testing.fork_servers import ForkServers
 
 START_S = 60.0
@@ -33,7 +33,7 @@ POLL_S = 0.02
 SCRATCH = "/tmp"
 """The preferred parent of the scratch folder. ``$TMPDIR`` may be too long for a socket, or on a network mount."""
 
-PLUGINS = bundled_plugins("lock_manager")
+PLUGINS = STORAGE_PLUGINS
 """The default plugins. Those for agents are left out, because they could wake the agent that runs the tests."""
 
 PLACES = ("comm.home", "node.state", "node.socket", "node.agent_socket", "node.key_file")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
 from sotbus.wire.message import shown, to_valid_unicode
-from sotbus.wire.topics import read_topic, topic_key
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -60,6 +59,8 @@ class Filter:
     """
 
     def __init__(self, status: str = "", name: str = "", *, down: bool = False, topic: str = "") -> None:
+        from sotbus.wire.topics import read_topic  # a send needs only the states of this module
+
         if status and status not in STATUSES:
             raise BadRequest(f"unknown status {quoted(status)}", hint=f"use one of: {', '.join(STATUSES)}")
         self.topic = read_topic(topic) if topic else ""
@@ -76,6 +77,8 @@ class Filter:
         name filter, both do.
         """
         if self.topic:
+            from sotbus.wire.topics import topic_key
+
             key = topic_key(self.topic)
             rows = [row for row in rows if key in map(topic_key, row.topics)]
         if self.name:

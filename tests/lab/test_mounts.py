@@ -15,7 +15,7 @@ from lab.in_box_sharing import ask, refused, session
 from lab.job import Job
 from lab.lab import Lab
 from lab.server import EXPORT, SERVER_ADDRESS
-from sotbus_nfs import RECOVER_LOST_LOCKS
+from sotbus_nfs.file_systems import RECOVER_LOST_LOCKS
 
 pytestmark = pytest.mark.lab
 

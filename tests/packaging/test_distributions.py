@@ -40,7 +40,7 @@ for found in pkgutil.walk_packages(sotbus.__path__, "sotbus."):
 
 TYPED = """
 from sotbus.api import FlockManager, Receipt
-from sotbus_filesystem import lock_manager as make
+from sotbus_filesystem.hooks import sotbus_lock_manager as make
 
 reveal_type(make(None, "x"))
 reveal_type(Receipt("delivered", "/x").where)

@@ -1,11 +1,10 @@
 """A third-party plugin whose methods misbehave on request. ``$FAULTY`` is a folder with a file for each one that does.
 
 The file's text is the way: ``raise``, ``hang``, ``thread`` (hang in a worker thread) or ``block`` (trio's thread).
-``deliver`` also knows ``keep``, the hooks know ``wrong``, and ``sotbus_delivery`` knows ``none``.
+The hooks also know ``wrong``, and ``sotbus_delivery`` knows ``none``.
 """
 
 import os
-import threading
 import time
 from pathlib import Path
 
@@ -16,7 +15,6 @@ from sotbus.api import (
     FolderDelivery,
     LinkDelivery,
     LinkMethod,
-    Receipt,
     StreamTransport,
     WakeOutcome,
     hookimpl,
@@ -31,18 +29,8 @@ def way(method):
 
 
 def block(method):
-    """Block on one line while the way says so. Another thread polls, so that each look at the stack finds that line."""
-
-    def is_blocked():
-        return way(method) in ("block", "thread")
-
-    def poll():
-        while is_blocked():
-            time.sleep(0.05)
-
-    if is_blocked():
-        (poller := threading.Thread(target=poll, daemon=True)).start()
-        poller.join()  # blocks here
+    while way(method) in ("block", "thread"):
+        time.sleep(0.05)
 
 
 def misbehave(method):
@@ -53,9 +41,9 @@ def misbehave(method):
 
 async def misbehave_async(method):
     if way(method) == "hang":
-        await trio.sleep_forever()  # hangs here
+        await trio.sleep_forever()
     if way(method) == "thread":
-        await trio.to_thread.run_sync(block, method)  # waits for its thread here
+        await trio.to_thread.run_sync(block, method)
     misbehave(method)
 
 
@@ -108,8 +96,6 @@ class Link:
 class Audit(FolderDelivery):
     async def deliver(self, filing, deadline_s):
         await misbehave_async("deliver")
-        if way("deliver") == "keep":
-            return Receipt("delivered", "its database")
         return await super().deliver(filing, deadline_s)
 
 

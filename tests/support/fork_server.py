@@ -204,6 +204,7 @@ def _preload():
         load(package.name)
     for name in ("difflib", "importlib.metadata", "tomli", "tomlkit", "zmq", "encodings.idna", "support.raw_client"):
         importlib.import_module(name)
+    importlib.import_module("sotbus.plugin.index").read_index((), "", "")  # as a warm cache would
     gc.freeze()
     gc.enable()
     _preloaded = True

@@ -41,7 +41,6 @@ TIMEOUTS = {
     "sotbus.links.spoke_relay": ["ROAMING_S"],
     "sotbus.links.view": ["REFRESH_S"],
     "sotbus.node.preflight": ["ASK_S"],
-    "sotbus.core.send.deliveries": ["LOOK_S"],
     "sotbus.links.first_prompts": ["SCAN_S"],
     "sotbus.state.values": ["ANSWER_S", "FEDERATED_S"],
 }

@@ -1,16 +1,12 @@
 """The bundled plugins use only ``sotbus.api``, and the core learns what they can do from their hooks."""
 
 import ast
-import runpy
-from pathlib import Path
 
 import pytest
 from support.paths import ROOT
 
 from sotbus import api
-from sotbus.config.loader import DEFAULT_PLUGINS
-from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
-from sotbus.plugin.manager import Plugins
+from sotbus.plugin.entry_points import entry_points
 
 PACKAGES = sorted(ROOT.glob("plugins/*/sotbus_*"))
 
@@ -38,30 +34,26 @@ def test_a_plugin_imports_only_the_api_and_no_other_plugin(package):
     assert external <= {"sotbus.api", *(f"sotbus.api.{name}" for name in api.__all__)}
 
 
-def test_the_generated_index_is_current():
-    script = runpy.run_path(str(ROOT / "bin/index_plugins.py"))
-    source = script["TARGET"].read_text()
-    assert script["with_current_index"](source) == source, "run 'make plugin-index'"
-    assert {f"sotbus_{name}" for name in BUNDLED_PLUGINS} == {package.name for package in PACKAGES}
-
-
-def test_the_index_has_the_hooks_that_pluggy_finds():
-    for plugin in Plugins.load(BUNDLED_PLUGINS, pytest.fail).loaded:
-        assert plugin.hooks == tuple(f"sotbus_{hook}" for hook in BUNDLED_PLUGINS[plugin.name].split())
-
-
-def test_plugins_are_selected_by_hook_in_the_order_of_their_entry_points():
-    assert bundled_plugins("identity", "lock_manager") == ("filesystem", "nfs", "nats")
-    assert DEFAULT_PLUGINS == ("filesystem", "nfs", "claude", "codex", "pi", "opencode", "hermes", "antigravity")
+def test_each_bundled_plugin_has_an_entry_point():
+    own = {point.name for point in entry_points() if point.distribution == "sotbus"}
+    assert own == {package.parent.name for package in PACKAGES}
 
 
 @pytest.mark.medium
-def test_the_core_has_no_list_of_plugin_names():
-    found = set()
+def test_the_core_has_no_list_of_plugin_names_and_imports_no_plugin_by_name():
+    names = {package.parent.name for package in PACKAGES}
+    lists, importers = set(), set()
     for path in (ROOT / "sotbus").rglob("*.py"):
         constants = {node.value for node in syntax_nodes(path) if isinstance(node, ast.Constant)}
-        if len(constants.intersection(BUNDLED_PLUGINS)) > 1:
-            found.add(path.relative_to(ROOT))
-    # package.py has the generated index. The reserved words of address.py must be the same on every node.
-    # descendants.py names the programs ssh and tmux, whether or not their plugins are installed.
-    assert found == {Path("sotbus/package.py"), Path("sotbus/wire/address.py"), Path("sotbus/bus/jobs/descendants.py")}
+        if len(constants & names) > 1:
+            lists.add(str(path.relative_to(ROOT / "sotbus")))
+        modules = {str(name).partition(".")[0] for name in (*constants, *imported_names(path))}
+        if modules & {"sotbus_", *(package.name for package in PACKAGES)}:
+            importers.add(str(path.relative_to(ROOT / "sotbus")))
+    assert lists == {
+        "config/loader.py",  # the default of 'plugins'
+        "admin/setup/config_migrations.py",  # the tables of stored files
+        "wire/address.py",  # the reserved words, which must be the same on every node
+        "bus/jobs/descendants.py",  # the programs ssh and tmux, whether or not their plugins are installed
+    }
+    assert importers == {"api.py"}  # it offers two of their names to other plugins

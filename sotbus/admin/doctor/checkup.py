@@ -34,8 +34,6 @@ from sotbus.admin.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.machine.daemon_thread import start_daemon_thread
 from sotbus.plugin.error_text import one_line
-from sotbus.plugin.faults import HANGS_HINT
-from sotbus.plugin.locations import thread_frames
 
 CHECK_BOUND_S = 20.0
 """Time limit of one check. Checks wait only briefly, so exceeding it suggests a hung mount."""
@@ -157,17 +155,14 @@ def run(
         for name, check in checks:
             done.put(examine(name, check, subject))
 
-    thread = start_daemon_thread(work, "sotbus-doctor")
+    start_daemon_thread(work, "sotbus-doctor")
     for number, (name, _) in enumerate(checks):
         try:
             yield done.get(timeout=bound_s)
         except queue.Empty:
-            problem, frames = f"timed out after {bound_s:g}s", thread_frames(thread.ident or 0)
-            if isinstance(subject, Place) and (found := subject.faults.blame(frames, f"{problem}, still waiting")):
-                yield Check(name, FAULT, found.text, HANGS_HINT, proved=False)
-            else:
-                remedy = "check that the file server is reachable, then try again"
-                yield Check(name, FAULT, f"{problem}; the file system may not be responding", remedy, proved=False)
+            problem = f"timed out after {bound_s:g}s; the file system may not be responding"
+            remedy = "check that the file server is reachable, then try again"
+            yield Check(name, FAULT, problem, remedy, proved=False)
             for skipped, _ in checks[number + 1 :]:
                 yield Check(skipped, SKIPPED, f"not run, because {name} timed out")
             return

@@ -21,8 +21,10 @@ from sotbus.folder.registry.handles import is_handle
 from sotbus.folder.registry.registry import Registry
 from sotbus.folder.settings import NO_TOPOLOGY, Settings, Topology
 from sotbus.machine.box import Box
+from sotbus.machine.harnesses import register
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import harnesses
+from sotbus.plugin.catalog import Catalog
 from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
@@ -158,10 +160,10 @@ class Place:
     def installers(self) -> Mapping[str, Installer]:
         """The objects that install sotbus's hooks into each coding agent, by the agent's name.
 
-        They are the bundled installers, and those of configured plugins if the config is valid.
+        They are the installers of the default plugins, and those of configured plugins if the config is valid.
         """
         with suppress(NotChecked, SotbusError):  # the checks of the config and of the plugins report it
-            harnesses.configure(self.config.plugins, "", self.box.declared_host, self.faults)
+            register(Catalog.of(self.config, self.environ, self.box.declared_host, self.faults).harnesses())
         return harnesses.installers(self.environ)
 
     @cached_property

@@ -23,6 +23,7 @@ from sotbus.client.session import autostart
 from sotbus.client.state_folder import find_state_folder
 from sotbus.config import config_edit, documents, editing, key_file, loader, peers, peers_edit, roaming
 from sotbus.config.all_boxes import apply_grants
+from sotbus.config.loader import key_path
 from sotbus.config.pool import card_path
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.folder.folder import remove_quietly
@@ -70,7 +71,7 @@ class LocalBox:
                 hint="set SOT_SELF_HOST to another name",
             )
         self._peers = peers.peers_file(folder, host)
-        self._key_file = key_file.key_path(self.node.config.node_key_file, folder, host)
+        self._key_file = key_path(self.node.config.node_key_file, folder, host)
         self._card = card_path(folder, host)
         self._memo = memo_path(os.environ, host)
         self._probes, self._undo, self._lock = ExitStack(), ExitStack(), ExitStack()

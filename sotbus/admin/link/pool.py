@@ -25,6 +25,7 @@ from sotbus.client.session import autostart
 from sotbus.client.state_folder import open_work_path
 from sotbus.config import config_edit, documents, editing, key_file, loader, peers, variables
 from sotbus.config.config_file import value_at
+from sotbus.config.loader import key_path
 from sotbus.config.migrations import supplement_of
 from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer
@@ -242,7 +243,7 @@ def write_card(node: NodeControl) -> None:
     """Publish this host's key and address to the other hosts. *Errors*: SotbusError, OSError."""
     host, folder = node.box.declared_host, config_folder()
     own, role = OwnNode.of(node.config, host), HUB if node.client.topology.names(host) else GUEST
-    key = key_file.load_key_pair(key_file.key_path(node.config.node_key_file, folder, host)).public
+    key = key_file.load_key_pair(key_path(node.config.node_key_file, folder, host)).public
     address = None
     if role == HUB:
         bound, port = endpoints.split(_configured_listen(node))
@@ -351,5 +352,5 @@ def _delete_setup(host: str, unit: str) -> None:
     config = loader.host_file(os.environ, host)
     for path in (*of_setup, config, supplement_of(config), trusted, memo, *locks):
         remove_quietly(path)
-    remove_quietly(key_file.key_path(None, folder, host))
+    remove_quietly(key_path(None, folder, host))
     remove_quietly(card_path(folder, host))  # last: its node then checks whether the record is gone too

@@ -14,8 +14,7 @@ from sotbus.config.table import plugin_header
 from sotbus.config.typed_table import missing_keys
 from sotbus.errors import BadRequest, ConfigError, SotbusError
 from sotbus.machine.text import quoted
-from sotbus.package import BUNDLED_PLUGINS
-from sotbus.plugin.entry_points import entry_points
+from sotbus.plugin.entry_points import OWN_DISTRIBUTION, entry_points
 from sotbus.plugin.manager import Plugins
 from sotbus.protocols import LinkMethod
 
@@ -70,7 +69,8 @@ def choose_for_invitation(config: Config, host: str) -> str:
     """
     if DEFAULT in config.plugins:
         return DEFAULT
-    plugins = Plugins.load([name for name in config.plugins if name not in BUNDLED_PLUGINS], _fail)
+    bundled = {point.name for point in entry_points() if point.distribution == OWN_DISTRIBUTION}
+    plugins = Plugins.load([name for name in config.plugins if name not in bundled], _fail)
     plugins.require_settings(config)
     names = sorted({*plugins.link_methods(), *plugins.addresses(host)})
     if len(names) > 1:

@@ -12,7 +12,6 @@ from sotbus.config.editing import ConfigEdit
 from sotbus.config.loader import CLUSTER_PLUGIN, CLUSTERS, Config
 from sotbus.config.schema import PLUGIN
 from sotbus.errors import PluginError, SotbusError
-from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 from sotbus.plugin.entry_points import GROUP, entry_points
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.manager import Plugins
@@ -83,8 +82,7 @@ def _schedulers(plan: SetupPlan, config: Config) -> list[tuple[str, GuardedSched
         plan.notes.append(f"A batch system was skipped: {error}")
 
     installed, plugins = entry_points(), Plugins(report)
-    others = sorted({point.name for point in installed if point.group == GROUP} - BUNDLED_PLUGINS.keys())
-    for name in (*bundled_plugins("scheduler"), *others):
+    for name in sorted({point.name for point in installed if point.group == GROUP}):
         try:
             plugins.add_installed(name, installed)
         except PluginError:

@@ -22,12 +22,14 @@ from sotbus.errors import ConfigError
 from sotbus.folder.folder import sync_folder
 from sotbus.folder.settings import COMMON_LEAF
 from sotbus.plugin.manager import Plugins
-from sotbus.plugin.own_node import WITHOUT_IDENTITY
 
 MERGED_ENDING = ".merged"
 
 SETUP_DEFAULTS = {("wake", "text"), ("wake", "budget"), ("wake", "retry"), ("human", "inbox")}
 """The keys that setup gave their present default values. In a host's file they would hide an edit of the common one."""
+
+PLAIN_PLUGINS = frozenset([*DEFAULT_PLUGINS, "zmq", "ssh", "tmux", "slurm", "apprise"])
+"""The plugins of the releases with a supplement whose settings neither choose a lock nor name the node."""
 
 PLACES = ("box", "comm", "node", "topology", "plugins")
 """The tables and keys by which a process finds and files mail. Those programs read only the host's file."""
@@ -163,7 +165,7 @@ def _is_copy(config: Config) -> bool:
 def _is_place(keys: Keys) -> bool:
     """Return whether a process needs a setting to find and file mail. A plugin may lock inboxes, or name the node."""
     if keys[0] == PLUGIN:
-        return keys[1] not in WITHOUT_IDENTITY or keys in FORMER_NAMES.values()
+        return keys[1] not in PLAIN_PLUGINS or keys in FORMER_NAMES.values()
     return keys[0] in PLACES
 
 

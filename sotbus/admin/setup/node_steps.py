@@ -15,6 +15,7 @@ from sotbus.admin.setup.plan import SetupPlan, SetupStep
 from sotbus.client.session.autostart import stop_marker
 from sotbus.client.state_folder import open_work_path, state_path
 from sotbus.config import editing, key_file, loader, peers, variables
+from sotbus.config.loader import key_path
 from sotbus.config.node_name import own_user
 from sotbus.config.schema import DEFAULT_TRANSPORT
 from sotbus.errors import ConfigError, PluginError
@@ -328,7 +329,7 @@ def _plan_first_key(plan: SetupPlan, node: NodeControl) -> None:
     """
     folder = loader.config_folder(os.environ)
     host = node.box.declared_host
-    path = key_file.key_path(node.config.node_key_file, folder, host)
+    path = key_path(node.config.node_key_file, folder, host)
     settings = node.config.plugin_tables.get(DEFAULT_TRANSPORT, {})
     listens = DEFAULT_TRANSPORT in node.config.plugins and "listen" in settings
     if not listens or os.path.lexists(path) or peers.read(peers.peers_file(folder, host)):

@@ -9,9 +9,9 @@ from __future__ import annotations
 import shlex
 from typing import TYPE_CHECKING
 
+from sotbus.config.loader import CLUSTER_PLUGIN
 from sotbus.errors import BadRequest
 from sotbus.machine.text import bounded, quoted
-from sotbus.package import bundled_plugins
 from sotbus.wire.boxes import is_plain_word
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ def cluster_of(kind: str) -> str:
 
 def is_kind(name: str, schedulers: Container[str]) -> bool:
     """Check whether the text before the colon of an ID is a kind of job. That outranks a box of the same name."""
-    return name == "pid" or name in bundled_plugins("scheduler") or name in schedulers
+    return name in ("pid", CLUSTER_PLUGIN) or name in schedulers
 
 
 def id_prefix(box: str, node: str, schedulers: Container[str] = ()) -> str:

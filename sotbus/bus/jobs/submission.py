@@ -20,7 +20,7 @@ from sotbus.config import loader
 from sotbus.errors import SotbusError
 from sotbus.machine.files import read_regular
 from sotbus.machine.text import decode_text
-from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
+from sotbus.plugin.catalog import Catalog
 from sotbus.plugin.manager import Plugins
 from sotbus.wire.operations import CheckJobRequest, TrackRequest
 
@@ -43,13 +43,18 @@ SCRIPT_BYTES = 1 << 16
 
 
 def load_schedulers(client: Client) -> dict[str, GuardedScheduler]:
-    """Load the configured and the bundled schedulers, and their clusters, by kind. *Errors*: ConfigError, PluginError.
+    """Load the configured schedulers and Slurm's, and their clusters, by kind. *Errors*: ConfigError, PluginError.
 
-    A bundled one is needed even if it is not enabled: otherwise its submitting command would be taken for the job.
+    Slurm's is needed even if it is not enabled: otherwise its submitting command would be taken for the job.
     """
     config = loader.load_own(client.environ, client.box.declared_host, lenient=True)
-    names = [*(name for name in config.plugins if name not in BUNDLED_PLUGINS), *bundled_plugins("scheduler")]
-    plugins = Plugins.load(names, lambda error: client.notify(f"warning: {error}"), if_installed=True)
+
+    def warn(error: SotbusError) -> None:
+        client.notify(f"warning: {error}")
+
+    catalog = Catalog.of(config, client.environ, client.box.declared_host, warn)
+    names = dict.fromkeys([*catalog.having("sotbus_scheduler"), loader.CLUSTER_PLUGIN])
+    plugins = Plugins.load(names, warn, if_installed=True)
     plugins.read_settings(config)
     return source.by_kind(scheduler for _, scheduler in plugins.schedulers())
 

@@ -11,7 +11,6 @@ from sotbus.errors import (
     RegistryUnreadable,
     SotbusError,
 )
-from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.registry import handles
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine import NO_NODE, system
@@ -36,11 +35,10 @@ class Outbox:
     *Errors* of the constructor: :class:`NotJoined` and GateRefused; nothing was sent.
     """
 
-    __slots__ = ("_inboxes", "_repo", "agents", "client", "fields", "sender")
+    __slots__ = ("_repo", "agents", "client", "fields", "sender")
 
     def __init__(self, client: Client) -> None:
         self.client = client
-        self._inboxes: dict[str, Inbox] = {}
         agents, sender = self._identify()
         self.agents: dict[str, Any] = agents
         self.sender: SelfFile = sender
@@ -114,8 +112,7 @@ class Outbox:
         a daemon, and raise the factory's error if none is reachable. See :meth:`send` for the parameters.
         """
         client = self.client
-        if to not in self._inboxes:
-            handles.check(to)
+        handles.check(to)
         message.check_text(text, client.settings.max_text_bytes)
         if message_id is not None:
             return lambda: NeedsNode(
@@ -138,13 +135,11 @@ class Outbox:
                 "is live for ten minutes after its last command, or for as long as a node watches it",
             )
         try:
-            inbox = self._inbox(to)
+            client.writer_gate.manager()  # first, so that a box that may not append loads no delivery
         except CannotAppend as error:
             refusal = error
             return lambda: refusal
-        now = message.stamp(clock_s)
-        line = message.encode(self.sender.handle, "" if broadcast else to, self._repo, text, now, more=self.fields)
-        inbox.append(line, client.settings.inbox_lock_wait_s)
+        client.delivery.file(self.sender.handle, to, self._repo, text, broadcast=broadcast, more=self.fields)
         return None
 
     def hand_over(
@@ -185,21 +180,6 @@ class Outbox:
             "nothing was sent",
             hint="run 'sotbus serve' to start the node" if system.may_run_node() else NO_NODE,
         )
-
-    def _inbox(self, to: str) -> Inbox:
-        """Return the recipient's inbox, set up with the kind of file locking that currently applies to its folder.
-
-        *Errors*: FilingFailed if this machine may not append to inboxes.
-        """
-        manager = self.client.writer_gate.manager()
-        inbox = self._inboxes.get(to)
-        if inbox is None or inbox.manager is not manager:
-
-            def on_cut(cut: int) -> None:
-                self.client.notify(f"note: cut {cut} bytes of an unterminated line a dead writer left in @{to}'s inbox")
-
-            inbox = self._inboxes[to] = Inbox(self.client.folder, to, manager, on_cut)
-        return inbox
 
     def expects(self, to: str) -> bool:
         """Check whether a broadcast should reach a handle, that is, whether it is live by this box's clock."""

@@ -21,7 +21,6 @@ from sotbus.client.session.self_file import SelfFile
 from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
 from sotbus.folder.folder import make_folder, read_file, remove_quietly, replace_file
 from sotbus.folder.mailbox import cursor, reader
-from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.registry import default_handles, handles
 from sotbus.folder.registry.entry import SPAWNING, Entry
 from sotbus.machine.text import suggest
@@ -456,7 +455,7 @@ def withdraw(client: Client, handle: str, task: str) -> None:
     if at == 0:
         replace_file(client.folder.cursor(handle), cursor.written_form(seen.offset + 1, lines[0]))
         return
-    inbox = Inbox(client.folder, handle, client.writer_gate.manager())
+    inbox = client.delivery.inbox(handle)
     for line in lines[:at] + lines[at + 1 :]:
         inbox.append(line + b"\n", client.settings.inbox_lock_wait_s)
     reader.advance(client, handle, seen)

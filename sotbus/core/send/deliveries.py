@@ -1,6 +1,12 @@
-"""Delivery of a message whose destination is known.
+"""The pipeline's last stage: the delivery of a message whose destination is known.
 
-It goes to a local mailbox or to another node. A reply whose recipient has no mailbox goes to the store.
+- Mail for a handle goes to the first plugin's delivery (the hook ``sotbus_delivery``) that reaches it. That of
+  ``filesystem`` or ``nfs`` queues the message in the node's writer. A worker thread then passes all that waits for the
+  inbox to the plugin's ``append``, which takes the lock of ``sotbus_lock_manager``, writes and syncs.
+- Mail for an ID, a service or a subagent goes straight into the queue of a mailbox in the node's state folder. It ends
+  in the ``append`` of ``filesystem`` too.
+- Mail for another node goes over a link, which is a plugin's transport.
+- A reply whose recipient has no mailbox goes to the store.
 """
 
 from __future__ import annotations
@@ -10,18 +16,16 @@ import json
 from contextlib import suppress
 from functools import partial
 from itertools import product
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.core.send import mailbox_check
-from sotbus.errors import NoThread, Refused, SotbusError
+from sotbus.errors import Refused, SotbusError
 from sotbus.folder.folder import Folder
 from sotbus.links.hub_filing import file_by_hub
 from sotbus.links.remote import Remote
 from sotbus.machine.threads import run_in_thread
-from sotbus.plugin.faults import Fault
-from sotbus.plugin.folder_delivery import NODE_WRITER, FolderDelivery
+from sotbus.plugin.folder_delivery import NODE_WRITER, has_plain_deliver
 from sotbus.plugin.guards import GuardedDelivery
 from sotbus.protocols import Destination
 from sotbus.state.filing.unread_limit import Quota
@@ -31,10 +35,10 @@ from sotbus.wire import message
 from sotbus.wire.resolve.local import HANDLE, HERE, SUBAGENT
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Iterable, Mapping
+    from collections.abc import Iterable, Mapping
 
     from sotbus.links.links import Links
-    from sotbus.protocols import Delivery, Filing, Receipt
+    from sotbus.protocols import Delivery, Filing
     from sotbus.state.filing.writer import FolderWriter
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.sessions.hand_over import HandOver
@@ -43,34 +47,15 @@ if TYPE_CHECKING:
 THREADS = 4
 """Maximum number of threads that store replies or move a subagent's unread mail to its parent session."""
 
-LOOK_S = 0.5
-"""The longest time that a send waits for the check that a plugin has put its message into the mailbox, in seconds."""
-
-LOST = "deliver loses mail"
-"""The topic of that check's faults."""
-
 SAMPLE_HANDLE = "anybody"
 """A handle with which to ask a plugin whether it delivers on this node."""
-
-
-class FolderPlugin(NamedTuple):
-    """A delivery plugin that may write to the inboxes of the node's comm folder.
-
-    :param plain: its :class:`FolderDelivery`, if that overrides neither ``reaches`` nor ``deliver``. The node then
-        writes the message itself. It must call any other plugin and wait for it, because that may have more to do after
-        the message is on disk.
-    """
-
-    name: str
-    delivery: Delivery
-    plain: FolderDelivery | None
 
 
 class Deliveries:
     """The pipeline's delivery stage, which passes a message to the right writer, plugin or link.
 
-    :param writers: the node's mailbox writers, by kind of recipient. The writer for handles is used through a delivery
-        plugin. Those for session IDs, services and subagents are called directly.
+    :param writers: the node's mailbox writers, by kind of recipient. Each collects the messages for a mailbox into
+        batches, which share one lock and one sync.
     """
 
     def __init__(
@@ -83,9 +68,8 @@ class Deliveries:
         self._receipts = receipts
         self._hand_over = hand_over
         self._threads = trio.CapacityLimiter(THREADS)
-        self._looks = trio.CapacityLimiter(THREADS)  # not shared, since the comm folder may hang
         self._root = writers[HANDLE].target.folder.root
-        self._plugins = list(_for_folder(links.deliveries, self._root, node))
+        self._plugins = {name: plugin for name, plugin in links.deliveries.items() if _may_write(plugin, self._root)}
 
     def find_unused(self, handles: Iterable[str]) -> dict[str, str]:
         """Find the plugins that would deliver mail for handles, but get none because an earlier plugin takes it.
@@ -96,25 +80,24 @@ class Deliveries:
         """
         mailboxes = [SAMPLE_HANDLE, *handles]
         unused = {}
-        for plugin in self._plugins[1:]:
-            if plugin.plain is not None or self._reaches_a_peer(plugin.delivery, mailboxes):
+        for name, plugin in self._plugins.items():
+            if _only_appends(plugin) or self._reaches_a_peer(plugin, mailboxes):
                 continue
             offered = [Destination(self._node, mailbox) for mailbox in mailboxes]
-            wanted = filter(plugin.delivery.reaches, offered)
-            takers = [self._choose(destination) for destination in wanted]
-            if takers and takers[0] is not None and plugin not in takers:
-                unused[plugin.name] = takers[0].name
+            takers = [self._choose(destination) for destination in offered if plugin.reaches(destination)]
+            if takers and takers[0] is not None and name not in takers:
+                unused[name] = takers[0]
         return unused
 
     def _reaches_a_peer(self, delivery: Delivery, mailboxes: list[str]) -> bool:
         destinations = product(self._links.peers, mailboxes)
         return any(delivery.reaches(Destination(peer, mailbox)) for peer, mailbox in destinations)
 
-    def _choose(self, destination: Destination) -> FolderPlugin | None:
-        """Return the first plugin that delivers to a handle of this node, if any does."""
-        for plugin in self._plugins:
-            if plugin.plain is not None or plugin.delivery.reaches(destination):
-                return plugin
+    def _choose(self, destination: Destination) -> str | None:
+        """Return the name of the first plugin that delivers to a handle of this node, if any does."""
+        for name, plugin in self._plugins.items():
+            if plugin.reaches(destination):
+                return name
         return None
 
     async def deliver(self, new: Outgoing, sent: Dispatch, quota: Quota) -> Dispatch:
@@ -128,7 +111,7 @@ class Deliveries:
         if sent.node != HERE:
             return await self._to_other_box(new, sent)
         if sent.kind == HANDLE:
-            await self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s, quota)
+            await self._to_handle(new.filing(sent, self._node), bound_s, quota, is_live=not sent.waits)
         elif sent.kind == ANONYMOUS:
             return await self._to_anonymous(new, sent)
         elif sent.kind == SUBAGENT:
@@ -166,50 +149,18 @@ class Deliveries:
             with suppress(SotbusError):  # the message is filed, and handed over later
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
 
-    def _to_folder(self, filing: Filing, live: bool, bound_s: float, quota: Quota) -> Awaitable[object]:
-        """Write a message to a handle's mailbox, using the first delivery plugin that can deliver to that handle.
-
-        If no plugin can, the node's own writer is used.
-        """
-        writer = self._writers[HANDLE]
-        plugin = self._choose(Destination(self._node, filing.to, live))
-        if plugin is None:  # a plugin may provide only the lock manager
-            return writer.write(filing, bound_s, quota=quota)
-        if plugin.plain is not None:
-            return writer.write(filing, bound_s, plugin.plain.manager, quota=quota)
-        return self._lending(writer, plugin.delivery, filing, bound_s, quota)
-
-    async def _lending(
-        self, writer: FolderWriter, delivery: Delivery, filing: Filing, bound_s: float, quota: Quota
-    ) -> None:
-        """Call a delivery plugin's ``deliver`` method, and lend the plugin the node's mailbox writer.
-
-        During the call, the plugin can get the writer from the context variable ``NODE_WRITER``. Its messages are then
-        written in batches with the node's other mail. If it does not use the writer, the mailbox is checked afterwards.
-        """
-        deadline, since, is_written = trio.current_time() + bound_s, message.stamp(), False
-
-        def write(*arguments: Any, **named: Any) -> Awaitable[Receipt]:
-            nonlocal is_written
-            is_written = True
-            return writer.write(*arguments, quota=quota, **named)
-
+    async def _to_handle(self, filing: Filing, bound_s: float, quota: Quota, *, is_live: bool) -> None:
+        """Pass a message to the first plugin's delivery that reaches its handle, and lend that the node's writer."""
+        write = partial(self._writers[HANDLE].write, quota=quota)
+        name = self._choose(Destination(self._node, filing.to, is_live))
+        if name is None:  # an unknown kind of mount; a default plugin's delivery still appends the batch
+            await write(filing, bound_s)
+            return
         lent = NODE_WRITER.set((self._root, write))
         try:
-            await delivery.deliver(filing, bound_s)
+            await self._plugins[name].deliver(filing, bound_s)
         finally:
             NODE_WRITER.reset(lent)
-        if not isinstance(delivery, GuardedDelivery):
-            return
-        path = writer.target.folder.inbox(filing.to)
-        look = partial(mailbox_check.is_missing, path, filing, since)
-        with trio.move_on_at(min(deadline, trio.current_time() + LOOK_S)), suppress(NoThread):
-            if is_written or not await run_in_thread(look, self._looks):
-                delivery.faults.end(delivery.plugin, LOST, filing.to)
-            else:
-                problem = mailbox_check.PROBLEM.format(handle=filing.to, path=path)
-                fault = Fault.of(delivery.plugin, "deliver", problem, delivery.inner, mailbox_check.HINT)
-                delivery.faults.add(fault, filing.to, LOST)
 
     async def keep(self, reply: Outgoing, message_id: str = "") -> bytes:
         """Store a reply with its thread, for a recipient without a mailbox.
@@ -233,18 +184,18 @@ class Deliveries:
         return await run_in_thread(store, self._threads)
 
 
-def _for_folder(deliveries: Mapping[str, Delivery], root: str, node: str) -> Iterable[FolderPlugin]:
-    """Yield each delivery plugin that may write to the comm folder ``root``; skip those for links or other folders."""
-    for name, delivery in deliveries.items():
-        inner = getattr(delivery, "inner", delivery)
-        folder = getattr(inner, "folder", None)
-        if not hasattr(delivery, "ask") and not (isinstance(folder, Folder) and folder.root != root):
-            is_plain = isinstance(inner, FolderDelivery) and inner.node == node
-            is_plain &= all(
-                _function(inner, method) is vars(FolderDelivery)[method] for method in ("reaches", "deliver")
-            )
-            yield FolderPlugin(name, delivery, cast("FolderDelivery", inner) if is_plain else None)
+def _may_write(delivery: Delivery, root: str) -> bool:
+    """Check whether a delivery may write to the comm folder ``root``. A link does not, nor one for another folder."""
+    if hasattr(delivery, "ask"):
+        return False
+    folder = getattr(_unguarded(delivery), "folder", None)
+    return not isinstance(folder, Folder) or folder.root == root
 
 
-def _function(delivery: object, method: str) -> object:
-    return getattr(getattr(delivery, method, None), "__func__", None)
+def _only_appends(delivery: Delivery) -> bool:
+    """Check whether a delivery does nothing that any other folder delivery would not do."""
+    return has_plain_deliver(_unguarded(delivery))
+
+
+def _unguarded(delivery: Delivery) -> Delivery:
+    return delivery.inner if isinstance(delivery, GuardedDelivery) else delivery

@@ -12,6 +12,7 @@ import os
 import sys
 import time
 
+import sotbus.package as package
 from sotbus.folder.lock import flock
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError
 from sotbus.machine import mounts, system
@@ -93,6 +94,11 @@ def is_fallback(identity: str) -> bool:
     return identity.partition("@")[0] == NONE
 
 
+def is_for_one_machine(identity: str) -> bool:
+    """Check whether all writers with the lock manager of this name are on one machine."""
+    return mounts.of_lock(identity).one_machine or is_fallback(identity)
+
+
 class FlockManager:
     """A lock manager that uses flock(2).
 
@@ -108,7 +114,7 @@ class FlockManager:
         kind = mounts.of_lock(identity)
         self.identity = identity
         self.polling = kind.polling
-        self.leased = kind.leased or (fences_data and not kind.one_machine and not is_fallback(identity))
+        self.leased = kind.leased or (fences_data and not is_for_one_machine(identity))
         self.proves_fresh_read = proves_fresh_read
         self.fences_data = fences_data
 
@@ -195,12 +201,12 @@ def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Fact
 
     The fallback is ``none@<machine-id>``, which only this machine can use.
 
-    :param factories: by default those of the bundled plugins.
+    :param factories: by default those of the default plugins.
     """
     if not system.SHARES_FOLDERS:
         factories = ()
     elif factories is None:
-        factories = [__import__(package).lock_manager for package in mounts.BUNDLED.values()]
+        factories = [package.default_plugins().specified_lock_manager]
     for factory in factories:
         manager = factory(mount, machine_id)
         if manager is not None:

@@ -1,4 +1,7 @@
-"""Appending to one recipient's inbox, and locking it for readers (sot-comm v1, The inbox)."""
+"""One recipient's inbox: its lock, and the steps of an append that are alike on every file system.
+
+A plugin's delivery puts these steps together; see :class:`sotbus.api.StorageDelivery` and sot-comm v1, The inbox.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,11 @@ import fcntl
 import os
 import time
 
+import sotbus.package as package
 from sotbus.errors import FilingFailed, InboxBusy, InboxLockHeld
 from sotbus.folder.folder import close_quietly, sync_folder, write_whole
 from sotbus.folder.lock import flock
-from sotbus.folder.lock.managers import is_fallback
+from sotbus.folder.lock.managers import is_for_one_machine
 from sotbus.folder.mailbox.blocks import end_of_last_line
 from sotbus.machine import files, mounts, system
 from sotbus.machine.files import error_reason
@@ -33,6 +37,13 @@ if TYPE_CHECKING:
 
         def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None: ...
 
+    class Appender(Protocol):
+        """The part of a :class:`sotbus.api.StorageDelivery` that an inbox uses."""
+
+        def suits(self, inbox: Inbox) -> bool: ...
+
+        def append(self, inbox: Inbox, work: bytes | Work, bound_s: float) -> None: ...
+
 
 APPEND_FLAGS = os.O_RDWR | os.O_APPEND | os.O_CREAT
 
@@ -45,12 +56,19 @@ class Inbox:
 
     :param manager: takes the lock.
     :param on_cut: called with the number of bytes removed, if an append truncated a dead writer's incomplete line.
+    :param appender: the plugin's delivery that appends. If it is None, or does not suit the inbox, a default
+        plugin's does.
     """
 
-    __slots__ = ("_alone", "_own_disk", "folder", "handle", "lock_path", "manager", "on_cut", "path")
+    __slots__ = ("_appender", "_own_disk", "cut_bytes", "folder", "handle", "lock_path", "manager", "on_cut", "path")
 
     def __init__(
-        self, folder: Folder, handle: str, manager: LockManager, on_cut: Callable[[int], object] = int
+        self,
+        folder: Folder,
+        handle: str,
+        manager: LockManager,
+        on_cut: Callable[[int], object] = int,
+        appender: Appender | None = None,
     ) -> None:
         self.folder = folder
         self.handle = handle
@@ -58,10 +76,14 @@ class Inbox:
         self.lock_path = folder.inbox_lock(handle)
         self.manager = manager
         self.on_cut = on_cut
-        identity = manager.identity
-        kind = mounts.of_lock(identity)
-        self._own_disk = kind.own_disk
-        self._alone = kind.one_machine or is_fallback(identity)
+        self._own_disk = mounts.of_lock(manager.identity).own_disk
+        self._appender = appender
+        self.cut_bytes = 0  # of the append in progress
+
+    @property
+    def is_for_one_machine(self) -> bool:
+        """Whether the lock manager admits only writers on this machine."""
+        return is_for_one_machine(self.manager.identity)
 
     def append(self, line: bytes | Work, bound_s: float) -> None:
         """Append one newline-terminated line, or run an operation such as a :class:`Batch` under the inbox lock.
@@ -73,127 +95,40 @@ class Inbox:
         ``outcome_unknown`` is set if the rollback failed, or the lock may have been lost with its lease.
         *Cancellation*: an exception during the write (KeyboardInterrupt) also rolls it back.
         """
-        deadline = time.monotonic() + bound_s
-        try:
-            lock = self.manager.hold(self.lock_path, True, bound_s)
-            lock.__enter__()  # a manager may take the lock here or in hold; both belong to this try
-        except flock.LockTimeoutError:
-            raise self._held(bound_s) from None
-        except OSError as error:
-            raise FilingFailed(f"the append failed: {error_reason(error)}") from error
-        cut: list[int] = []
-        try:
-            self._append_locked(line, cut, deadline)
-        except flock.LockTimeoutError:
-            raise self._held(bound_s) from None
-        finally:
-            try:
-                lock.__exit__(None, None, None)
-            except Exception:
-                pass  # keep the append's own result; a lock that was not released shows up in the next append
-            if cut:
-                self.on_cut(cut[0])
+        appender = self._appender
+        if appender is None or not appender.suits(self):
+            appender = package.default_plugins().find_appender(self)
+        appender.append(self, line, bound_s)
 
-    def _held(self, bound_s: float) -> InboxLockHeld:
-        return InboxLockHeld(
-            f"the inbox lock for @{self.handle} was held for {seconds(bound_s)} — nothing was appended"
-        )
+    def locked(self, bound_s: float) -> AbstractContextManager[None]:
+        """Hold the lock manager's exclusive lock on the inbox's lock file, after waiting up to ``bound_s`` seconds.
 
-    def _append_locked(self, line: bytes | Work, cut: list[int], deadline: float) -> None:
-        """Open and lock the inbox file, truncate any incomplete last line, then write and sync.
-
-        The caller must hold the inbox's separate lock file. On NFS, an inbox that was opened before that lock was
-        taken would have a stale size, so it is opened and closed here.
+        *Errors*, also from the ``with`` block: a LockTimeoutError becomes :class:`InboxLockHeld`, and an OSError
+        becomes :class:`FilingFailed`.
         """
-        try:
-            fd, leased, length = self._open_locked(deadline) if self._alone else self._open_fenced(deadline)
-        except OSError as error:
-            raise FilingFailed(f"the append failed: {error_reason(error)}") from error
-        try:
-            if leased:
-                forget_lost_write(fd)
-            kept = length
-            if length < 0:
-                length = os.lseek(fd, 0, os.SEEK_END)
-                kept = end_of_last_line(fd, length)
-            if kept != length:
-                os.ftruncate(fd, kept)
-                cut.append(length - kept)
-            if isinstance(line, bytes):
-                self.write(fd, kept, line, leased)
-            else:
-                line.under_lock(self, fd, kept, leased)
-        except OSError as error:
-            raise FilingFailed(f"the append failed: {error_reason(error)}") from error
-        finally:
-            self._close(fd)
+        return _WriteLock(self, bound_s)
 
-    def _open_fenced(self, deadline: float) -> tuple[int, bool, int]:
-        """Open the inbox and lock the file itself, so that writes fail if the lock expires, as it can on NFS.
+    def open(self) -> InboxFile:
+        """Open or create the inbox, which must belong to this user or to its folder's owner. *Errors*: OSError.
 
-        Return the descriptor, whether the lock can expire, and -1. The -1 takes the place of the file length that
-        :meth:`_open_locked` returns, and means that the caller must still check for an incomplete last line.
-
-        *Errors*: :class:`sotbus.folder.lock.flock.LockTimeoutError` past the deadline; OSError.
+        Call this only inside :meth:`locked`, and close the file before leaving it. On NFS, an inbox that was opened
+        before its lock was taken would have a stale size.
         """
-        fd, _ = self._open()
-        try:
-            return fd, self.manager.fence(fd, max(0.0, deadline - time.monotonic())), -1
-        except BaseException:
-            self._close(fd)
-            raise
-
-    def _open_locked(self, deadline: float) -> tuple[int, bool, int]:
-        """Open and lock an inbox that only this machine writes, once no other writer is active.
-
-        Holding the separate lock file is not enough, because it may have been removed while another writer held it.
-        sotbus writers therefore also lock the inbox file itself, and try again if a prune has replaced that file. Other
-        programs do not take this second lock. So if the last line is incomplete, this method waits until no process has
-        the inbox open for writing.
-
-        Return the descriptor, whether the lock can expire, and the file's length. The length is -1 if the last line is
-        incomplete.
-
-        *Errors*: see :meth:`_open_fenced`.
-        """
-        needs_fence = getattr(self.manager, "leased", True)  # without a lease, the flock below is enough
-        settled_length = -1
-        tries = 0
-        while True:
-            tries += 1
-            fd, file = self._open()
-            try:
-                leased = needs_fence and self.manager.fence(fd, max(0.0, deadline - time.monotonic()))
-                is_held = not flock.try_lock(fd, fcntl.LOCK_EX)
-                length = os.lseek(fd, 0, os.SEEK_END)
-                is_named = flock.is_named(file, self.path)
-                is_whole = end_of_last_line(fd, length) == length
-                if is_named and (is_whole or length == settled_length) and not is_held:
-                    return fd, leased, length if is_whole else -1
-            except BaseException:
-                self._close(fd)
-                raise
-            self._close(fd)  # other writers may be waiting until nobody has the inbox open for writing
-            if is_named and not is_held:
-                is_held = system.has_open_writers(self.path)
-                settled_length = -1 if is_held else length
-            if is_held or tries >= flock.NAME_TRIES:
-                flock.pause(deadline)
-
-    def _open(self) -> tuple[int, os.stat_result]:
-        """Open or create the inbox, which must belong to this user or to its folder's owner. *Errors*: OSError."""
         opener = os.open if self._own_disk else mounts.open_file
-        fd, file = files.open_with_status(self.path, APPEND_FLAGS, opener)
-        owner = file.st_uid
+        fd, status = files.open_with_status(self.path, APPEND_FLAGS, opener)
+        owner = status.st_uid
         if owner != os.geteuid() and owner != os.stat(self.folder.inboxes).st_uid:
             os.close(fd)
             raise OSError(errno.EPERM, f"{self.path} belongs to {files.user_name(owner)}")
-        flock.close_in_children(fd, self)
-        return fd, file
+        return InboxFile(self, fd, status)
 
-    def _close(self, fd: int) -> None:
-        if flock.unfence(fd, self):
-            close_quietly(fd)
+    def has_open_writers(self) -> bool:
+        """Check whether a process of this machine has the inbox open for writing."""
+        return system.has_open_writers(self.path)
+
+    def pause(self, deadline: float) -> None:
+        """Sleep before another attempt. *Errors*: LockTimeoutError past ``deadline``, a ``time.monotonic`` value."""
+        flock.pause(deadline)
 
     def write(self, fd: int, length: int, data: bytes, leased: bool, blanks: int = 0) -> None:
         """Append ``data`` and sync it; on failure, truncate the file back. The inbox lock must be held.
@@ -241,6 +176,98 @@ class Inbox:
             return _Entered(self.manager.hold(self.lock_path, False, bound_s))
         except flock.LockTimeoutError:
             raise InboxBusy(f"the inbox for @{self.handle} is being written — nothing was read") from None
+
+
+class _WriteLock:
+    """The context manager of :meth:`Inbox.locked`."""
+
+    __slots__ = ("_bound_s", "_inbox", "_lock")
+
+    def __init__(self, inbox: Inbox, bound_s: float) -> None:
+        self._inbox = inbox
+        self._bound_s = bound_s
+
+    def __enter__(self) -> None:
+        inbox = self._inbox
+        try:
+            self._lock = inbox.manager.hold(inbox.lock_path, True, self._bound_s)
+            self._lock.__enter__()  # a manager may take the lock here or in hold
+        except (flock.LockTimeoutError, OSError) as error:
+            raise self._failure(error) from error
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        cut_bytes = self._inbox.cut_bytes
+        self._inbox.cut_bytes = 0
+        try:
+            self._lock.__exit__(None, None, None)
+        except Exception:
+            pass  # keep the append's own result; a lock that was not released shows up in the next append
+        if cut_bytes:
+            self._inbox.on_cut(cut_bytes)
+        if isinstance(error, flock.LockTimeoutError | OSError):
+            raise self._failure(error) from error
+
+    def _failure(self, error: Exception) -> FilingFailed:
+        if isinstance(error, OSError):
+            return FilingFailed(f"the append failed: {error_reason(error)}")
+        held = f"the inbox lock for @{self._inbox.handle} was held for {seconds(self._bound_s)}"
+        return InboxLockHeld(f"{held} — nothing was appended")
+
+
+class InboxFile:
+    """An inbox that is open for appending. Leaving its ``with`` block unlocks and closes it. *Errors*: OSError."""
+
+    __slots__ = ("_inbox", "_is_leased", "_status", "fd")
+
+    def __init__(self, inbox: Inbox, fd: int, status: os.stat_result) -> None:
+        self.fd = fd
+        self._inbox = inbox
+        self._status = status
+        self._is_leased = False
+        flock.close_in_children(fd, self)
+
+    def __enter__(self) -> InboxFile:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        if flock.unfence(self.fd, self):
+            close_quietly(self.fd)
+
+    def try_lock(self) -> bool:
+        """Lock the file itself with flock(2), without waiting. Return False if another writer has it."""
+        return flock.try_lock(self.fd, fcntl.LOCK_EX)
+
+    def fence(self, deadline: float) -> None:
+        """Tie the file to the lock manager's lock, so that a write fails if that lock is lost.
+
+        :param deadline: when to give up with LockTimeoutError, as a ``time.monotonic`` value.
+        """
+        self._is_leased = self._inbox.manager.fence(self.fd, max(0.0, deadline - time.monotonic()))
+        if self._is_leased:
+            forget_lost_write(self.fd)
+
+    def is_replaced(self) -> bool:
+        """Check whether the inbox's path no longer names this file, as after a prune."""
+        return not flock.is_named(self._status, self._inbox.path)
+
+    def measure(self) -> tuple[int, int]:
+        """Return the file's length, and the length of its complete lines. They differ while a line is incomplete."""
+        length = os.lseek(self.fd, 0, os.SEEK_END)
+        return length, end_of_last_line(self.fd, length)
+
+    def append(self, work: bytes | Work, length: int, complete: int) -> None:
+        """Cut off the incomplete line that a dead writer may have left, then write and sync, or else roll back.
+
+        :param work: a line, or the operation that was passed to :meth:`Inbox.append`.
+        :param length, complete: the result of :meth:`measure`, since the file was locked or fenced.
+        """
+        if complete != length:
+            os.ftruncate(self.fd, complete)
+            self._inbox.cut_bytes = length - complete
+        if isinstance(work, bytes):
+            self._inbox.write(self.fd, complete, work, self._is_leased)
+        else:
+            work.under_lock(self._inbox, self.fd, complete, self._is_leased)
 
 
 class _Entered:

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from sotbus.folder.folder import Folder
+    from sotbus.folder.mailbox.inbox import Appender
     from sotbus.folder.protocols import LockManager
     from sotbus.folder.settings import Settings
     from sotbus.protocols import Filing
@@ -276,6 +277,7 @@ class WriteTarget:
     :param known_as: the path that identifies the folder in the database; by default ``folder.root``.
     :param clock: returns seconds since the epoch, for the lines' timestamps.
     :param unread_limit: the limit on a mailbox's unread mail, or None for no limit.
+    :param appender: the plugin's delivery that appends each batch; see :class:`Inbox`.
     """
 
     folder: Folder
@@ -286,6 +288,7 @@ class WriteTarget:
     known_as: str = ""
     clock: Callable[[], float] = time.time
     unread_limit: UnreadLimit | None = None
+    appender: Appender | None = None
 
 
 class GroupCommit:
@@ -355,7 +358,7 @@ class GroupCommit:
         batch = Batch(self._choose)
         inbox: Inbox | None = None
         try:
-            inbox = Inbox(target.folder, self._handle, target.manager(), self._note_cut)
+            inbox = Inbox(target.folder, self._handle, target.manager(), self._note_cut, target.appender)
             inbox.append(batch, target.settings.inbox_lock_wait_s if self.waits else 0.0)
         except SotbusError as error:
             self.lock_is_held = isinstance(error, InboxLockHeld)

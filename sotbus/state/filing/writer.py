@@ -30,7 +30,7 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.folder.protocols import LockManager
+    from sotbus.plugin.folder_delivery import FolderDelivery
     from sotbus.protocols import Filing
     from sotbus.state.filing.batch import WriteTarget
 
@@ -390,7 +390,7 @@ class FolderWriter:
         self,
         filing: Filing,
         deadline_s: float,
-        manager: Callable[[], LockManager] | None = None,
+        delivery: FolderDelivery | None = None,
         *,
         on_written: Callable[[bytes], object] | None = None,
         quota: Quota = Quota.WHOLE,
@@ -399,11 +399,12 @@ class FolderWriter:
 
         ``filing.to`` must be a valid mailbox name; it is not checked here. The caller must await the result at once.
 
-        :param manager: a plugin's function that returns the service that locks this folder's inboxes. If given, it
-            replaces ``self.target.manager`` for this write and all later ones.
+        :param delivery: the plugin's delivery that was given the message. Its lock manager and its way to append are
+            used for this write and all later ones.
         """
-        if manager is not None:
-            self.target.manager = manager
+        if delivery is not None:
+            self.target.manager = delivery.manager
+            self.target.appender = delivery.appender
         if self._workers.nursery is None:
             raise FilingFailed("the node is not accepting mail — nothing was appended")
         writer = self._writers.get(filing.to)

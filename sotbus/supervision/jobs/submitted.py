@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.bus.jobs import source
+from sotbus.config.loader import CLUSTER_PLUGIN
 from sotbus.errors import SotbusError
 from sotbus.machine.ssh_command import SSH_FAILED
-from sotbus.package import bundled_plugins
 from sotbus.plugin.manager import Plugins
 from sotbus.protocols import Submitter
 from sotbus.supervision.jobs.job import Search
@@ -176,7 +176,7 @@ def _is_unanswered(reader: GuardedScheduler, line: str) -> bool:
 def _bundled_schedulers() -> list[GuardedScheduler]:
     """Load the bundled schedulers for a node that has none, so that it can say that a job was only submitted."""
     try:
-        plugins = Plugins.load(bundled_plugins("scheduler"), lambda _: None, if_installed=True)
+        plugins = Plugins.load([CLUSTER_PLUGIN], lambda _: None, if_installed=True)
         return [scheduler for _, scheduler in plugins.schedulers()]
     except SotbusError:
         return []

@@ -163,7 +163,7 @@ async def test_a_program_under_a_name_of_its_own_leaves_the_sessions_handle_alon
 def test_the_package_imports_nothing_until_a_name_is_used() -> None:
     code = (
         "import sys, sotbus; before = sorted(m for m in sys.modules if m.startswith('sotbus')); "
-        "print(before, sotbus.errors.NoLiveSession.code, 'trio' in sys.modules, sotbus.api.hookimpl.project_name)"
+        "print(before, sotbus.errors.NoLiveSession.code, 'trio' in sys.modules, sotbus.api.Mount.__name__)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout == "['sotbus', 'sotbus.package'] no_live_session False sotbus\n"
+    assert done.stdout == "['sotbus', 'sotbus.package'] no_live_session False Mount\n"

@@ -70,7 +70,7 @@ def test_a_huge_registry_is_refused_and_kept(nodes):
 def test_huge_caches_and_records_are_ignored(nodes):
     (nodes.base / ".cache").mkdir()
     (nodes.config / "sotbus").mkdir(parents=True)
-    (nodes.config / "sotbus/config.toml").write_text("[comm]\nlock_wait_s = 5\n")
+    (nodes.config / "sotbus/config.toml").write_text("extra_plugins = ['tmux']\n[comm]\nlock_wait_s = 5\n")
     nodes.serve()
     assert nodes.command("join", "--name", "a-vm").returncode == 0
     assert nodes.command("send", "@a-vm", "still here").returncode == 0

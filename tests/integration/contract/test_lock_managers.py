@@ -6,13 +6,13 @@ import os
 from pathlib import Path
 
 import pytest
-from sotbus_filesystem import lock_manager as make_filesystem
-from sotbus_nfs import lock_manager as make_nfs
+from sotbus_filesystem.hooks import sotbus_lock_manager as make_filesystem
+from sotbus_nfs.hooks import sotbus_lock_manager as make_nfs
 from support.plugins.leases import Leases
 
 from sotbus.api import LOCAL_FILE_SYSTEMS, FlockManager, LockManager, LockTimeoutError, Mount
 from sotbus.folder.lock.managers import choose
-from sotbus.plugin.guards import GuardedLockManager
+from sotbus.plugin.guard import GuardedLockManager
 from sotbus.testing import FakeLockManager, Hold, LockManagerContract
 
 pytestmark = [pytest.mark.quick, pytest.mark.never_rerun]
@@ -39,7 +39,7 @@ class TestNfs(LockManagerContract):
 
     @pytest.fixture
     def manager(self) -> LockManager:
-        return made(make_nfs(NFS4, MACHINE))
+        return made(make_nfs(NFS4))
 
 
 class TestNone(LockManagerContract):

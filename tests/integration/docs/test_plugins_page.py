@@ -30,7 +30,6 @@ from sotbus.api import (
 )
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.machine import mounts
-from sotbus.package import bundled_plugins
 from sotbus.plugin.manager import Plugins
 from sotbus.testing import (
     FakeTransport,
@@ -150,7 +149,8 @@ def test_the_table_of_hooks_names_the_bundled_plugins_and_the_suite_of_each() ->
         [hook], [protocol], names, [suite] = (re.findall(r"`(\w+)`", cell) for cell in cells)
         assert suite == f"{protocol}Contract"
         plugins.setdefault(hook.removeprefix("sotbus_"), set()).update(names)
-    assert plugins == {hook: set(bundled_plugins(hook)) for hook in plugins}
+    bundled = Plugins.load([path.parent.name for path in ROOT.glob("plugins/*/sotbus_*")], pytest.fail).loaded
+    assert plugins == {hook: {own.name for own in bundled if f"sotbus_{hook}" in own.hooks} for hook in plugins}
     assert len(rows) == sum(name.endswith("Contract") for name in testing.__all__)
 
 

@@ -441,7 +441,7 @@ def test_an_nfs_client_that_recovers_lost_locks_is_reported(
     seeded.mountinfo.write_text("21 1 0:2 / / rw - nfs4 srv:/x rw,vers=4.2,local_lock=none\n")
     write(seeded.folder.manager_record, f"nfs4 srv:/x\n{OTHER_MACHINE}\n")
     parameter = tmp_path / "recover_lost_locks"
-    monkeypatch.setattr("sotbus_nfs.RECOVER_LOST_LOCKS", str(parameter))
+    monkeypatch.setattr("sotbus_nfs.file_systems.RECOVER_LOST_LOCKS", str(parameter))
     parameter.write_text("N\n")
     assert faults_of(place_of(seeded)) == {}
     parameter.write_text("Y\n")

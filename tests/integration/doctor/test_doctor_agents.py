@@ -65,10 +65,10 @@ def test_a_projects_setting_outranks_the_users(desk):
     harness, environ = harness_named("claude"), desk.nodes.environ()
     local = session.cwd / ".claude/settings.local.json"
     write(local, {"sandbox": {"enabled": True}})
-    assert harness.shell_limits(environ) == [f"{local} enables its sandbox"]
+    assert harness.shell_limits(environ) == (f"{local} enables its sandbox",)
     write(local, {"sandbox": {"enabled": False}})
     write(desk.nodes.base / ".claude/settings.json", {"sandbox": {"enabled": True}})
-    assert harness.shell_limits(environ) == []
+    assert harness.shell_limits(environ) == ()
 
 
 def test_a_sandbox_after_no_mcp_is_a_warning(desk):

@@ -25,7 +25,8 @@ from sotbus.config.loader import Config
 from sotbus.errors import FolderError
 from sotbus.folder.mailbox.cursor import Cursor
 from sotbus.folder.mailbox.reader import take_snapshot
-from sotbus.plugin.harnesses import harness_named, unknown
+from sotbus.plugin.base_harness import UnknownHarness
+from sotbus.plugin.harnesses import harness_named
 from sotbus.wire import message
 from sotbus.wire.hook_events import BOUNDS_S
 
@@ -461,7 +462,7 @@ def test_a_hook_ends_with_0_where_its_file_system_hangs(session: Session) -> Non
 
 
 def call_of(name, given, environ):
-    return HookCall(unknown(name) if name == "other" else harness_named(name), "start", given, environ)
+    return HookCall(UnknownHarness(name) if name == "other" else harness_named(name), "start", given, environ)
 
 
 def test_the_input_names_the_conversation_and_the_folder() -> None:

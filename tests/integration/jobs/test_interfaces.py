@@ -116,7 +116,7 @@ def test_no_route_or_peer_has_an_operation_on_jobs():
 
 def test_only_the_command_line_imports_the_code_that_starts_and_cancels_jobs():
     imports = re.compile(
-        r"^ *(from|import) sotbus\.jobs\b.*\b(control|supervisor|submission|cancellation)\b", re.MULTILINE
+        r"^ *(from|import) sotbus\.bus\.jobs\b.*\b(control|supervisor|submission|cancellation)\b", re.MULTILINE
     )
     users = {str(path.relative_to(ROOT)) for path in ROOT.glob("sotbus/**/*.py") if imports.search(path.read_text())}
     assert users == {

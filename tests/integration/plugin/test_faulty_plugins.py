@@ -62,20 +62,18 @@ def box(tmp_path):
 def test_faults_are_named_by_the_sender_the_log_and_doctor_until_they_stop(box):
     node, raises = box.serve(), box.at("# raises here")
     assert ("ok" in box.file("b"), "ok" in box.file("elsewhere"), box.state()["plugin_faults"]) == (True, False, [])
-    for method, way in (("reaches", "raise"), ("statistics", "raise"), ("deliver", "keep")):
+    for method, way in (("reaches", "raise"), ("statistics", "raise")):
         box.let(method, way)
     for _ in range(3):
         assert raises in box.file("elsewhere")["error"]
         assert box.file("b")["ok"]
-        box.inbox("b").write_text("")
-    expected = {"reaches": raises, "statistics": raises, "deliver": box.at("async def deliver")}
+    expected = {"reaches": raises, "statistics": raises}
     assert box.current() == expected
     found = box.check()
     assert found["status"] == "fault"
-    assert all(words in found["text"] for words in ("'sock'", "'audit'", "bug in reaches", *expected.values()))
-    until(lambda: len(node.events("plugin failed")) >= 3)
+    assert all(words in found["text"] for words in ("'sock'", "bug in reaches", *expected.values()))
+    until(lambda: len(node.events("plugin failed")) >= 2)
     assert sorted((event["plugin"], event["method"], event["where"]) for event in node.events("plugin failed")) == [
-        ("audit", "deliver", expected["deliver"]),
         ("sock", "reaches", raises),
         ("sock", "statistics", raises),
     ]
@@ -127,23 +125,14 @@ def test_a_plugin_that_gives_its_peers_no_link_is_named_while_it_has_any(box):
 
 @pytest.mark.slow
 @pytest.mark.real_timeouts
-def test_the_sender_is_told_where_a_delivery_hangs(box):
+def test_the_sender_is_told_of_a_delivery_that_hangs_and_the_node_goes_on(box):
     (box.config / "sotbus/vm.peers.toml").unlink()  # without peers, a send has less time
     box.serve()
     box.let("deliver", "thread")
     sent = box.command("send", "--from", "ci", "b", "hello")
     assert sent.returncode == 1
     assert "plugin 'audit'" in sent.stdout
-    assert box.at("# waits for its thread here") in sent.stdout
-
-
-@pytest.mark.slow
-@pytest.mark.real_timeouts
-def test_a_plugin_that_blocks_the_node_is_named_although_the_node_cannot_answer(box):
-    box.let("serve", "block")
-    node = box.begin()
-    [event] = until(lambda: node.events("plugin failed"))
-    assert (event["plugin"], event["where"]) == ("sock", box.at("# blocks here"))
-    assert box.at("# blocks here") in box.check()["text"]
-    box.let("serve", "")
-    until(lambda: not box.current())
+    assert "deliver timed out" in sent.stdout
+    assert box.current() == {"deliver": box.at("async def deliver")}
+    box.let("deliver", "")
+    assert box.file("b")["ok"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import site
 import subprocess
 import sys
 from pathlib import Path
@@ -18,35 +19,34 @@ ROOT = Path(sotbus.__file__).parents[1]
 IN_TREE = sorted((ROOT / "plugins").glob("*/sotbus_*"))
 
 
-@pytest.mark.quick
-def test_a_command_imports_no_plugin_behind_the_one_that_knows_the_mount(tmp_path: Path) -> None:
-    lay_out(tmp_path, "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks="raise SystemExit('imported')")
-    loaded = loaded_by(
-        "from sotbus.plugin import lock_managers as it\n"
-        "from sotbus.folder.lock.managers import choose\n"
-        "from sotbus.api import Mount\n"
-        "factories = it.resolve(('nfs', 'tmux', 'zmq', 'filesystem', 'chime'), print)\n"
-        "assert choose(Mount('/', 'ext4', '/dev/vda', (), ()), 'abc', factories).identity == 'local abc'",
-        tmp_path,
-    )
-    assert loaded.isdisjoint({"pluggy", "trio", "chime_hooks", "sotbus.plugin.manager"})
+SLOW = {"pluggy", "trio", "typing", "dataclasses", "importlib.metadata"}
 
+READER = """
+from sotbus.api import Mount
+from sotbus.folder.lock.managers import choose
+from sotbus.machine.box import Box
+from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.index import read_index
+names = {names!r}
+factories = Catalog(names, read_index(names, {cache!r}, Box.here({{}}).declared_host), print).lock_managers()
+assert choose(Mount("/", {fstype!r}, "/dev/vda", (), ()), "abc", factories).identity == {identity!r}
+"""
 
-def test_the_cold_path_loads_neither_pluggy_nor_trio_nor_typing() -> None:
-    loaded = loaded_by(
-        "from sotbus.plugin import lock_managers as it\n"
-        "assert [factory(None, 'abc') for factory in it.resolve(('filesystem', 'nfs'), print)] == [None, None]"
-    )
-    assert {"sotbus_filesystem", "sotbus_nfs"} <= loaded
-    assert loaded.isdisjoint({"pluggy", "trio", "typing", "dataclasses", "importlib.metadata", "sotbus.plugin.manager"})
+LOCKS = """
+from sotbus.api import FlockManager, hookimpl
+
+@hookimpl
+def sotbus_lock_manager():
+    return FlockManager("chime here")
+"""
 
 
 def loaded_by(program: str, *folders: Path) -> set[str]:
-    """The modules that a program imports in an interpreter of its own, with these folders and no site-packages."""
-    path = os.pathsep.join([str(ROOT), *(str(package.parent) for package in IN_TREE), *map(str, folders)])
+    """The modules that a program imports in an interpreter of its own, which runs no .pth files."""
+    path = [ROOT, *(package.parent for package in IN_TREE), *folders, *site.getsitepackages()]
     done = subprocess.run(
-        [sys.executable, "-S", "-X", "importtime", "-c", program],
-        env={"PYTHONPATH": path},
+        [sys.executable, "-B", "-S", "-X", "importtime", "-c", program],
+        env={"PYTHONPATH": os.pathsep.join(map(str, path)), "XDG_CACHE_HOME": str(folders[0].parent)},
         capture_output=True,
         text=True,
         check=False,
@@ -56,8 +56,12 @@ def loaded_by(program: str, *folders: Path) -> set[str]:
     return {line.rsplit("|", 1)[1].strip() for line in done.stderr.splitlines() if line.startswith("import time:")}
 
 
-def test_with_a_warm_cache_a_third_party_plugin_costs_no_slow_import(tmp_path):
-    lay_out(tmp_path / "site", "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks="")
-    program = f"from sotbus.plugin.lock_managers import resolve; resolve(['chime'], print, '{tmp_path}/cache')"
+@pytest.mark.parametrize(("fstype", "identity"), [("ext4", "local abc"), ("tmpfs", "chime here")])
+def test_a_reader_imports_only_the_plugins_that_it_needs_and_nothing_slow(tmp_path, fstype, identity):
+    lay_out(tmp_path / "site", "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks=LOCKS)
+    names = ("nfs", "tmux", "zmq", "filesystem", "chime")
+    program = READER.format(names=names, cache=str(tmp_path / "sotbus"), fstype=fstype, identity=identity)
     assert "importlib.metadata" in loaded_by(program, tmp_path / "site")
-    assert loaded_by(program, tmp_path / "site").isdisjoint({"importlib.metadata", "pluggy"})
+    loaded = loaded_by(program, tmp_path / "site")
+    assert loaded.isdisjoint({*SLOW, "sotbus_tmux", "sotbus_zmq"})
+    assert ("chime_hooks" in loaded) == (fstype == "tmpfs")

@@ -5,6 +5,7 @@ import sys
 
 import pytest
 from support.distributions import lay_out
+from support.plugin.catalog import resolve
 from support.world import EXT4, MACHINE
 
 from sotbus.admin.link import transports
@@ -12,7 +13,7 @@ from sotbus.config import loader
 from sotbus.errors import ConfigError
 from sotbus.folder.lock.managers import choose
 from sotbus.machine.mounts import find_mount
-from sotbus.plugin import lock_managers, unused_locks
+from sotbus.plugin import unused_locks
 from sotbus.plugin.manager import Plugins
 
 FUSE = "21 1 0:50 / / rw - fuse.sshfs me@filer:/ rw\n"
@@ -95,7 +96,7 @@ def run(world, *words):
 
 
 def identity(config):
-    factories = lock_managers.resolve(config.plugins, pytest.fail, config=config)
+    factories = resolve(config.plugins, pytest.fail, config=config)
     return choose(find_mount("/", FUSE), MACHINE, factories).identity
 
 

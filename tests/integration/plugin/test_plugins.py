@@ -22,8 +22,8 @@ import pytest
 from support.world import EXT4, MACHINE, World
 
 from sotbus.api import BoxFacts, FlockManager, hookimpl
+from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import BadRequest, PluginError, SotbusError
-from sotbus.machine.harnesses import BUNDLED
 from sotbus.machine.mounts import Mount, find_mount
 from sotbus.plugin.manager import Plugins
 from sotbus.testing import FakeDelivery, FakeHarness, FakeWaker
@@ -31,7 +31,7 @@ from sotbus.testing import FakeDelivery, FakeHarness, FakeWaker
 LOADER = """
 import json, sys
 from sotbus.errors import SotbusError
-from sotbus.machine.harnesses import BUNDLED
+from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.plugin.manager import Plugins
 
 answers = []
@@ -259,7 +259,7 @@ def test_all_lists_unconfigured_plugins_without_importing_them(world: World, bro
     first, *others = [line.split() for line in done.stdout.splitlines()[1:]]
     assert first[0] == "filesystem"
     assert sorted(row[0] for row in others) == sorted(
-        [*BUNDLED, "apprise", "nats", "nfs", "slurm", "spool", "ssh", "tmux", "zmq", *BROKEN]
+        [*AGENT_PLUGINS, "apprise", "nats", "nfs", "slurm", "spool", "ssh", "tmux", "zmq", *BROKEN]
     )
     assert all(row[-2:] == ["not", "loaded"] for row in others)
     rows = json.loads(broken.plugins(world, ["filesystem"], "--all", "--json").stdout)

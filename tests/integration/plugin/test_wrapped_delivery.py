@@ -1,7 +1,9 @@
 """Which mail a plugin that wraps the folder's delivery gets, and what ``doctor`` says if it gets none."""
 
 import json
+import os
 import re
+import sys
 
 import pytest
 from support.distributions import lay_out
@@ -110,11 +112,20 @@ def test_a_wrapper_sees_the_mail_that_the_reference_lists(federation):
     web.ok("send", "--all", "all")
     train.ok("send", "api@desk", "handle, from afar")
     train.ok("comm", "send", "@api", "plain, from afar")
+    with_plugin = os.pathsep.join([desk.more_environ["PYTHONPATH"], *sys.path])
+    assert web.run("comm", "send", "@api", "plain", PYTHONPATH=with_plugin)[0] == 0
+    assert web.run("send", "--broadcast", "broadcast", PYTHONPATH=with_plugin)[0] == 0
     seen = archived(desk)
-    assert seen == ["handle", "@handle with a key", "all", "handle, from afar", "plain, from afar"]
+    assert seen == [
+        "handle",
+        "@handle with a key",
+        "all",
+        "handle, from afar",
+        "plain, from afar",
+        "plain",
+        "broadcast",
+    ]
 
-    web.ok("comm", "send", "@api", "plain")
-    web.ok("send", "--broadcast", "broadcast")
     api.ok("reply", asked, "reply")
     web.ok("send", "train@gpu", "outgoing")
     web.ok("run", "--", "true")

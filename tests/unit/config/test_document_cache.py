@@ -68,12 +68,15 @@ def test_a_cache_of_another_user_is_neither_used_nor_replaced(cache, file, monke
     assert file.stat().st_ino == before.st_ino
 
 
-@pytest.mark.parametrize("there", ["a file", "nothing"])
-def test_a_cache_that_cannot_be_written_is_no_error_and_its_parent_is_not_made(cache, file, there):
+def test_a_cache_that_cannot_be_written_is_no_error(cache, file):
     parent = file.parents[1]
     parent.rmdir()
-    if there == "a file":
-        parent.write_text("")
+    parent.write_text("")
     cache.write("one", DOCUMENT)
     assert cache.read("one") is None
     assert not parent.is_dir()
+
+
+def test_a_missing_home_is_not_made(tmp_path):
+    DocumentCache(str(tmp_path / "home/.cache/sotbus"), "name").write("one", DOCUMENT)
+    assert not (tmp_path / "home").exists()

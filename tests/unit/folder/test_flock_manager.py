@@ -63,4 +63,4 @@ def test_a_client_of_a_bare_box_sends_with_the_default_plugins(world, mount, ide
     Outbox(client).send("a", "hello")
     assert b"hello" in world.inbox("a").read_bytes()
     assert (world.home / "inbox-lock-manager").read_text().splitlines()[0] == identity
-    assert client.writer_gate.manager().polling is (identity == NFS)
+    assert client.writer_gate.manager().leased is (identity == NFS)

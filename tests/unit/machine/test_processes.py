@@ -255,7 +255,7 @@ def test_in_a_pid_namespace_of_its_own_the_ancestors_are_readable_and_not_comple
 @pytest.mark.parametrize(("count", "readable"), [(64, True), (65, False)])
 def test_more_than_64_ancestors_are_not_readable(proc: Proc, count: int, readable: bool) -> None:
     top = proc.add(2000, 0, "bash")
-    proc.chain(*[["bash"]] * (count - 1), above=top, first=3000)
+    proc.chain(*[["bash"]] * (count - 1), above=top, first=5_000_000)  # none is the pid of this process
     found = proc.ancestry()
     assert (found.readable, found.complete) == (readable, readable)
     assert len(found.chain) == 64

@@ -8,7 +8,7 @@ import pytest
 from sotbus.api import Addresses, BoxFacts, LinkDelivery, SotbusError, hookimpl
 from sotbus.config.loader import Config
 from sotbus.errors import PluginError
-from sotbus.plugin.guards import GuardedLockManager
+from sotbus.plugin.guard import GuardedLockManager
 from sotbus.plugin.manager import Plugins
 
 TEXT, JOINED = "refused:\r\n    no route\n", "refused: no route"

@@ -1,9 +1,7 @@
 """The record of plugins' faults: what counts as one, where it is located, when it is logged and when it ends."""
 
 import json
-import threading
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -20,14 +18,11 @@ from sotbus.api import (
     SotbusError,
     hookimpl,
 )
-from sotbus.core.send.mailbox_check import is_missing
 from sotbus.errors import PluginError
-from sotbus.node.plugin_hangs import LOOKS, HangWatch, read_hangs
 from sotbus.plugin.faults import KEPT_S, OTHERS_S, PluginFaults
 from sotbus.plugin.guards import SERVING_S
 from sotbus.plugin.manager import Plugins
 from sotbus.testing import FakeHarness, FakeTransport, FakeWaker
-from sotbus.wire import message
 
 BOX = BoxFacts("vm", "u", None, "/comm")
 FILING = Filing("a", "b", "r", "hello")
@@ -75,7 +70,7 @@ class Pigeons:
             json.loads("{")  # calls a library
         return True
 
-    async def request(self, *_):
+    async def request(self, *_):  # is defined
         return await self.act()  # acts
 
     serve = deliver = wake = request
@@ -143,32 +138,30 @@ async def test_serve_is_located_inside_its_nursery_and_works_again_once_it_keeps
 
 
 async def hang():
-    await trio.sleep_forever()  # hangs
+    await trio.sleep_forever()
 
 
 async def hang_shielded():
     with trio.CancelScope(shield=True):
-        await trio.sleep(1000)  # hangs shielded
+        await trio.sleep(1000)
 
 
-@pytest.mark.parametrize(("act", "mark"), [(hang, "hangs"), (hang_shielded, "hangs shielded")])
+@pytest.mark.parametrize("act", [hang, hang_shielded])
 @pytest.mark.parametrize("method", ["deliver", "wake"])
-async def test_a_call_that_hangs_is_named_with_where_it_waits(method, act, mark, autojump_clock):
+async def test_a_call_that_hangs_ends_in_time_and_is_named(method, act, autojump_clock):
     loaded = Loaded(sotbus_delivery=Pigeons(act), sotbus_wake=Pigeons(act))
     waker = loaded.plugins.wakers(BOX)[0][1]
     with trio.fail_after(60), pytest.raises(PluginError, match=f"'odd'.*{method} timed out") as raised:
         await (loaded.delivery.deliver(FILING, 5) if method == "deliver" else waker.wake({}, 1))
     assert raised.value.outcome_unknown is (method == "deliver")
-    assert loaded.current() == [(method, line(mark))]
+    assert loaded.current() == [(method, line("is defined"))]
 
 
-async def test_a_delivery_that_had_no_time_or_waits_in_the_core_is_no_fault(autojump_clock):
-    near, _ = FakeTransport.pair("a", "b")
-    for act, deadline_s in ((hang, 0.01), (lambda: near.serve(SimpleNamespace(up=bool, down=print)), 5)):
-        loaded = Loaded(sotbus_delivery=Pigeons(act))
-        with pytest.raises(SotbusError, match="deliver timed out") as raised:
-            await loaded.delivery.deliver(FILING, deadline_s)
-        assert (raised.value.outcome_unknown, loaded.faults.statuses()) == (True, [])
+async def test_a_delivery_that_had_no_time_is_no_fault(autojump_clock):
+    loaded = Loaded(sotbus_delivery=Pigeons(hang))
+    with pytest.raises(SotbusError, match="deliver timed out") as raised:
+        await loaded.delivery.deliver(FILING, 0.01)
+    assert (raised.value.outcome_unknown, loaded.faults.statuses()) == (True, [])
 
 
 @pytest.mark.parametrize("result", [["up"], {"peers": {"a"}}, {"rate": float("nan")}], ids=repr)
@@ -250,57 +243,3 @@ def test_the_functions_in_a_plugins_values_are_guarded(call):
     with pytest.raises(PluginError, match="'odd'") as raised:
         call(loaded.plugins)
     assert line("in a function") in str(raised.value)
-
-
-async def test_a_call_that_hangs_in_a_worker_thread_is_a_fault_until_it_returns(tmp_path):
-    entered, released = threading.Event(), threading.Event()
-
-    def hold(*_):
-        entered.set()
-        released.wait(60)  # holds
-        raise OSError
-
-    def lock():
-        with pytest.raises(OSError), manager.hold("/x.lock", True, 3):
-            pass
-
-    loaded, socket = Loaded(sotbus_lock_manager=SimpleNamespace(identity="odd", hold=hold)), str(tmp_path / "s")
-    manager, watch = loaded.plugins.lock_manager(None, "0" * 32), HangWatch(loaded.faults, socket)
-    loaded.faults.calls = {}
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(trio.to_thread.run_sync, lock)
-        await trio.to_thread.run_sync(entered.wait)
-        found = []
-        for loaded.now in (3, 60):
-            for _ in range(LOOKS):
-                await trio.to_thread.run_sync(watch.look)
-            found.append([(status.method, status.where) for status in read_hangs(socket)])
-        released.set()
-    assert found == [[], [("hold", line("holds"))]]
-    await trio.to_thread.run_sync(watch.look)
-    assert (loaded.current(), read_hangs(socket)) == ([], [])
-
-
-OLD, NEW = "2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z"
-LONG = "x" * 100_000
-
-
-@pytest.mark.parametrize(
-    ("lines", "missing"),
-    [
-        (None, True),
-        ([], True),
-        ([("a", "hello", OLD, None)], True),
-        ([("other", LONG, NEW, None)], True),
-        ([("a", "hello", NEW, None), ("other", LONG, NEW, None)], False),
-        ([("a", "translated", NEW, None)], False),
-        ([("renamed", "hello", NEW, None)], False),
-        ([("a", "hello", OLD, "m1"), ("other", "later", OLD, None)], False),
-    ],
-    ids=["no file", "empty", "an earlier one", "another's", "followed", "changed", "other sender", "a repeat"],
-)
-def test_whether_a_delivered_message_is_missing_from_its_mailbox(tmp_path, lines, missing):
-    path = tmp_path / "b.jsonl"
-    if lines is not None:
-        path.write_bytes(b"".join(message.encode(sender, "b", "r", *rest) for sender, *rest in lines))
-    assert is_missing(str(path), Filing("a", "b", "r", "hello", message_id="m1"), NEW) is missing

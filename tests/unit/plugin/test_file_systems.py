@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.plugin.catalog import resolve
 from support.world import MACHINE
 
 import sotbus
@@ -17,7 +18,6 @@ from sotbus.comm import Inbox, Outbox, join
 from sotbus.errors import PluginError
 from sotbus.folder.lock.managers import choose
 from sotbus.machine import mounts, system
-from sotbus.plugin.lock_managers import resolve
 from sotbus.plugin.manager import Plugins
 
 GROUPS = ("sotbus", "sotbus.lock_managers")
@@ -130,7 +130,7 @@ def test_omitting_a_bundled_plugin_removes_only_its_lock_manager():
 
 @pytest.mark.medium
 def test_the_core_names_no_file_system_identity_prefix_or_mount_option():
-    names = {name for kind in mounts.bundled() for name in kind.types}
+    names = {name for kind in mounts.defaults() for name in kind.types}
     pattern = re.compile(r"^local $|^\.nfs|nfs4|nocto|local_lock|vers=|/nfs/")
     package, found = Path(sotbus.__file__).parent, set()
     for path in package.rglob("*.py"):
@@ -138,4 +138,4 @@ def test_the_core_names_no_file_system_identity_prefix_or_mount_option():
         docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
         texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
         found |= {(str(path.relative_to(package)), text) for text in texts if text in names or pattern.search(text)}
-    assert found == {("package.py", "nfs")}  # the plugin's name
+    assert found == {("config/loader.py", "nfs")}  # the plugin's name

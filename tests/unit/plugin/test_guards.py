@@ -32,7 +32,9 @@ from sotbus.api import (
     hookimpl,
 )
 from sotbus.errors import BadRequest, ConfigError, PluginError, SotbusError
-from sotbus.plugin.guards import GuardedDelivery, GuardedHarness, GuardedLockManager, GuardedTransport, GuardedWaker
+from sotbus.plugin.guard import GuardedLockManager
+from sotbus.plugin.guards import GuardedDelivery, GuardedTransport, GuardedWaker
+from sotbus.plugin.harness_guard import GuardedHarness
 from sotbus.plugin.manager import Plugins
 from sotbus.wire.wording import READ_MAIL
 

@@ -1,7 +1,6 @@
 """The table of harnesses, its cache, and the base class of installers."""
 
 import ast
-import json
 import os
 import re
 
@@ -10,49 +9,22 @@ from support.paths import ROOT
 
 from sotbus.api import BaseHarness, Installer, SotbusError
 from sotbus.client.session.conversation import conversation_uuid
+from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import PluginError
 from sotbus.machine import harnesses as table
 from sotbus.plugin import harnesses
-from sotbus.plugin.guards import GuardedHarness
+from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.harness_guard import GuardedHarness
+from sotbus.plugin.index import read_index
 
 
-@pytest.fixture
-def configure(tmp_path, monkeypatch):
-    """Configure as a new process would; return the plugins that this imported."""
-    load = table.load_bundled
-
-    def run(plugins=(), folder=tmp_path / "cache"):
-        loaded = []
-        monkeypatch.setattr(table, "_bundled", [])
-        monkeypatch.setattr(table, "load_bundled", lambda name: loaded.append(name) or load(name))
-        harnesses.configure(plugins, str(folder), "vm", pytest.fail)
-        assert table.recognise_harness(["/bin/agy"]) == "antigravity"
-        assert table.named("codex").conversation({"CODEX_THREAD_ID": "t"}) == "t"
-        return tuple(dict.fromkeys(loaded))
-
-    return run
-
-
-def test_a_config_without_the_bundled_plugins_recognises_them_from_the_cache(configure):
-    assert configure(["filesystem"]) == table.BUNDLED
-    assert configure(["filesystem"]) == ()
-
-
-@pytest.mark.parametrize(
-    "damage", [{"sources": None}, {"sources": {"/gone.py": "1 1"}}, {"bundled": [{}]}, {"others": 1}]
-)
-def test_a_damaged_or_outdated_cache_is_rebuilt(configure, tmp_path, damage):
-    configure()
-    (path,) = (tmp_path / "cache").iterdir()
-    kept = json.loads(path.read_text())
-    path.write_text(json.dumps({**kept, "document": kept["document"] | damage}))
-    assert configure() == table.BUNDLED
-    assert configure() == ()
-
-
-def test_a_missing_plugin_or_cache_folder_costs_only_time(configure, tmp_path):
-    for _ in range(2):
-        assert configure(["absent"]) == configure(folder=tmp_path / "no/cache") == table.BUNDLED
+def test_a_config_without_the_default_plugins_recognises_their_agents_without_loading_them(tmp_path, monkeypatch):
+    catalog = Catalog(["filesystem"], read_index(["filesystem"], str(tmp_path), "vm"), pytest.fail)
+    monkeypatch.setattr(catalog, "load", pytest.fail)
+    kinds = {kind.name: kind for kind in catalog.harnesses()}
+    assert tuple(kinds) == AGENT_PLUGINS
+    assert "agy" in kinds["antigravity"].programs
+    assert kinds["codex"].conversation({"CODEX_THREAD_ID": "t"}) == "t"
 
 
 def test_a_third_partys_harness_takes_the_place_of_a_bundled_one():
@@ -78,7 +50,7 @@ def test_the_core_names_no_harness_in_its_code():
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Constant) and isinstance(node.value, str) and names.search(node.value)
     }
-    assert found == {"sotbus/package.py", "sotbus/wire/address.py"}  # the generated index; reserved words
+    assert found == {"sotbus/config/loader.py", "sotbus/wire/address.py"}  # the default plugins; reserved words
 
 
 def test_a_conversation_keeps_its_uuid_and_any_other_id_gets_a_stable_one():

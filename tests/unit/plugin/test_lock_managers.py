@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from support.distributions import lay_out
+from support.plugin.catalog import resolve
 from support.world import EXT4, MACHINE
 
 import sotbus
@@ -20,7 +21,6 @@ from sotbus.api import hookimpl
 from sotbus.errors import PluginError, SotbusError
 from sotbus.folder.lock.managers import choose
 from sotbus.machine.mounts import Mount, find_mount
-from sotbus.plugin import lock_managers
 from sotbus.plugin.manager import Plugins
 
 pytestmark = pytest.mark.never_rerun
@@ -76,7 +76,7 @@ def facade(names: tuple[str, ...]) -> Plugins:
 @each_case
 @pytest.mark.parametrize("names", NAMES, ids="+".join)
 def test_the_cold_path_and_the_facade_choose_the_same(case: dict[str, Any], names: tuple[str, ...]) -> None:
-    cold = lock_managers.resolve(names, fail)
+    cold = resolve(names, fail)
     assert len(cold) == len(names)
     assert chosen(case, cold) == chosen(case, [facade(names).lock_manager])
 
@@ -84,7 +84,7 @@ def test_the_cold_path_and_the_facade_choose_the_same(case: dict[str, Any], name
 @each_case
 @pytest.mark.parametrize("names", NAMES[:2], ids="+".join)
 def test_the_in_tree_plugins_together_choose_as_sot_comm_does(case: dict[str, Any], names: tuple[str, ...]) -> None:
-    identity, fresh, fences = chosen(case, lock_managers.resolve(names, fail))
+    identity, fresh, fences = chosen(case, resolve(names, fail))
     assert (identity, fresh) == (case["identity"], case["proves_fresh_read"])
     assert fences
     assert (identity, fresh, fences) == chosen(case, None)
@@ -97,7 +97,7 @@ def test_an_nfs_client_that_recovers_lost_locks_does_not_fence(
     parameter = tmp_path / "recover_lost_locks"
     if text is not None:
         parameter.write_text(text)
-    monkeypatch.setattr("sotbus_nfs.RECOVER_LOST_LOCKS", str(parameter))
+    monkeypatch.setattr("sotbus_nfs.file_systems.RECOVER_LOST_LOCKS", str(parameter))
     nfs, disk = (Mount("/", fstype, "f:/x", ("rw",), ("vers=4.2", "local_lock=none")) for fstype in ("nfs4", "ext4"))
     assert choose(nfs, "m").fences_data is not undone
     assert choose(disk, "m").fences_data
@@ -109,7 +109,7 @@ def test_a_mount_whose_plugin_is_not_configured_gets_the_fallback_manager(
     case: dict[str, Any], names: tuple[str]
 ) -> None:
     own = {"filesystem": "local ", "nfs": "nfs4 "}[names[0]]
-    identity, _, _ = chosen(case, lock_managers.resolve(names, fail))
+    identity, _, _ = chosen(case, resolve(names, fail))
     if case["identity"].startswith(own):
         assert identity == case["identity"]
     else:
@@ -191,7 +191,7 @@ def spool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 @each_case
 def test_a_configured_third_party_manager_is_used_only_for_other_mounts(case: dict[str, Any], spool: str) -> None:
-    factories = lock_managers.resolve(("filesystem", spool, "nfs"), fail)
+    factories = resolve(("filesystem", spool, "nfs"), fail)
     identity, fresh, fences = chosen(case, factories)
     if case["identity"].startswith("none@"):
         assert identity == STRANGER
@@ -215,7 +215,7 @@ def test_a_command_imports_the_module_that_declares_a_lock_manager_and_no_other_
         f"    return FlockManager({STRANGER!r})\n",
     )
     monkeypatch.syspath_prepend(tmp_path)
-    manager = choose(SHARE, MACHINE, lock_managers.resolve(("filesystem", "beach"), fail))
+    manager = choose(SHARE, MACHINE, resolve(("filesystem", "beach"), fail))
     assert manager.identity == STRANGER
     with pytest.raises(PluginError, match="cannot be imported from beach_hooks"):  # the node wants all of it
         Plugins.load(["beach"], fail)
@@ -227,13 +227,13 @@ def test_a_declared_lock_manager_must_exist(tmp_path, monkeypatch):
     )
     monkeypatch.syspath_prepend(tmp_path)
     with pytest.raises(PluginError, match=r"plugin 'empty' \(empty-dist 1.0\).* has no hook sotbus_lock_manager"):
-        lock_managers.resolve(["empty"], fail)
+        resolve(["empty"], fail)
 
 
 def test_commands_and_the_node_use_a_lock_manager_without_the_second_entry_point(spool, tmp_path):
     (tmp_path / "spool_lock-1.0.dist-info/entry_points.txt").write_text("[sotbus]\nspool = spool_lock_hooks\n")
     names = ["filesystem", spool]
-    assert choose(SHARE, MACHINE, lock_managers.resolve(names, fail)).identity == STRANGER
+    assert choose(SHARE, MACHINE, resolve(names, fail)).identity == STRANGER
     assert Plugins.load(names, fail).lock_manager(SHARE, MACHINE).identity == STRANGER
 
 
@@ -241,7 +241,7 @@ def test_a_broken_plugin_that_declares_no_lock_manager_is_reported_once_and_skip
     lay_out(tmp_path, "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks="raise ImportError('broken')")
     monkeypatch.syspath_prepend(tmp_path)
     reported = []
-    factories = lock_managers.resolve(["chime", "filesystem"], reported.append)
+    factories = resolve(["chime", "filesystem"], reported.append)
     assert [choose(DISK, MACHINE, factories).identity for _ in range(2)] == [f"local {MACHINE}"] * 2
     assert [type(error) for error in reported] == [PluginError]
 

@@ -21,6 +21,7 @@ from support.plugins.harness_plugins import NEW, OLD, Home, home, state
 
 from sotbus import api
 from sotbus.api import Harness, HarnessSession, Screen
+from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.machine import harnesses
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin.harnesses import harness_named
@@ -296,8 +297,8 @@ def test_codexs_subcommand_decides_whether_it_is_interactive(monkeypatch, comman
 
 
 def test_the_table_has_what_each_bundled_plugins_hook_returns() -> None:
-    plugins = Plugins.load(harnesses.BUNDLED, lambda error: pytest.fail(str(error)))
-    assert [name for name, _ in plugins.harnesses()] == [kind.name for kind in harnesses.bundled()]
+    plugins = Plugins.load(AGENT_PLUGINS, lambda error: pytest.fail(str(error)))
+    assert [name for name, _ in plugins.harnesses()] == [kind.name for kind in harnesses.defaults()]
     for name, harness in plugins.harnesses():
         assert harnesses.describe_harness(harness) == harnesses.describe_harness(harnesses.named(name).harness)
 

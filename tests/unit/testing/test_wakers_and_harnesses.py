@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from sotbus.api import Harness, HarnessSession, Screen, WakeOutcome, Waker
-from sotbus.plugin.guards import GuardedHarness, GuardedWaker
+from sotbus.plugin.guards import GuardedWaker
+from sotbus.plugin.harness_guard import GuardedHarness
 from sotbus.testing import FakeHarness, FakeWaker, HarnessCall, HarnessContract, HarnessExamples, WakerContract
 
 

@@ -11,14 +11,14 @@ from sotbus.admin.doctor.checks.locks import machine_id_remedy
 from sotbus.admin.doctor.place import Place
 from sotbus.client.session.former_hosts import other_names
 from sotbus.config import loader as configuration
+from sotbus.config.loader import DEFAULT_PLUGINS
 from sotbus.folder.lock.boots import ALIVE_S, PREFIX, REMEDY
 from sotbus.machine.box import host_problem
 from sotbus.machine.text import duration
-from sotbus.package import BUNDLED_PLUGINS
-from sotbus.plugin.error_text import flattening, one_line
+from sotbus.plugin.error_text import Flattening, one_line
 from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.manager import Plugins
-from sotbus.plugin.own_node import WITHOUT_IDENTITY
+from sotbus.plugin.own_node import may_have_identity
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def plugins(place: Place) -> Check:
 
 def _unused_deliveries(place: Place) -> dict[str, str]:
     """Return the running node's unused deliveries, each with the plugin that takes its mail."""
-    if BUNDLED_PLUGINS.keys() >= set(place.plugin_names or ()):
+    if set(place.plugin_names or ()) <= set(DEFAULT_PLUGINS):  # spares the wait for a node that hangs
         return {}
     status = place.node.status
     return status.unused_deliveries if status else {}
@@ -78,10 +78,10 @@ def loadable(config: Config, faults: PluginFaults | None = None) -> str:
 
 def identity(place: Place) -> Check:
     """Check that the node's credential is usable and does not expire soon. *Errors*: its plugin's SotbusError."""
-    found = None if WITHOUT_IDENTITY.issuperset(place.config.plugins) else place.own_node.identity
+    found = place.own_node.identity if may_have_identity(place.config, place.box.declared_host) else None
     if found is None:
         raise NotChecked("no plugin gives this node a certificate")
-    with flattening():
+    with Flattening():
         return ok(one_line(f"{found.name}: {found.check()}") if found.check else found.name)
 
 

@@ -16,7 +16,7 @@ from sotbus.folder.folder import MADE_FOLDERS, OTHERS, ROOT_PREFIXES, Folder
 from sotbus.machine import mounts
 from sotbus.machine.files import is_there
 from sotbus.machine.text import counted
-from sotbus.plugin.error_text import flattening, one_line
+from sotbus.plugin.error_text import Flattening, one_line
 
 SPACE_BYTES = 1 << 20
 """Minimum free space. With less, appending a large message may fail (the default text limit is 256 KiB)."""
@@ -139,7 +139,7 @@ def file_system_checks() -> dict[str, Callable[[Place], Check]]:
         check = dict(mounts.of_mount(place.mount).checks).get(name)
         if check is None:
             raise NotChecked(f"the folder is not on {file_system}")
-        with flattening():
+        with Flattening():
             return ok(one_line(str(check(place.mount))))
 
     return {name: partial(run, name, kind.name) for kind in mounts.known() for name, _ in kind.checks}

@@ -17,12 +17,12 @@ from sotbus.errors import SotbusError
 from sotbus.folder.lock import declared, gate, mismatch
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.holder import ALIVE, DEAD, Holder, check_holder, own_record, parse, read_first_line
-from sotbus.folder.lock.managers import NONE, fresh_read_doubt, is_fallback
+from sotbus.folder.lock.managers import NONE, FlockManager, fresh_read_doubt, is_fallback
 from sotbus.folder.settings import GUEST, HUB
 from sotbus.machine import mounts
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin import unused_locks
-from sotbus.plugin.guards import GuardedLockManager
+from sotbus.plugin.guard import GuardedLockManager
 
 LONG_S = 60
 """Age above which the registry lock is stuck. A write takes milliseconds, and no command waits over 10 s for it."""
@@ -66,6 +66,8 @@ def lock_manager(place: Place) -> Check:
 
 def _why_no_lock(place: Place, manager: GuardedLockManager) -> str:
     """Take a reader's lock on an existing lock file, since a plugin may need a server. Return the error, if any."""
+    if type(manager.inner) is FlockManager:
+        return ""
     for handle in place.handles_in("inbox", ".lock")[:1]:
         try:
             with suppress(LockTimeoutError), manager.hold(place.folder.inbox_lock(handle), False, 0):

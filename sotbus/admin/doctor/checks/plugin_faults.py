@@ -1,10 +1,10 @@
-"""The check that no plugin fails, hangs or is passed over: in the running node, or in this process."""
+"""The check that no plugin fails or is passed over: in the running node, or in this process."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 
-from sotbus.admin.doctor.check import LISTED, Check, NotChecked, fault, ok, warning
+from sotbus.admin.doctor.check import LISTED, Check, fault, ok, warning
 from sotbus.admin.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.machine.text import ago, counted
@@ -35,12 +35,7 @@ def _in_node(place: Place) -> list[PluginFault]:
     view = place.node
     if view.status is not None:
         return view.status.plugin_faults
-    if view.problem:
-        from sotbus.node.plugin_hangs import read_hangs
-
-        with suppress(NotChecked, SotbusError):  # the node check reports it
-            return [status for path in place.node_client.candidates() for status in read_hangs(path)]
-    elif place.faults.third_party:
+    if not view.problem:
         from sotbus.state.config import read
 
         with suppress(SotbusError):  # the checks of the config, the plugins and the node report it

@@ -18,7 +18,8 @@ from sotbus.errors import SotbusError
 from sotbus.folder.folder import Folder
 from sotbus.machine.box import Box
 from sotbus.machine.daemon_thread import start_daemon_thread
-from sotbus.plugin.lock_managers import resolve
+from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.index import read_index
 
 
 def main(
@@ -36,7 +37,7 @@ def main(
     :param work: ``hold`` to hold the test inbox's lock, or ``prove`` to run the probes as the second test process.
     :param root: the probes' temporary folder.
     :param comm: the real comm folder, which determines the lock manager.
-    :param plugins: the plugins that provide lock managers, or None for the bundled ones.
+    :param plugins: the plugins that provide lock managers, or None for the default ones.
     :param shared_locks: the mount whose locks are declared to work between machines, if any.
     :param config: the path of the config and the host that reads it. It has the plugins' settings.
     """
@@ -45,7 +46,8 @@ def main(
     place = Place(Folder(comm), box, plugin_names=plugins, plugins=str)  # passed on to the helpers of this one
     place.config = loader.load(*config)
     if plugins is not None:
-        box.lock_managers = resolve(plugins, _fail, config=place.config)
+        index = read_index(plugins, loader.cache_folder(os.environ), config[1])
+        box.lock_managers = Catalog(plugins, index, _fail, place.config, uses_pluggy=True).lock_managers()
     pair = Pair(place, root)
     if work == "prove":
         from sotbus.admin.doctor.prove.probe import PROOFS, prove_all

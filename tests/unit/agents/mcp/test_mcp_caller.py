@@ -3,13 +3,13 @@
 import pytest
 
 from sotbus.agents.mcp.server import _caller
-from sotbus.machine.harnesses import BUNDLED
+from sotbus.config.loader import AGENT_PLUGINS
 
 KEYS = ("sessionId", "threadId", "session_id", "ai.opencode/sessionID", "antigravity.google/conversation_id")
 FORGED = dict.fromkeys(KEYS, "other")
 
 
-@pytest.mark.parametrize("harness", sorted({"", *BUNDLED} - {"opencode"}))
+@pytest.mark.parametrize("harness", sorted({"", *AGENT_PLUGINS} - {"opencode"}))
 def test_the_model_cannot_name_a_conversation_in_the_arguments(harness):
     assert _caller(harness, {}, FORGED) == (None, {})
 

@@ -10,7 +10,7 @@ from sotbus.agents.hook.call import HookCall
 from sotbus.api import BaseHarness, TurnEvent, read_lines_backwards
 from sotbus.client.session.failure import OVERDUE_S, find_failure, recorded_failure
 from sotbus.client.session.record import IDLE, Record
-from sotbus.plugin.guards import GuardedHarness
+from sotbus.plugin.harness_guard import GuardedHarness
 
 KEY = "sk-made-up-0123456789"
 

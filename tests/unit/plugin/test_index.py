@@ -7,20 +7,31 @@ from unittest.mock import Mock
 
 import pytest
 
-from sotbus.plugin import entry_points
+from sotbus.plugin import index
 
 
 @pytest.fixture
 def scan(monkeypatch):
-    spy = Mock(wraps=entry_points.entry_points)
-    monkeypatch.setattr(entry_points, "entry_points", spy)
+    spy = Mock(wraps=index.entry_points)
+    monkeypatch.setattr(index, "entry_points", spy)
     return spy
 
 
 @pytest.fixture
-def found(tmp_path):
+def read(tmp_path, monkeypatch):
+    """Read the index as a new process would."""
+
+    def read(host="vm"):
+        monkeypatch.setattr(index, "_last", None)
+        return index.read_index(["tide"], str(tmp_path / "cache"), host)
+
+    return read
+
+
+@pytest.fixture
+def found(read):
     def found(host="vm"):
-        points = entry_points.cached_entry_points(["tide"], str(tmp_path / "cache"), host)
+        points = read(host).points
         return sorted((point.group, point.version) for point in points if point.name == "tide")
 
     return found
@@ -66,7 +77,19 @@ def test_environments_and_hosts_that_share_a_home_keep_their_own_cache(install, 
     assert scan.call_count == len(users)
 
 
-@pytest.mark.parametrize("damage", [b"", b'{"dig\xff', {"points": [[1]]}, {"points": 7}, {"declared": []}])
+@pytest.mark.parametrize(
+    "damage",
+    [
+        b"",
+        b'{"dig\xff',
+        {"points": [[1]]},
+        {"points": 7},
+        {"sources": None},
+        {"sources": {"/gone.py": "1 1"}},
+        {"hooks": 1},
+        {"harnesses": {"pi": {}}},
+    ],
+)
 def test_a_damaged_cache_is_rebuilt(install, found, scan, tmp_path, damage):
     install("tide")
     found()
@@ -84,3 +107,25 @@ def test_a_cache_that_cannot_be_written_costs_only_a_scan(install, found, tmp_pa
     install("tide")
     (tmp_path / "cache").touch()
     assert found() == found() == [("sotbus", "1")]
+
+
+def test_the_hooks_of_bundled_and_other_plugins_come_from_the_same_scan(install, read, scan):
+    install("tide", "from sotbus.api import hookimpl\n@hookimpl\ndef sotbus_wake(): pass")
+    for _ in range(2):
+        hooks = read().hooks
+        assert (hooks["tide"], hooks["pi"]) == (["sotbus_wake"], ["sotbus_harness"])
+    assert scan.call_count == 1
+
+
+def test_a_hook_that_is_added_to_an_installed_module_is_noticed(install, read):
+    info = install("tide")
+    assert not read().may_have("tide", "sotbus_wake")
+    (info.parent / "tide.py").write_text("from sotbus.api import hookimpl\n@hookimpl\ndef sotbus_wake(): pass")
+    del sys.modules["tide"]
+    assert read().may_have("tide", "sotbus_wake")
+
+
+def test_the_cache_is_made_in_a_home_without_a_cache_folder(tmp_path, monkeypatch):
+    monkeypatch.setattr(index, "_last", None)
+    index.read_index([], str(tmp_path / ".cache/sotbus"), "vm")
+    assert len(list(tmp_path.glob(".cache/sotbus/plugins-*.json"))) == 1
