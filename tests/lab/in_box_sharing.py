@@ -11,6 +11,7 @@ import os
 import select
 import sys
 import time
+import traceback
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -64,6 +65,23 @@ def client_of(
     client = assemble(Box.here(given), given, Config(), notify, Client)
     assert client.project.root == project
     return client
+
+
+def appending_plugins(shared: str) -> list[list[str]]:
+    """Send a message, and answer with the plugins' modules that were running each write, and with the lock's owner."""
+    client = client_of(shared, "witness")
+    client.ensure()
+    join(client, name="witness")
+    seen, write = [], inbox.Inbox.write
+
+    def noted(self: inbox.Inbox, *arguments: Any) -> None:
+        modules = (frame.f_globals["__name__"] for frame, _ in traceback.walk_stack(None))
+        seen.append([*(name for name in modules if name.startswith("sotbus_")), self.manager.plugin.split()[1]])
+        write(self, *arguments)
+
+    with patch.object(inbox.Inbox, "write", noted):
+        Outbox(client).send("witness", "hello")
+    return seen
 
 
 def told() -> bool:

@@ -38,7 +38,7 @@ NETWORK = "10.99.0."
 FIRST_HOST = 11
 EXPORT_BYTES = 512 << 20
 MODULES = ["overlay", "nfsd", "nfsv4", "nfsv3", "veth", "bridge", "sch_netem"]
-PRELOAD = ["sotbus.client.session.client", "sotbus_nfs.hooks", "support.world"]
+PRELOAD = ["sotbus.client.session.client", "sotbus.plugin.own_delivery", "importlib.metadata", "support.world"]
 """Imported once in the guest, before the drivers are forked from there."""
 
 

@@ -53,6 +53,10 @@ def alternations(order: str) -> int:
     return sum(one != other for one, other in itertools.pairwise(order))
 
 
+def test_the_nfs_plugin_appends_on_nfs_under_its_own_lock(lab: Lab, shared: str) -> None:
+    assert lab.box("a").call(in_box_sharing.appending_plugins, shared=shared) == [["sotbus_nfs.delivery", "'nfs'"]]
+
+
 def test_every_line_of_two_boxes_is_filed_and_shown_once_whole_and_in_order(lab: Lab, shared: str) -> None:
     a, b = lab.box("a"), lab.box("b")
     poller = a.start(in_box_sharing.poll_until_told, shared=shared, name="reader")
