@@ -8,4 +8,8 @@ Read in this order:
 
 The pipeline only calls listeners, which :mod:`sotbus.node.wiring` subscribes, and the wake runs in another task. So a
 sender never waits for a wake, and a message stays filed if the wake fails.
+
+Plain mail skips this package: ``sotbus comm send``, even while a node runs, and a send to ``@handle`` without a node.
+The command then calls the plugins' deliveries itself (:mod:`sotbus.plugin.own_delivery`), with no ID, mutes or limits.
+A running node notices the new line in the inbox, and wakes the recipient as usual.
 """

@@ -48,7 +48,7 @@ def assemble(
     if box.machine_id is None:
         box.machine_id = config.machine_id
     box.declare_shared(config.shared_locks)
-    report = report or (lambda error: notify(str(error)))
+    report = report or _report_once(notify)
     plugins = Catalog.of(config, environ, box.declared_host, report, uses_pluggy=uses_pluggy)
     plugins.report_missing()
     box.lock_managers = plugins.lock_managers()
@@ -83,6 +83,18 @@ def assemble(
     client = kind(folder, box, environ, settings=settings, notify=notify, topology=topology, has_others=has_others)
     client.plugins = plugins
     return client
+
+
+def _report_once(notify: Callable[[str], None]) -> Callable[[SotbusError], None]:
+    """Return a function that shows each error of a plugin once. One command may call a hook many times."""
+    shown: set[str] = set()
+
+    def report(error: SotbusError) -> None:
+        if str(error) not in shown:
+            shown.add(str(error))
+            notify(str(error))
+
+    return report
 
 
 def _settings(box: Box, environ: Mapping[str, str], config: configuration.Config) -> Settings:

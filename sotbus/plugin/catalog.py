@@ -60,7 +60,6 @@ class Catalog:
         self.config = config
         self._uses_pluggy = uses_pluggy
         self._lock_modules: dict[str, LoadedPlugins] = {}
-        self._broken: set[str] = set()
 
     @classmethod
     def of(
@@ -106,14 +105,12 @@ class Catalog:
         return tuple(map(self._lock_manager_factory, names))
 
     def load(self, name: str) -> LoadedPlugins:
-        """Load a plugin's main module. If that fails, report it once, and return no plugin."""
+        """Load a plugin's main module. If that fails, report it, and return no plugin."""
         plugins = self._empty()
         try:
             plugins.add_installed(name, self.index.points)
         except PluginError as error:
-            if name not in self._broken:
-                self._broken.add(name)
-                self.report(error)
+            self.report(error)
         return plugins
 
     def load_lock_module(self, name: str) -> LoadedPlugins:
@@ -145,7 +142,6 @@ class Catalog:
         from sotbus.plugin.own_delivery import OwnDelivery
 
         catalog = Catalog(self.names, self.index, self.report, self.config, uses_pluggy=True)
-        catalog._broken = self._broken
         box = copy(context.box)
         if self.config is not None or box.lock_managers is None:  # a program without a config may have set its own
             box.lock_managers = catalog.lock_managers()

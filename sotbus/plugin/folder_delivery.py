@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     import trio
 
     from sotbus.folder.mailbox.inbox import Work
+    from sotbus.machine.mounts import FileSystem
 
     Write = Callable[[Filing, float, "FolderDelivery"], Awaitable[Receipt]]
 
@@ -152,7 +153,10 @@ class FolderDelivery:
         return await self._file_in_thread(filing, deadline_s)
 
     def file(self, filing: Filing, deadline_s: float) -> Receipt:
-        """Append a valid message in the calling thread, as a command does. See :meth:`deliver`."""
+        """Append a valid message in the calling thread, as a command does.
+
+        A command calls this instead of :meth:`deliver`, unless that is overridden. To see all mail, override that.
+        """
         from sotbus.folder.mailbox.search import append_once
 
         def note_cut(count: int) -> None:
@@ -201,21 +205,21 @@ class FolderDelivery:
 class StorageDelivery(FolderDelivery):
     """A folder delivery that itself opens, locks and appends, in the way that one kind of mount needs.
 
-    :meth:`deliver` ends in :meth:`append`, for one message or for a batch.
+    :meth:`deliver` and :meth:`file` end in :meth:`append`, for one message or for a batch.
     """
 
     is_for_comm_folder = True
     """Whether the comm folder is on this delivery's kind of mount. If not, it gets no :meth:`deliver`."""
 
     @classmethod
-    def for_mount(cls, facts: BoxFacts, kind: str) -> Self:
-        """Create the delivery for one kind of mount; see :meth:`FolderDelivery.of` for ``kind``.
+    def for_mount(cls, facts: BoxFacts, kind: type[FileSystem]) -> Self:
+        """Create the delivery for the mounts that are locked as this kind of file system is.
 
         It exists on any mount, because it may still suit other mailboxes, such as those in the node's state folder.
         """
         context = _find_context(facts)
         delivery = cls._in_context(context, facts.name)
-        delivery.is_for_comm_folder = _is_locked_as(context, kind)
+        delivery.is_for_comm_folder = _is_locked_as(context, f"{kind.lock_name} ")
         return delivery
 
     @property

@@ -1,7 +1,7 @@
 """The append to a mailbox that only this machine writes: lock, open, append, sync, close, unlock.
 
-The base class's ``deliver`` ends in :meth:`DiskDelivery.append`: at once in a command, and in a node with all the
-messages that are waiting for the mailbox. A sender hears ``filed`` only after that has returned.
+The base class ends in :meth:`DiskDelivery.append` on two ways. A node calls its ``deliver``, which queues the message
+for a batch. A command calls its ``file``, which appends at once. A sender hears ``filed`` only after the sync.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class DiskDelivery(StorageDelivery):
                     length, complete = file.measure()
                     is_ours = not is_busy and not file.is_replaced()
                     if is_ours and length in (complete, abandoned_length):
-                        file.append(work, length, complete)
+                        file.append(work, length, complete)  # writes and syncs
                         return
                 if is_ours:  # asked only now, since this process was such a writer itself
                     is_busy = inbox.has_open_writers()

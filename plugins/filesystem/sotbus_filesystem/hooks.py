@@ -11,7 +11,7 @@ def sotbus_delivery(box: api.BoxFacts) -> api.Delivery:
     """Return the delivery that appends to the mailboxes that only this machine writes."""
     from sotbus_filesystem.delivery import DiskDelivery
 
-    return DiskDelivery.for_mount(box, f"{file_systems.Disk.lock_name} ")
+    return DiskDelivery.for_mount(box, file_systems.Disk)
 
 
 @api.hookimpl

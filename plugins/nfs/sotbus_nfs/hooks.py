@@ -11,7 +11,7 @@ def sotbus_delivery(box: api.BoxFacts) -> api.Delivery:
     """Return the delivery that appends to the inboxes that several machines write."""
     from sotbus_nfs.delivery import FencedDelivery
 
-    return FencedDelivery.for_mount(box, f"{file_systems.Nfs4.lock_name} ")
+    return FencedDelivery.for_mount(box, file_systems.Nfs4)
 
 
 @api.hookimpl

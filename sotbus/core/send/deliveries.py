@@ -1,8 +1,10 @@
-"""The pipeline's last stage: the delivery of a message whose destination is known.
+"""The delivery of a message whose destination is known.
 
-- Mail for a handle goes to the first plugin's delivery (the hook ``sotbus_delivery``) that reaches it. That of
-  ``filesystem`` or ``nfs`` queues the message in the node's writer. A worker thread then passes all that waits for the
-  inbox to the plugin's ``append``, which takes the lock of ``sotbus_lock_manager``, writes and syncs.
+- Mail for a handle goes to the first plugin's delivery (the hook ``sotbus_delivery``) that reaches it. The ``deliver``
+  of ``filesystem`` and ``nfs`` (see :mod:`sotbus.plugin.folder_delivery`) queues the message in the node's writer. A
+  worker thread then passes all that waits for the inbox to the plugin's ``append``, which takes the lock of
+  ``sotbus_lock_manager``, writes and syncs. If the delivery only wraps, or none reaches the handle, the ``append`` of
+  whichever of those two suits the mount does that.
 - Mail for an ID, a service or a subagent goes straight into the queue of a mailbox in the node's state folder. It ends
   in the ``append`` of ``filesystem`` too.
 - Mail for another node goes over a link, which is a plugin's transport.
@@ -150,7 +152,10 @@ class Deliveries:
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
 
     async def _to_handle(self, filing: Filing, bound_s: float, quota: Quota, *, is_live: bool) -> None:
-        """Pass a message to the first plugin's delivery that reaches its handle, and lend that the node's writer."""
+        """Pass a message to the first plugin's delivery that reaches its handle.
+
+        During the call, ``NODE_WRITER`` gives the delivery the node's writer, even if another plugin wraps it.
+        """
         write = partial(self._writers[HANDLE].write, quota=quota)
         name = self._choose(Destination(self._node, filing.to, is_live))
         if name is None:  # an unknown kind of mount; a default plugin's delivery still appends the batch

@@ -123,3 +123,22 @@ def test_a_wrapper_sees_mail_with_and_without_a_node_and_the_mounts_plugin_appen
     archived = [json.loads(line)[2] for line in (nodes.home / "archive.jsonl").read_text().splitlines()]
     assert archived == [line["msg"] for line in nodes.lines("b")] == ["without a node", "through the node"]
     assert {seen[0] for seen in witnessed(nodes).values()} == {code}
+
+
+BROKEN = """
+from sotbus.api import hookimpl
+
+@hookimpl
+def sotbus_lock_manager():
+    raise KeyError("a bug")
+
+sotbus_delivery = hookimpl(lambda: 1 / 0)
+"""
+
+
+def test_a_command_names_each_failing_hook_once_and_files_its_message(nodes):
+    lay_out(nodes.base / "site", "broken", "[sotbus]\nbroken = broken\n", broken=BROKEN)
+    environ = prepare(nodes, "ext4 /dev/vdb rw", 'plugins = ["broken", "filesystem"]')
+    done = nodes.sotbus("a", "comm", "send", "@b", "hello", env=environ)
+    assert (done.stderr.count("KeyError"), done.stderr.count("ZeroDivisionError")) == (1, 1)
+    assert [line["msg"] for line in nodes.lines("b")] == ["hello"]
