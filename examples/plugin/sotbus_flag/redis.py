@@ -18,6 +18,11 @@ class Settings(api.StreamSettings):
 
 
 class RedisTransport(api.StreamTransport):
+    @property
+    def settings(self) -> Settings:
+        assert isinstance(self.box.settings, Settings)
+        return self.box.settings
+
     async def connect(self, peer: api.Peer) -> ChannelStream:
         stream_id = secrets.token_hex(16)
         stream = await self.open_stream(peer.name, stream_id)
@@ -30,7 +35,7 @@ class RedisTransport(api.StreamTransport):
         return stream
 
     async def listen(self) -> None:
-        server = f"Redis at {self.box.settings.host}:{self.box.settings.port}"
+        server = f"Redis at {self.settings.host}:{self.settings.port}"
         async with trio.open_nursery() as tasks:
             while True:
                 try:
@@ -40,7 +45,7 @@ class RedisTransport(api.StreamTransport):
                             tasks.start_soon(self.answer_dial, *await dials.receive())
                 except OSError as error:
                     self.report_server(server, error)
-                await trio.sleep(self.box.settings.reconnect_min_s)
+                await trio.sleep(self.settings.reconnect_min_s)
 
     async def answer_dial(self, channel: str, stream_id: bytes) -> None:
         caller = channel.removeprefix("sotbus:").removesuffix(f":{self.box.name}")
@@ -54,7 +59,7 @@ class RedisTransport(api.StreamTransport):
         return ChannelStream(client, f"sotbus:{self.box.name}:{node}:{stream_id}")
 
     async def subscribe(self, channel: str) -> Client:
-        settings = self.box.settings
+        settings = self.settings
         password = await trio.Path(settings.password_file).read_text() if settings.password_file else ""
         return await Client.subscribe(settings.host, settings.port, self.box.name, password.strip(), channel)
 

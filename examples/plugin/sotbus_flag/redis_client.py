@@ -97,8 +97,8 @@ class ChannelStream(trio.abc.Stream):
     client: Client
     outgoing: str
 
-    async def send_all(self, data: bytes) -> None:
-        await self.client.publish(self.outgoing, data)
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await self.client.publish(self.outgoing, bytes(data))
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         _, data = await self.client.receive()

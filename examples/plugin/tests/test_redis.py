@@ -27,7 +27,7 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     config.write_text("\n".join(["bind 127.0.0.1", f"port {port}", 'save ""', "user default off", *users]))
     with subprocess.Popen([program, config], cwd=config.parent, stdout=subprocess.PIPE) as server:
         try:
-            assert any(b"Ready to accept" in line for line in server.stdout)
+            assert any(b"Ready to accept" in line for line in server.stdout or ())
             yield port
         finally:
             server.kill()
@@ -35,7 +35,7 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 class Impostor(RedisTransport):
     async def subscribe(self, channel: str) -> Client:
-        return await Client.subscribe("127.0.0.1", self.box.settings.port, "bob.other", "secret", channel)
+        return await Client.subscribe("127.0.0.1", self.settings.port, "bob.other", "secret", channel)
 
 
 class TestRedis(TransportContract):
