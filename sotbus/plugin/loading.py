@@ -53,8 +53,24 @@ REQUIRED = {
 """The members without which an object is of no use. If another one is missing, only the calls of that one fail."""
 
 
-def _hookimpl(function: Any = None, /, **options: Any) -> Any:
+def _hookimpl(
+    function: Any = None,
+    hookwrapper: bool = False,
+    optionalhook: bool = False,
+    tryfirst: bool = False,
+    trylast: bool = False,
+    specname: str | None = None,
+    wrapper: bool = False,
+) -> Any:
     """Mark a function as a plugin's hook. It takes the options of pluggy's marker, but does not import pluggy."""
+    options = {
+        "hookwrapper": hookwrapper,
+        "optionalhook": optionalhook,
+        "tryfirst": tryfirst,
+        "trylast": trylast,
+        "specname": specname,
+        "wrapper": wrapper,
+    }
 
     def mark(function: Any) -> Any:
         setattr(function, OPTIONS, options)
