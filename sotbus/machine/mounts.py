@@ -225,6 +225,7 @@ DECLARED = DeclaredFileSystem()
 
 _declared: set[str] = set()
 _added: dict[str, Sequence[FileSystem]] = {}
+_by_lock_name: dict[str, FileSystem] = {}
 _device_types: dict[int, str] = {}
 _last_found: tuple[tuple[str, str], Mount | None] = ("", ""), None
 _recent: dict[str, tuple[FileSystem, float]] = {}
@@ -279,9 +280,11 @@ def of_lock(identity: str | None) -> FileSystem:
     name, space, _ = (identity or "").partition(" ")
     if not (name and space):
         return UNKNOWN
+    if not _added and name in _by_lock_name:  # each append asks
+        return _by_lock_name[name]
     for kind in known():
         if kind.lock_name == name:
-            return kind
+            return kind if _added else _by_lock_name.setdefault(name, kind)
     return DECLARED if name == DECLARED.lock_name else UNKNOWN
 
 

@@ -157,7 +157,6 @@ class FolderDelivery:
 
         A command calls this instead of :meth:`deliver`, unless that is overridden. To see all mail, override that.
         """
-        from sotbus.folder.mailbox.search import append_once
 
         def note_cut(count: int) -> None:
             self._notify(f"note: cut {count} bytes of an unterminated line a dead writer left in @{filing.to}'s inbox")
@@ -168,6 +167,8 @@ class FolderDelivery:
         if filing.message_id is None:
             inbox.append(line, bound_s)
         else:
+            from sotbus.folder.mailbox.search import append_once
+
             append_once(inbox, filing.message_id, line, time.monotonic() + bound_s)
         return Receipt(DELIVERED, inbox.path)
 
