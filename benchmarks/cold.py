@@ -17,7 +17,7 @@ ROUNDS = sized(20, 1)
 TARGET = 4.0
 """A multiple of the CPU time of ``python -c pass``."""
 
-APPEND_TARGET = 9.0
+APPEND_TARGET = 8.0
 """The same for a command that appends by itself, and so loads pluggy and a delivery."""
 
 COMMANDS = ("send NAME", "send @handle", "poll", "reply", "comm-poll.sh")

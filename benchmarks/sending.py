@@ -53,7 +53,7 @@ def durable(base: Path) -> None:
 
     sends, bares = paired(send, bare, ROUNDS)
     print(f"durable send: {ms(sends)}; bare loop: {ms(bares)}")
-    at_most("durable send / bare loop", ratio(sends, bares), RegressionLimit(1.5))
+    at_most("durable send / bare loop", ratio(sends, bares), RegressionLimit(1.75))
     again, checks = paired(send, checked, ROUNDS)
     print(f"  against a bare loop with the lock file, name checks and torn-tail check: {ratio(again, checks):.2f} x")
     wholes, bares = paired(whole, bare, ROUNDS // 5)

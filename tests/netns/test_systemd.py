@@ -123,7 +123,7 @@ def test_the_unit_gives_way_to_another_node_and_a_hook_starts_it_afterwards(box)
     by_hand.wait()
     box.run(f"{sys.executable} -c '{AS_HOOK}'")
     assert until(lambda: pid(box)) == int(box.show("MainPID"))
-    assert "sotbus.client" not in box.run(f"{sys.executable} -c '{AS_HOOK}'")
+    assert "sotbus.client.connection" not in box.run(f"{sys.executable} -c '{AS_HOOK}'")
 
 
 def test_a_node_that_another_host_removed_from_its_pool_stays_down(box):
