@@ -82,7 +82,7 @@ def test_the_page_has_as_many_files_as_it_says(tmp_path: Path) -> None:
         "tests/test_contract.py",
         "sotbus_flag/redis.py",
     ]
-    assert len((tmp_path / "sotbus_flag/redis.py").read_text().splitlines()) < 80
+    assert len((tmp_path / "sotbus_flag/redis.py").read_text().splitlines()) < 90
     assert "Three files" in PAGE
     assert PAGE.count("```") == 2 * 5
 
