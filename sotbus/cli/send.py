@@ -578,11 +578,11 @@ class Results:
     def _retry_hint(self) -> str:
         """Return advice on how to retry a send whose outcome is unknown.
 
-        Return ``""`` for a broadcast or ``human send``, which cannot use ``--key`` to make a retry safe.
+        Return ``""`` for a broadcast, ``comm send`` or ``human send``, which have no ``--key`` to make a retry safe.
         """
         if self._given.id is not None or self._given.key is not None:
             return "it is safe to run the same command again: the message is filed only once"
-        if _is_broadcast(self._given) or self._given.subcommand == "human":
+        if self._given.script or _is_broadcast(self._given) or self._given.subcommand == "human":
             return ""
         return "sending again may file a second copy; to make a retry safe, pass --key KEY on the first attempt"
 

@@ -119,6 +119,15 @@ def test_a_send_that_times_out_says_how_to_retry_safely(sending: Sending, option
     assert json.loads(printed)["hint"] == hint.removeprefix("hint: ")
 
 
+def test_comm_send_does_not_advise_a_key_which_it_lacks(sending: Sending) -> None:
+    def time_out(_to: str) -> None:
+        raise NoResponse("the daemon did not answer", "internal", outcome_unknown=True)
+
+    sending.on_send(time_out)
+    assert main.main(["comm", "send", "@b-vm", "x"], sending.box()) == 1
+    assert "--key" not in sending.capfd.readouterr().err
+
+
 def test_a_send_that_certainly_failed_has_no_advice_on_keys(sending: Sending) -> None:
     status, _, errors = sending("@nobody", "x")
     assert (status, "--key" in str(errors)) == (1, False)
