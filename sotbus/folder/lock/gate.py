@@ -187,7 +187,7 @@ def explain(folder: Folder, box: Box, own: str | None, record: ManagerRecord | N
         return mismatch.in_container(mount, box, record.writer) if mount else ""
     if record.writer == box.machine_id:
         if may_replace(folder, box, record):
-            return ""
+            return mismatch.lacks_plugin(folder, box, own, record.manager)
         cause = mismatch.lacks_declaration(folder, box, record.manager)
         return f"{cause}. To stop sharing the folder instead, {mismatch.RENEWING}"
     return mismatch.explain(folder, box, topology, own, record.manager, record.writer)

@@ -7,7 +7,7 @@ is when :func:`explain` returns ``""``.
 from __future__ import annotations
 
 from sotbus.folder.lock import declared
-from sotbus.folder.lock.managers import declaration_obstacle, is_fallback
+from sotbus.folder.lock.managers import declaration_obstacle, identity_of, is_fallback
 from sotbus.machine import mounts
 
 TYPE_CHECKING = False
@@ -110,6 +110,17 @@ def advise_guest(folder: Folder, box: Box, recorded: str, hub: str) -> str:
 def _declare_on_owner(mount_name: str, owner: str) -> str:
     """Return the steps that move a folder from its owner's own lock manager to the declared one."""
     return f"on {owner}: set {declared.setting(mount_name)}, run 'sotbus init', and restart its node and agents"
+
+
+def lacks_plugin(folder: Folder, box: Box, own: str, recorded: str) -> str:
+    """Say that the config lacks a default plugin, if that would lock the mount as recorded; otherwise ``""``."""
+    mount = box.mount_of(folder.inboxes)
+    if mount is None or not is_fallback(own) or identity_of(mount, box.machine_id) != recorded:
+        return ""
+    return (
+        f"the config's 'plugins' lacks the one that locks {mount.fstype}; "
+        "add 'filesystem' for a local disk, or 'nfs' for NFS, and restart the node"
+    )
 
 
 def lacks_declaration(folder: Folder, box: Box, recorded: str) -> str:

@@ -236,6 +236,16 @@ def test_a_stand_in_does_not_replace_its_machines_record_after_a_remount(folder:
     )
 
 
+def test_a_config_without_the_mounts_plugin_is_not_taken_for_a_remount(folder: Folder) -> None:
+    box = folder.world.box()
+    writer_manager(folder.folder, box, NO_TOPOLOGY)
+    box.lock_managers = ()
+    with pytest.raises(FilingFailed) as caught:
+        writer_manager(folder.folder, box, NO_TOPOLOGY)
+    assert "add 'filesystem'" in caught.value.hint
+    assert "remount" not in caught.value.hint
+
+
 @pytest.mark.spec("S73")
 def test_reads_take_the_lock_only_on_a_box_that_may_append(folder: Folder) -> None:
     box = folder.world.box()
