@@ -45,7 +45,7 @@ from sotbus.wire.peer_operations import (
 from sotbus.wire.response import Response, read_response, refusal_payload
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from sotbus.config.peers import Peer
     from sotbus.protocols import Delivery
@@ -148,6 +148,10 @@ class Links:
             if before[name] != self.peers.get(name):
                 self.greetings.forget(name)
                 self.in_progress.outdate(name)
+        self._by_spelling: dict[str, list[Peer]] = {}
+        for peer in self.peers.values():
+            for spelling in {peer.name.lower(), peer.host.lower(), (peer.nickname or "").lower()}:
+                self._by_spelling.setdefault(spelling, []).append(peer)
         self.hub = next((name for name, peer in self.peers.items() if peer.role == HUB), None)
         self.federated = {name: peer for name, peer in self.peers.items() if peer.is_federated}
         self.in_view = {name: peer for name, peer in self.peers.items() if peer.in_view}
@@ -158,6 +162,10 @@ class Links:
         self.asked = {name: self.asked.get(name) or Rate() for name in self.peers}
         self.taken = {name: self.taken.get(name) or Rate() for name in self.peers}
         self.called = {name: role for name, role in self.called.items() if name in self.peers}
+
+    def spelt_as(self, selector: str) -> Sequence[Peer]:
+        """Return the peers with this name, host or nickname, in any case. A selector can match no others."""
+        return self._by_spelling.get(selector.lower(), ())
 
     def role(self, node: str) -> str:
         """Return a peer's configured role, or ``""`` for an unknown node."""
@@ -188,7 +196,7 @@ class Links:
         hub = self.colleagues.get(node.rpartition(".")[0])
         if hub is None or node.lower() == self.here.lower():
             return None
-        for peer in self.peers.values():
+        for peer in self.spelt_as(node):
             if peer.name.lower() == node.lower() and not (peer.is_colleague and peer.user == hub.user):
                 return None
         return hub

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
@@ -38,7 +39,75 @@ class Diagnosis(NamedTuple):
     hint: str = ""
 
 
-def link_statuses(links: Links) -> list[LinkStatus]:
+class LinkReports:
+    """The transports' account of each link. It comes from plugins, so its structure is not trusted.
+
+    They are asked once, at the first use, and describe all links together. So use one object for all the links of a
+    response, and keep none across a wait.
+    """
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+
+    @cached_property
+    def statistics(self) -> dict[str, dict[str, Any]]:
+        """The statistics of each delivery plugin, by its name."""
+        return {name: link_statistics(delivery) for name, delivery in self._links.deliveries.items()}
+
+    @cached_property
+    def _by_peer(self) -> dict[str, dict[str, Any]]:
+        found: dict[str, dict[str, Any]] = {}
+        for statistics in self.statistics.values():
+            for name, trip_s in statistics.get("round_trip_s", {}).items():
+                found.setdefault(name, {})["round_trip_s"] = trip_s
+            transport = statistics.get("transport")
+            peers = transport.get("peers") if isinstance(transport, dict) else None
+            for peer in peers if isinstance(peers, (list, tuple)) else ():
+                if isinstance(peer, dict) and isinstance(peer.get("name"), str):
+                    found.setdefault(peer["name"], {}).update((key, value) for key, value in peer.items() if value)
+        return found
+
+    def of(self, peer: str) -> Mapping[str, Any]:
+        """Return the fields that the transports report for a peer."""
+        return self._by_peer.get(peer, {})
+
+    def why_down(self, peer: str) -> str:
+        """Return why a peer's link is down, or ``""`` if neither its greeting nor its transport gives a reason."""
+        if problem := self._links.greetings.problems.get(peer):
+            return problem.why
+        return str(self.of(peer).get("why", "")) or self.transport_fault(peer)
+
+    def transport_fault(self, peer: str) -> str:
+        """Return the fault of the whole transport to a peer that is down, such as an unreachable broker, or ``""``."""
+        if self._links.up.get(peer):
+            return ""
+        for name, delivery in self._links.deliveries.items():
+            transport = self.statistics[name].get("transport")
+            if isinstance(transport, dict) and transport.get("fault") and delivery.reaches(Destination(peer, "")):
+                return str(transport["fault"])
+        return ""
+
+    def remedy(self, peer: str) -> str:
+        """Return what the person must do for a peer's link to return, or ``""`` if it is up or may return by itself."""
+        return self.diagnose(peer).hint
+
+    def diagnose(self, name: str) -> Diagnosis:
+        """Return why a peer's link is down, and what to do about it."""
+        peer = self._links.peers.get(name)
+        if problem := self._links.greetings.problems.get(name):
+            return Diagnosis(problem.cause, problem.hint, problem.hint)
+        if peer is None or self._links.up.get(name):  # a dial may fail while the peer's own connection works
+            return Diagnosis()
+        reported = self.of(name)
+        cause = str(reported.get("cause", ""))
+        advice = advise(peer, cause)
+        hint = str(reported.get("hint", ""))
+        if not hint and needs_person(peer, cause):
+            hint = advice
+        return Diagnosis(cause, advice, hint)
+
+
+def link_statuses(links: Links, reports: LinkReports) -> list[LinkStatus]:
     """Return the status of each peer's link, and then of each sot-comm box's.
 
     A status has the round-trip time that the transport last reported, from its own measurement or from a request. That
@@ -47,14 +116,12 @@ def link_statuses(links: Links) -> list[LinkStatus]:
     now = trio.current_time()
 
     def row(name: str, role: str, way: str, address: str | None, since: float | None) -> LinkStatus:
-        reported = reports.get(name, {}) if role != LINK else {}
+        reported = reports.of(name) if role != LINK else {}
         trip_s = reported.get("round_trip_s")
         problem = links.greetings.problems.get(name) if role != LINK else None
         since = None if problem else since
-        why = problem.why if problem else str(reported.get("why", ""))
-        if not why and role != LINK:
-            why = transport_fault(links, name)
-        diagnosis = _diagnose(links, name, reported)
+        why = reports.why_down(name) if role != LINK else ""
+        diagnosis = reports.diagnose(name)
         return LinkStatus(
             node=name,
             role=role,
@@ -84,7 +151,7 @@ def link_statuses(links: Links) -> list[LinkStatus]:
             status["fault"] = f"it gets no mail, because this node is not the hub; make {links.hub} its hub"
         return status
 
-    reports, found = _reports(links), []
+    found = []
     for name, peer in sorted(links.peers.items()):
         since = min(links.up.get(name, {}).values(), default=None)
         found.append(row(name, peer.role, DIALLED if peer.address else DIALS_IN, peer.address, since))
@@ -107,11 +174,15 @@ async def contact_peers(links: Links, selector: str) -> list[PeerStatus]:
     async with trio.open_nursery() as nursery:
         for name in names:
             nursery.start_soon(contact, name)
+    reports = LinkReports(links)
+    for name, status in found.items():
+        if status.round_trip_s is None:
+            status.update(reports.diagnose(name)._asdict(), detail=reports.why_down(name) or status.detail)
     return [found[name] for name in names]
 
 
 async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
-    """Greet a peer, and return its status."""
+    """Greet a peer, and return its status, without what :class:`LinkReports` says about a link that is down."""
     begun, trip_s, hello = trio.current_time(), None, Hello()
     try:
         response = await links.greet(peer.name)
@@ -122,11 +193,10 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
         if problem := links.greetings.problems.get(peer.name):
             detail, trip_s, hello = problem.why, None, Hello(version=hello.version)
     except SotbusError as error:
-        detail = why_down(links, peer.name) or str(error)
+        detail = str(error)
     except ValueError as error:
         detail = f"it sent an invalid response ({error})"
     granted = None if hello.allow is None else [right for right in RIGHTS if right in hello.allow]
-    diagnosis = diagnose(links, peer.name) if trip_s is None else Diagnosis()
     is_never_listed = not links.known_names.is_listed(peer.name)
     return PeerStatus(
         node=peer.name,
@@ -135,9 +205,9 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
         address=peer.address or "",
         state="down" if trip_s is None else "up",
         detail=detail,
-        hint=diagnosis.hint,
-        cause=diagnosis.cause,
-        advice=diagnosis.advice,
+        hint="",
+        cause="",
+        advice="",
         version=bounded(hello.version),
         round_trip_s=trip_s,
         allow=None if peer.allow is None else list(peer.allow),
@@ -178,65 +248,9 @@ def _mismatch(peer: Peer, hello: Hello) -> str:
     return ""
 
 
-def why_down(links: Links, peer: str) -> str:
-    """Return why a peer's link is down, or ``""`` if neither its greeting nor its transport gives a reason."""
-    if problem := links.greetings.problems.get(peer):
-        return problem.why
-    return str(_reports(links).get(peer, {}).get("why", "")) or transport_fault(links, peer)
-
-
-def transport_fault(links: Links, peer: str) -> str:
-    """Return the fault of the whole transport to a peer that is down, such as an unreachable broker, or ``""``."""
-    if links.up.get(peer):
-        return ""
-    for delivery in links.deliveries.values():
-        transport = link_statistics(delivery).get("transport")
-        if isinstance(transport, dict) and transport.get("fault") and delivery.reaches(Destination(peer, "")):
-            return str(transport["fault"])
-    return ""
-
-
-def link_remedy(links: Links, peer: str) -> str:
-    """Return what the person must do for a peer's link to return, or ``""`` if it is up or may return by itself."""
-    return diagnose(links, peer).hint
-
-
-def diagnose(links: Links, peer: str) -> Diagnosis:
-    """Return why a peer's link is down, and what to do about it."""
-    return _diagnose(links, peer, _reports(links).get(peer, {}))
-
-
-def _diagnose(links: Links, name: str, reported: Mapping[str, Any]) -> Diagnosis:
-    peer = links.peers.get(name)
-    if problem := links.greetings.problems.get(name):
-        return Diagnosis(problem.cause, problem.hint, problem.hint)
-    if peer is None or links.up.get(name):  # a dial may fail while the peer's own connection works
-        return Diagnosis()
-    cause = str(reported.get("cause", ""))
-    advice = advise(peer, cause)
-    hint = str(reported.get("hint", ""))
-    if not hint and needs_person(peer, cause):
-        hint = advice
-    return Diagnosis(cause, advice, hint)
-
-
 def _per_s(rates: Mapping[str, Rate], name: str) -> float:
     """Return a peer's request rate per second, or 0 if it has had no requests."""
     return round(rates[name].per_s(), 3) if name in rates else 0.0
-
-
-def _reports(links: Links) -> dict[str, dict[str, Any]]:
-    """Collect the transports' statistics by peer. They come from plugins, so their structure is not trusted."""
-    found: dict[str, dict[str, Any]] = {}
-    for statistics in map(link_statistics, links.deliveries.values()):
-        for name, trip_s in statistics.get("round_trip_s", {}).items():
-            found.setdefault(name, {})["round_trip_s"] = trip_s
-        transport = statistics.get("transport")
-        peers = transport.get("peers") if isinstance(transport, dict) else None
-        for peer in peers if isinstance(peers, (list, tuple)) else ():
-            if isinstance(peer, dict) and isinstance(peer.get("name"), str):
-                found.setdefault(peer["name"], {}).update((key, value) for key, value in peer.items() if value)
-    return found
 
 
 def link_statistics(delivery: object) -> dict[str, Any]:

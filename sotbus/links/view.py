@@ -67,8 +67,6 @@ class View:
         self._links = links
         self._cache: dict[str, tuple[ResolvedTarget, float]] = {}
         self._cached_for = links.peers
-        self._named: dict[tuple[str, bool], list[str]] = {}
-        self._named_for = links.federated
         self.spokes = OtherSpokes(links, self.select, own.user)
 
     def select(self, selector: str, *, nicknames: bool = True) -> list[str]:
@@ -78,15 +76,8 @@ class View:
 
         :param nicknames: false for another node's selector. Only a nickname that is an own box's host counts then.
         """
-        peers = self._links.federated
-        if self._named_for is not peers:  # the peers file was read again
-            self._named, self._named_for = {}, peers
-        if (found := self._named.get((selector, nicknames))) is None:
-            known = [_as_known(peer, nicknames) for peer in peers.values()]
-            found = select(selector, [self._own, *known])
-            if found == [selector]:  # cache only full node names, which replies use, to keep the cache bounded
-                self._named[selector, nicknames] = found
-        return [*found]
+        known = [_as_known(peer, nicknames) for peer in self._links.spelt_as(selector) if peer.is_federated]
+        return select(selector, [self._own, *known])
 
     def select_own(self, selector: str) -> list[str]:
         """Return the nodes that match a name or a host, leaving out those of colleagues."""

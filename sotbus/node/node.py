@@ -27,7 +27,7 @@ from sotbus.links.links import OFFER_MORE_S, Links
 from sotbus.links.pool import PoolFollower
 from sotbus.links.reloading import Reloading
 from sotbus.links.routing import Router
-from sotbus.links.status import link_statistics, link_statuses
+from sotbus.links.status import LinkReports, link_statuses
 from sotbus.machine.threads import Worker, mount_limiter, run_in_thread
 from sotbus.node import preflight
 from sotbus.node.handlers.inbound import NodeInbound
@@ -296,6 +296,7 @@ class Node:
             all_mailboxes, by_key = writer.mailboxes()
             total.add(all_mailboxes)
             each.update(by_key)
+        reports = LinkReports(self.links)
         status = {
             "node": self.setup.name,
             "pid": os.getpid(),
@@ -320,9 +321,9 @@ class Node:
             "mailboxes": asdict(total),
             "mailbox": {handle: asdict(counts) for handle, counts in each.items() if counts.depth},
             "store": asdict(self.store.statistics()),
-            "links": [self.parts.bus.held.add_to(link) for link in link_statuses(self.links)],
+            "links": [self.parts.bus.held.add_to(link) for link in link_statuses(self.links, reports)],
             "inbound": dict(self.inbound.counts),
-            "deliveries": {name: link_statistics(delivery) for name, delivery in self.links.deliveries.items()},
+            "deliveries": reports.statistics,
             "unused_deliveries": self.parts.bus.pipeline.deliveries.find_unused(self.heartbeat.held),
             "restarts": dict(self.restarts),
             "plugin_faults": self.setup.faults.statuses(),  # after the calls of statistics()

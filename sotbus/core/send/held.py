@@ -17,7 +17,7 @@ import trio
 from sotbus.errors import Refused, SotbusError
 from sotbus.links.outages import is_relay_failure, is_unreachable
 from sotbus.links.remote import describe
-from sotbus.links.status import link_remedy
+from sotbus.links.status import LinkReports
 from sotbus.machine.text import counted
 from sotbus.machine.threads import run_in_thread
 from sotbus.protocols import NotSentError
@@ -162,9 +162,10 @@ class HeldMail:
         entry = self._router.links.federated.get(peer)
         return entry.hold_s if entry is not None else 0.0
 
-    def remedy(self, peer: str) -> str:
-        """Return what the person must do before mail for a peer can leave, or ``""`` if waiting may be enough."""
-        return link_remedy(self._router.links, peer)
+    def remedies(self) -> dict[str, str]:
+        """Return, by peer, what the person must do before its held mail can leave; ``""`` if waiting may be enough."""
+        reports = LinkReports(self._router.links)
+        return {queue.peer: reports.remedy(queue.peer) for queue in self.queues}
 
     async def send(self, new: Outgoing, sent: Dispatch, *, is_repeat: bool, resolved: Target | None = None) -> Dispatch:
         """Send a message to another node, or hold it if it may be held and must wait.
@@ -259,7 +260,7 @@ class HeldMail:
         return sent._replace(mailbox="", waits=f"{why}; {self._promise(new, sent.node)}")
 
     def _promise(self, new: Outgoing, peer: str) -> str:
-        needs_person = bool(self.remedy(peer))
+        needs_person = bool(LinkReports(self._router.links).remedy(peer))
         if new.wait_s:  # the asker is told the rest when its wait ends
             return NEEDS_PERSON if needs_person else "the question waits for it"
         when = f"{NEEDS_PERSON}; it will be delivered then" if needs_person else "it will be delivered later"

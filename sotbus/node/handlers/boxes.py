@@ -21,7 +21,7 @@ from sotbus.links import rights
 from sotbus.links.listing import failed
 from sotbus.links.routing import appender
 from sotbus.links.spoke_relay import other_spokes
-from sotbus.links.status import contact_peer, link_remedy, transport_fault, why_down
+from sotbus.links.status import LinkReports, contact_peer
 from sotbus.machine.files import error_reason
 from sotbus.machine.text import seconds
 from sotbus.machine.threads import run_in_thread
@@ -163,20 +163,21 @@ class BoxService:
                     await self._fetch_report(peer, contact, work)
             if limit.cancelled_caught:
                 contact["detail"] = f"no answer within {seconds(wait_s)}"
-            if work and contact.outcome == DOWN and not self._links.is_up(peer.name):
-                detail = why_down(self._links, peer.name) or contact.detail
-                contact.update(detail=detail, hint=link_remedy(self._links, peer.name))
-            if contact.outcome == DOWN and not work:
-                self._add_transport_fault(contact)
 
         async with trio.open_nursery() as nursery:
             for peer in peers:
                 nursery.start_soon(ask, peer)
+        reports = LinkReports(self._links)
+        for contact in found:
+            if contact.outcome == DOWN and not self._links.is_up(contact.node):
+                contact["detail"] = reports.why_down(contact.node) or contact.detail
+                contact["hint"] = reports.remedy(contact.node)
+                if not work:
+                    self._add_transport_fault(contact, reports.transport_fault(contact.node))
         return sorted(found, key=lambda contact: contact.node)
 
-    def _add_transport_fault(self, contact: BoxContact) -> None:
+    def _add_transport_fault(self, contact: BoxContact, fault: str) -> None:
         """Blame this node's transport for a peer that is down, if it has a fault. The peer itself may be running."""
-        fault = transport_fault(self._links, contact.node)
         if not fault or contact.hint:
             return
         contact["detail"] = fault if contact.detail in fault else f"{contact.detail}; {fault}"
@@ -188,7 +189,7 @@ class BoxService:
         status = await contact_peer(self._links, peer)
         contact.update(version=status.version, allow=status.allow, granted=status.granted)
         if status.round_trip_s is None:
-            contact.update(detail=status.detail, hint=status.hint)
+            contact["detail"] = status.detail
             if peer.name in self._links.greetings.problems:  # it is not switched off
                 contact["may_be_absent"] = False
             return False

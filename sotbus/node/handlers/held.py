@@ -52,7 +52,7 @@ class HeldService:
         """Return one page of the held mail, oldest first. The last page ends with the recent returns."""
         await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         whys = {(queue.peer, queue.node): queue.why for queue in self.mail.queues}
-        hints = {peer: self.mail.remedy(peer) for peer, _ in whys}
+        hints = self.mail.remedies()
 
         def read() -> tuple[list[results.HeldEntry], int]:
             letters = self._table.listed(request.after, PAGE)

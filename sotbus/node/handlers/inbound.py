@@ -14,7 +14,7 @@ from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.folder.settings import PEER
 from sotbus.links import public
 from sotbus.links.outages import RateLimited
-from sotbus.links.status import why_down
+from sotbus.links.status import LinkReports
 from sotbus.machine.text import bounded
 from sotbus.state.standstill import Standstill
 from sotbus.state.values import FILE_S, LINK_S, Caller
@@ -225,7 +225,7 @@ class NodeInbound:
             self._links.up[peer] = up
         up_s = trio.current_time() - since if since is not None else 0.0
         log = self._log if self._service.draining else self._warn
-        why = why or why_down(self._links, peer) or "no reason given"
+        why = why or LinkReports(self._links).why_down(peer) or "no reason given"
         log("link down", peer=peer, role=self._links.role(peer), up_s=round(up_s, 1), reason=why)
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.bus.jobs import source
 from sotbus.errors import SotbusError
 from sotbus.links.listing import address_on
-from sotbus.links.status import diagnose
+from sotbus.links.status import LinkReports
 from sotbus.state.status_fields import add_status, read_status
 from sotbus.supervision.jobs.job import MAX_NAME, one_line
 from sotbus.supervision.overview_jobs import LISTED
@@ -88,12 +88,14 @@ class NeedsService:
         """Ask the other boxes. One that does not tell within ``wait_s`` seconds is listed as unchecked."""
         answers = await self._boxes.ask_all(ROWS if with_rows else NEEDS, wait_s)
         self._overseen = self._list_overseen(answers)
-        needs, boxes, rows = list(self._unlisted(answers)), [], {}
+        reports = LinkReports(self._router.links)
+        needs = [self._unchecked(contact, reports) for contact in self._unlisted(answers)]
+        boxes, rows = [], {}
         for contact in self._contacts(answers):
             node, work = contact.node, contact.report.work if contact.report else None
             boxes.append(BoxSummary(node=node, box=self.box_name(node)))
             if work is None:
-                needs.append(self._unchecked(contact))
+                needs.append(self._unchecked(contact, reports))
                 continue
             boxes[-1]["has_inbox"] = work.has_inbox
             needs += (self._complete(need, node) for need in work.needs[:MAX_NEEDS])
@@ -122,7 +124,8 @@ class NeedsService:
         own, peers = self._router.recipients.own, self._router.links.peers
         if (peer := peers.get(node)) is None:
             return own.host if node == own.name else self._router.nodes.spokes.selector(node) or node
-        known = [own, *(KnownNode(each.user, each.host, each.nickname or "") for each in peers.values())]
+        alike = self._router.links.spelt_as(peer.host)
+        known = [own, *(KnownNode(each.user, each.host, each.nickname or "") for each in alike)]
         return peer.nickname or (peer.host if peer.same_user and select(peer.host, known) == [node] else node)
 
     def hint(self, row: Session, node: str) -> str:
@@ -147,38 +150,39 @@ class NeedsService:
         }
         return [*answers.contacts, *spokes.values()]
 
-    def _unlisted(self, answers: Boxes) -> Iterator[Need]:
+    def _unlisted(self, answers: Boxes) -> Iterator[BoxContact]:
         """Say so if the hub has answered for itself, but may have spokes that this node cannot even name."""
         for hub in answers.contacts if answers.unlisted and not answers.unchecked else ():
             if hub.node == self._router.links.hub and hub.report and hub.report.work:
                 detail = f"any other spokes of it: {answers.unlisted}"
-                yield self._unchecked(BoxContact(node=hub.node, role=hub.role, outcome=WITHHELD, detail=detail))
+                yield BoxContact(node=hub.node, role=hub.role, outcome=WITHHELD, detail=detail)
 
-    def _unchecked(self, contact: BoxContact) -> Need:
+    def _unchecked(self, contact: BoxContact, reports: LinkReports) -> Need:
         box = self.box_name(contact.node)
         cause, why, advice, command = WITHHELD, contact.detail or "it sent no report", "", command_on(box, "top --once")
         if contact.outcome == DOWN:
             cause, why = DOWN, f"unreachable: {why}" if why and "unreachable" not in why else why or "unreachable"
-            advice, command = self.remedy_for_down(contact, box)
+            advice, command = self.remedy_for_down(contact.node, box, reports)
         text = _line(f"not checked: {why}")
         return Need(kind=UNCHECKED, node=contact.node, box=box, cause=cause, text=text, advice=advice, command=command)
 
-    def remedy_for_down(self, contact: BoxContact, box: str) -> tuple[str, str]:
+    def remedy_for_down(self, node: str, box: str, reports: LinkReports) -> tuple[str, str]:
         """Return the advice and the command for another of the user's boxes that does not answer."""
         links = self._router.links
-        is_peer = contact.node in links.peers
-        if is_peer and contact.hint:  # from this node's transport
-            return contact.hint, ""
+        is_peer = node in links.peers
+        diagnosis = reports.diagnose(node)
+        if diagnosis.hint:
+            return diagnosis.hint, ""
         restart = command_on(box, "node restart")
-        if diagnose(links, contact.node).cause == REFUSED:
+        if diagnosis.cause == REFUSED:
             return "its node seems not to be running", restart
         advice = "after a sleep, give the link a minute"
         if time.monotonic() - self._started_at < REDIAL_S:  # as when this command has started it
             advice = "this box's own node has only just started, so give the link a minute"
         advice += f"; if only its node is down, run '{restart}'"
-        if is_plain_word(contact.node):
+        if is_plain_word(node):
             linked_from = self.box_name(links.hub) if links.hub and not is_peer else ""
-            unlink = command_on(linked_from, f"unlink {contact.node} --local")
+            unlink = command_on(linked_from, f"unlink {node} --local")
             advice += f"; if it is gone for good, run '{unlink}'"
         return advice, "sotbus doctor --all"
 

@@ -13,11 +13,11 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.links import rights
 from sotbus.links.listing import failed
 from sotbus.links.spoke_relay import other_spokes
-from sotbus.links.status import link_remedy, why_down
+from sotbus.links.status import LinkReports
 from sotbus.machine.text import bounded, suggest
 from sotbus.state.values import OVERSEER, in_thread
 from sotbus.wire import subcodes
-from sotbus.wire.boxes import DOWN, BoxContact, command_on
+from sotbus.wire.boxes import command_on
 from sotbus.wire.operations import PauseRequest
 from sotbus.wire.oversight import OwnBox, OwnBoxList
 from sotbus.wire.resolve.errors import Ambiguous, Unavailable, UnknownNode
@@ -122,13 +122,12 @@ class Oversight:
         return error
 
     def _why_silent(self, peer: str, error: SotbusError) -> str:
-        why = "" if self._links.is_up(peer) else why_down(self._links, peer)
+        why = "" if self._links.is_up(peer) else LinkReports(self._links).why_down(peer)
         return why or failed(peer, error).answer.detail
 
     def _not_reached(self, node: str, why: str, error: SotbusError) -> Unavailable:
         box = self._needs.box_name(node)
-        hint = link_remedy(self._links, node) if node in self._links.peers else ""
-        advice, command = self._needs.remedy_for_down(BoxContact(node=node, role="", outcome=DOWN, hint=hint), box)
+        advice, command = self._needs.remedy_for_down(node, box, LinkReports(self._links))
         failure = Unavailable(f"{box} is unreachable: {why}", hint="; ".join(filter(None, (advice, _run(command)))))
         failure.outcome_unknown = error.outcome_unknown
         failure.nodes = (node,)

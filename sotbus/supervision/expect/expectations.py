@@ -20,7 +20,7 @@ from sotbus.client.session.status import CLEARED, ENDED, OBSTACLES, PRESENT_S, S
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.public import SHARED
-from sotbus.links.status import link_remedy
+from sotbus.links.status import LinkReports
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import tick
 from sotbus.machine.times import MAX_WHOLE_S
@@ -318,7 +318,7 @@ class Expectations:
             reason = ""
         needs_person = False
         if reason and findings.crossing is not None:
-            needs_person = bool(link_remedy(self._router.links, findings.crossing.peer))
+            needs_person = bool(LinkReports(self._router.links).remedy(findings.crossing.peer))
 
         has_notice = await run_in_thread(
             lambda: self._conclude(expected, findings, reason, now, is_warned=is_warned, needs_person=needs_person),

@@ -14,7 +14,7 @@ import trio
 from sotbus.errors import SotbusError
 from sotbus.folder.settings import HUB
 from sotbus.links.advice import advise_without_cause, needs_person
-from sotbus.links.status import link_statuses
+from sotbus.links.status import LinkReports, link_statuses
 from sotbus.machine.network import is_online
 from sotbus.machine.threads import run_in_thread
 from sotbus.supervision.stalls.stall import DOWN_S, LOGIN_S, Stall
@@ -117,7 +117,7 @@ class LinkStalls:
             pool: Collection[str] = ()
             if links.awaits_peers:
                 pool = await run_in_thread(self._list_pool, self._thread)
-            for link in link_statuses(links):
+            for link in link_statuses(links, LinkReports(links)):
                 if link.node in awaited and not link.up:
                     stalls[link.node] = self._stall(link, waits[link.node], pool, is_online=is_online)
         return list(stalls.values())

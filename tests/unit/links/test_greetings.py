@@ -7,7 +7,7 @@ import trio
 
 from sotbus.config.peers import Peer
 from sotbus.links.links import Links
-from sotbus.links.status import contact_peers, link_statuses
+from sotbus.links.status import LinkReports, contact_peers, link_statuses
 from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.protocols import NotSentError, OutcomeUnknownError
 from sotbus.wire.link_frames import decode_response, encode_request
@@ -51,19 +51,19 @@ async def test_nothing_is_sent_until_the_names_agree(wrong):
     far.links.up["u.gpu"] = {"far": 0.0}
     with pytest.raises(NotSentError, match=r"u\.tpu.*sotbus link"):
         await far.links.ask("u.gpu", MAIL)
-    [link], [peer] = link_statuses(far.links), await contact_peers(far.links, "")
+    [link], [peer] = link_statuses(far.links, LinkReports(far.links)), await contact_peers(far.links, "")
     assert (link.up, link.misnamed, link.answers_as) == (False, True, wrong.get("node", ""))
     assert (peer.state, peer.detail, set(far.asked)) == ("down", link.why, {"hello"})
 
     far.hello = RIGHT
     assert (await far.links.ask("u.gpu", MAIL)).ok
-    assert link_statuses(far.links)[0].up
+    assert link_statuses(far.links, LinkReports(far.links))[0].up
 
 
 async def test_a_fault_of_the_whole_transport_is_why_its_peers_are_down():
     far = Far(NotSentError("u.gpu is not connected"))
     far.statistics = lambda: {"transport": {"fault": "cannot reach the broker"}}
-    [link] = link_statuses(far.links)
+    [link] = link_statuses(far.links, LinkReports(far.links))
     [peer] = await contact_peers(far.links, "")
     assert link.why == peer.detail == "cannot reach the broker"
 
@@ -109,14 +109,14 @@ async def test_a_link_with_an_older_node_is_down_until_that_is_upgraded(hello, a
     far.links.up["u.gpu"] = {"far": 0.0}
     with pytest.raises(NotSentError, match=r"upgraded on u\.gpu"):
         await far.links.ask("u.gpu", MAIL)
-    [link], [peer] = link_statuses(far.links), await contact_peers(far.links, "")
+    [link], [peer] = link_statuses(far.links, LinkReports(far.links)), await contact_peers(far.links, "")
     assert (link.up, link.cause, link.misnamed) == (False, "outdated", False)
     assert (peer.state, peer.detail, set(far.asked)) == ("down", link.why, {"hello"})
     assert "upgrade sotbus on u.gpu" in peer.hint
 
     far.hello = RIGHT
     assert (await far.links.ask("u.gpu", MAIL)).ok
-    assert link_statuses(far.links)[0].up
+    assert link_statuses(far.links, LinkReports(far.links))[0].up
 
 
 @pytest.mark.parametrize("stated", [{}, {"release": "0.5.9"}])
