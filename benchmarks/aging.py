@@ -170,10 +170,14 @@ def census(place: NodePlace) -> Counter[str]:
 
 
 class Day:
-    """What the conversations with these marks have left in a place. No node may run."""
+    """What the conversations with these marks have left in a place. No node may run.
 
-    def __init__(self, place: NodePlace, marks: list[str]) -> None:
+    :param length_s: the time between two copies.
+    """
+
+    def __init__(self, place: NodePlace, marks: list[str], length_s: int = DAY_S) -> None:
         self._place = place
+        self._length_s = length_s
         is_own = re.compile("|".join(map(re.escape, marks)).encode()).search
         self._files: dict[bytes, bytes] = {}
         self._lines: dict[bytes, bytes] = {}
@@ -217,6 +221,10 @@ class Day:
             database.execute("VACUUM")  # a real store never holds all those rows at once
         self._drop_expired(days_ago[-1])
 
+    def counterpart(self, mark: str, ago: int) -> str:
+        """Return what a conversation's ID or a handle is in a copy."""
+        return self._aged(mark.encode(), ago).decode()
+
     def _drop_expired(self, ago: int) -> None:
         """To save time, stop copying what the node has removed of the oldest day. Later copies are older still."""
         self._files = {path: data for path, data in self._files.items() if os.path.exists(self._aged(path, ago))}
@@ -241,7 +249,7 @@ class Day:
                 ).encode()
             fd = os.open(self._aged(path, ago), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             os.write(fd, data)
-            os.utime(fd, (os.fstat(fd).st_mtime - ago * DAY_S,) * 2)
+            os.utime(fd, (os.fstat(fd).st_mtime - ago * self._length_s,) * 2)
             os.close(fd)
         for path, data in self._lines.items():
             with open(path, "ab") as file:
@@ -249,23 +257,23 @@ class Day:
 
     def _value(self, name: str, value: Any, ago: int) -> Any:
         if name in _TIMES and isinstance(value, float):
-            return value - ago * DAY_S
+            return value - ago * self._length_s
         return self._aged(value.encode(), ago).decode() if isinstance(value, str) and len(value) > 9 else value
 
     def _aged(self, data: bytes, ago: int) -> bytes:
-        return self._changing.sub(lambda found: _renamed(found[0], ago), data)
+        return self._changing.sub(lambda found: _renamed(found[0], ago, self._length_s), data)
 
 
 @lru_cache(maxsize=1000)
-def _renamed(old: bytes, ago: int) -> bytes:
+def _renamed(old: bytes, ago: int, length_s: int) -> bytes:
     """The counterpart of a stamp, a message ID or a mark on an earlier day."""
     text = old.decode()
     if re.fullmatch(_STAMP, old):
-        return message.stamp(datetime.fromisoformat(text).timestamp() - ago * DAY_S).encode()
+        return message.stamp(datetime.fromisoformat(text).timestamp() - ago * length_s).encode()
     if len(old) == 64:
         return f"{ago:05}{text[5:]}".encode()
     if _ULID.fullmatch(old):
-        ms = sum(ALPHABET.index(one) << 5 * at for at, one in enumerate(reversed(text[:10]))) - ago * DAY_S * 1000
+        ms = sum(ALPHABET.index(one) << 5 * at for at, one in enumerate(reversed(text[:10]))) - ago * length_s * 1000
         return "".join(ALPHABET[ms >> shift & 31] for shift in range(45, -1, -5)).encode() + old[10:]
     if text.startswith("-"):
         return f"{text}{ago:05}".encode()

@@ -19,14 +19,14 @@ from sotbus.state.sessions.registry_view import RECENT_S
 from sotbus.wire.frame_lines import PROTOCOLS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
     from typing import Any
 
     from benchmarks.node_place import NodePlace
 
 FORKER = """\
 import json, os, select, socket, sys
-path, host, protocol, harness, count, waits, turn_s = sys.argv[1:]
+path, host, protocol, harness, count, waits, turn_s, *conversations = sys.argv[1:]
 children, (ready, tell) = [], os.pipe()
 def session(number):
     sock = socket.socket(socket.AF_UNIX)
@@ -36,7 +36,8 @@ def session(number):
         return op == "wait" or json.loads(sock.recv(65536))["payload"]
     call("hello", protocol=int(protocol), host=host, role="cli")
     start = int(open("/proc/self/stat").read().rpartition(")")[2].split()[19])
-    own = call("register", harness=harness, handle=f"worker-{number}", pid=os.getpid(), start=start)
+    given = {"conversation": conversations[number]} if conversations else {}
+    own = call("register", harness=harness, handle=f"worker-{number}", pid=os.getpid(), start=start, **given)
     print(os.getpid(), own["id"], flush=True)
     if waits == "True":
         call("wait")
@@ -63,18 +64,26 @@ for pid in children:
 
 @contextmanager
 def crowd(
-    place: NodePlace, count: int, *, watchers: bool, harness: str = "pi", turn_s: float | None = None, topic: str = ""
+    place: NodePlace,
+    count: int,
+    *,
+    watchers: bool,
+    harness: str = "pi",
+    turn_s: float | None = None,
+    topic: str = "",
+    conversations: Sequence[str] = (),
 ) -> Iterator[list[str]]:
     """Keep sessions alive on a running node, and yield their IDs.
 
     :param watchers: whether each waits to be woken.
     :param turn_s: the seconds after a wake at which a session waits again. By default it is woken only once.
     :param topic: a topic that each has.
+    :param conversations: their IDs. By default the node chooses them.
     """
     path = str(Path(place.socket).with_name("agent.sock"))
     client = place.client("template")
     template = join.join(client, expertise=[topic] if topic else []).handle
-    arguments = map(str, (path, place.host, PROTOCOLS[0], harness, count, watchers, turn_s))
+    arguments = map(str, (path, place.host, PROTOCOLS[0], harness, count, watchers, turn_s, *conversations))
     words = [sys.executable, "-S", "-c", FORKER, *arguments]
     with subprocess.Popen(words, env=place.environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as forker:
         assert forker.stdout is not None
@@ -92,7 +101,8 @@ def crowd(
             entries[handle] = entry | own | {"root": root, "slot": f"{handle}.txt"}
             for path in (client.folder.inbox(handle), client.folder.cursor(handle)):
                 Path(path).touch()
-        client.registry.update(lambda document: document.update(agents=entries) or True, 5.0)
+        others = {handle: entry for handle, entry in client.registry.agents().items() if handle != template}
+        client.registry.update(lambda document: document.update(agents=others | entries) or True, 5.0)
         time.sleep(2 * RECENT_S)  # a real session joins before it registers, which renews the node's snapshot
         yield [one["instance"] for one in entries.values()]
 
