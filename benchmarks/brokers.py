@@ -116,27 +116,27 @@ def redis_server() -> str | None:
 
 
 @contextmanager
-def jetstream(program: str, base: Path, clients: int) -> Iterator[list[socket.socket]]:
-    """A server with the stream ``bench``, and connections to it, each with the inbox of its number."""
+def jetstream(program: str, base: Path, clients: int) -> Iterator[tuple[int, list[socket.socket]]]:
+    """Yield the pid of a server with one stream, and connections to it, each with the inbox of its number."""
     port = free_port()
     config = base / "nats.conf"
     store = f'jetstream {{ store_dir: "{base / "jetstream"}"{sized(", sync_interval: always", "")} }}'
     config.write_text(f'listen: "{LOOPBACK}:{port}"\n{store}\n')
-    with running([program, "-c", str(config)], base / "server.log"), _connections(port, clients) as sockets:
+    with running([program, "-c", str(config)], base / "server.log") as server, _connections(port, clients) as sockets:
         for client, sock in enumerate(sockets):
             sock.sendall(b'CONNECT {"verbose":false}\r\nSUB %s 1\r\nPING\r\n' % _inbox(client))
             _until(sock, b"PONG\r\n")
-        stream = json.dumps({"name": "BENCH", "subjects": ["bench"], "storage": "file"}).encode()
+        stream = json.dumps({"name": "BENCH", "subjects": ["bench.*"], "storage": "file"}).encode()
         sockets[0].sendall(_publish(b"$JS.API.STREAM.CREATE.BENCH", 0, stream))
         made = _until(sockets[0], b"}\r\n")
         if b'"error"' in made:
             raise RuntimeError(f"NATS made no stream: {made!r}")
-        yield sockets
+        yield server.pid, sockets
 
 
-def jetstream_message(client: int, text: bytes) -> bytes:
-    """One message to the stream; its acknowledgement comes to the client's inbox."""
-    return _publish(b"bench", client, text)
+def jetstream_message(client: int, recipient: int, text: bytes) -> bytes:
+    """One message to a recipient's subject; its acknowledgement comes to the client's inbox."""
+    return _publish(b"bench.%d" % recipient, client, text)
 
 
 def _inbox(client: int) -> bytes:
@@ -148,24 +148,18 @@ def _publish(subject: bytes, client: int, body: bytes) -> bytes:
 
 
 @contextmanager
-def redis(program: str, base: Path, clients: int) -> Iterator[list[socket.socket]]:
-    """A server that syncs its append-only file before it answers, and connections to it."""
+def redis(program: str, base: Path, clients: int) -> Iterator[tuple[int, list[socket.socket]]]:
+    """Yield the pid of a server that syncs its append-only file before it answers, and connections to it."""
     port = free_port()
     words = ["--port", str(port), "--bind", LOOPBACK, "--dir", str(base), "--appendonly", "yes"]
     words += ["--appendfsync", "always", "--save", ""]
-    with running([program, *words], base / "server.log"), _connections(port, clients) as sockets:
-        yield sockets
+    with running([program, *words], base / "server.log") as server, _connections(port, clients) as sockets:
+        yield server.pid, sockets
 
 
-def redis_pid(sock: socket.socket) -> int:
-    """Ask a server for its process ID."""
-    sock.sendall(b"INFO server\r\n")
-    return int(_until(sock, b"\r\n\r\n").partition(b"process_id:")[2].split()[0])
-
-
-def redis_message(text: bytes) -> bytes:
-    """One message to the stream ``bench``."""
-    words = (b"XADD", b"bench", b"*", b"text", text)
+def redis_message(recipient: int, text: bytes) -> bytes:
+    """One message to a recipient's stream."""
+    words = (b"XADD", b"bench.%d" % recipient, b"*", b"text", text)
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 

@@ -7,9 +7,8 @@ is filed once however often it is asked, costs the commit of its intent beside t
 from __future__ import annotations
 
 import statistics
-import tempfile
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -18,11 +17,10 @@ import trio
 
 from benchmarks import brokers
 from benchmarks.awaited import awaited_in_blocks
-from benchmarks.harness import RegressionLimit, at_least, at_most, ms, ratio, sized, skip, until_idle
+from benchmarks.harness import RegressionLimit, at_least, at_most, ms, ratio, sized, until_idle
 from benchmarks.node_place import START_S, NodePlace, filing, free_address, must, sending
 from benchmarks.place import client
 from benchmarks.recipient import recipient
-from benchmarks.rival import Rival
 from sotbus.client.session import join
 from sotbus.client.session.outbox import Outbox
 from sotbus.config.peers import Peer
@@ -40,9 +38,6 @@ SECONDS = sized(1.0, 0.02)
 ROUNDS = sized(5, 1)
 MANY_LIMIT = RegressionLimit(3.2)
 LINES_PER_SYNC = 10.0
-JETSTREAM_LIMIT = RegressionLimit(1.0)
-ADDRESSED_LIMIT = RegressionLimit(0.55)
-JETSTREAM, REDIS = "NATS JetStream", "Redis Streams"
 
 
 # ---- one filing over a link
@@ -108,11 +103,10 @@ def link(base: Path) -> None:
 
 
 def many(base: Path) -> None:
-    """64 connections, each with one message under way for the same mailbox; beside one connection, and brokers.
+    """64 connections, each with one message under way for the same mailbox; beside one connection.
 
-    All the clients are one thread of this process, and the brokers' are the same loop (:mod:`benchmarks.brokers`). The
-    targets are for ``comm.file`` without a message ID, as a broker's message has none. The rate with IDs is stated
-    beside it, and a session's ``send`` to an address has a regression limit.
+    All the clients are one thread of this process. The limits are for ``comm.file`` without a message ID. The rates
+    with IDs, and of a session's ``send`` to an address, are stated beside it.
     """
     node = NodePlace(base, "hub")
     node.configure("hub")
@@ -125,40 +119,17 @@ def many(base: Path) -> None:
         sockets = [stack.enter_context(node.connect()) for _ in range(CLIENTS)]
         agents = [stack.enter_context(node.connect_agent()) for _ in range(CLIENTS)]
         of_node = partial(brokers.load, answered=brokers.of_node, seconds=SECONDS)
-        sides: dict[str, Callable[[], float | None]] = {
+        sides: dict[str, Callable[[], float]] = {
             "one": partial(of_node, sockets[:1], lambda *_: plain),
             "with IDs": partial(of_node, sockets, lambda *_: filing(to, TEXT, f"many-{next(numbers)}")),
             "addressed": partial(of_node, agents, lambda *_: addressed),
             "node": partial(of_node, sockets, lambda *_: plain),
         }
-        for name, find, start, needs in (
-            (JETSTREAM, brokers.nats_server, _start_jetstream, "nats-server 2.10 or later on the path"),
-            (REDIS, brokers.redis_server, _start_redis, "redis-server on the path"),
-        ):
-            folder = Path(tempfile.mkdtemp(dir=base))
-            rival = stack.enter_context(closing(Rival(name, folder / "server.log")))
-            program = rival.attempt(find)
-            if program is None and not rival.has_failed:
-                skip(name, needs)
-            elif program and (measure := rival.attempt(partial(start, program, folder, rival.stack))):
-                sides[name] = partial(rival.attempt, measure)
         _compared(node, pid, sides)
 
 
-def _start_jetstream(program: str, folder: Path, stack: ExitStack) -> Callable[[], float]:
-    sockets = stack.enter_context(brokers.jetstream(program, folder, CLIENTS))
-    published = [brokers.jetstream_message(own, TEXT.encode()) for own in range(CLIENTS)]
-    return partial(brokers.load, sockets, lambda own, _: published[own], brokers.of_jetstream, SECONDS)
-
-
-def _start_redis(program: str, folder: Path, stack: ExitStack) -> Callable[[], float]:
-    sockets = stack.enter_context(brokers.redis(program, folder, CLIENTS))
-    added = brokers.redis_message(TEXT.encode())
-    return partial(brokers.load, sockets, lambda *_: added, brokers.of_redis, SECONDS)
-
-
-def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float | None]]) -> None:
-    """Measure the sides alternately, each from an idle node, and compare their medians. A failed broker gives None."""
+def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) -> None:
+    """Measure the sides alternately, each from an idle node, and compare their medians."""
     rates: dict[str, list[float]] = {name: [] for name in sides}
     counted = dict.fromkeys(("node", "with IDs"), (0, 0))
     for number in range(ROUNDS + 1):
@@ -167,9 +138,7 @@ def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float | N
             until_idle(pid)
             rate = side()
             after = node.syncs()
-            if rate is None:
-                rates.pop(name, None)
-            elif number:  # the first is uncounted
+            if number:  # the first is uncounted
                 rates[name].append(rate)
             if name in counted:
                 lines, syncs = counted[name]
@@ -183,13 +152,6 @@ def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float | N
     for name, words in (("node", "messages / sync"), ("with IDs", "with message IDs, messages / sync or commit")):
         lines, syncs = counted[name]
         at_least(words, lines / syncs, LINES_PER_SYNC)
-    for name in (JETSTREAM, REDIS):
-        if theirs := middle.get(name):
-            ratios = f"the node {middle['node'] / theirs:.2f} x, to an address {middle['addressed'] / theirs:.2f} x"
-            print(f"{name}, {CLIENTS} clients: {theirs:.0f} messages/s; {ratios}")
-    if theirs := middle.get(JETSTREAM):
-        at_least(f"the node / {JETSTREAM}", middle["node"] / theirs, JETSTREAM_LIMIT)
-        at_least(f"to an address / {JETSTREAM}", middle["addressed"] / theirs, ADDRESSED_LIMIT)
 
 
 BENCHMARKS = (link, many)

@@ -19,9 +19,9 @@ from benchmarks.node_place import NodePlace
 from benchmarks.rival import Rival
 
 BASELINE = "eefc4f33"
-"""The last release that does not store a handler's result."""
+"""Release 0.6.0, from whose CPU time the targets were set. It does not store a handler's result."""
 
-TARGET = 1.15
+TARGET = 0.95
 
 MESSAGES = "bus.messages"
 SERVE = "bus.serve"
@@ -123,9 +123,9 @@ def start_sotbus(stack: ExitStack, base: Path, python: str, service: str) -> Con
 
 
 def start_redis(stack: ExitStack, folder: Path, program: str) -> Contender:
-    (sock,) = stack.enter_context(brokers.redis(program, folder, 1))
+    pid, (sock,) = stack.enter_context(brokers.redis(program, folder, 1))
     address = [str(part) for part in sock.getpeername()]
-    contender = Contender(stack, brokers.redis_pid(sock), folder / "server.log")
+    contender = Contender(stack, pid, folder / "server.log")
     contender.start("service", sys.executable, "redis_serve", *address)
     contender.start("client", sys.executable, "redis_ask", *address)
     return contender

@@ -10,7 +10,7 @@ RUN = """\
 import sys, tempfile, pathlib
 from benchmarks import harness
 harness.TINY = True
-from benchmarks import brokers, cold, hcom, node
+from benchmarks import brokers, cold, hcom, many_agents
 broken = sys.argv[1]
 hcom.HCOM, hcom._isolated = broken, list
 brokers.nats_server = brokers.redis_server = lambda: broken
@@ -40,7 +40,7 @@ def run(tmp_path, code):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "kept", "skipped"),
-    [("cold.commands(base)", "poll / python", "/ hcom"), ("node.many(base)", "clients / one", "/ NATS")],
+    [("cold.commands(base)", "poll / python", "/ hcom"), ("many_agents.sends(base)", "this tree, 64", "/ NATS")],
 )
 def test_a_failed_rival_skips_only_its_comparison_and_its_output_is_shown(tmp_path, code, kept, skipped):
     done = run(tmp_path, code)
