@@ -250,6 +250,8 @@ def _build_bus(state: State, router: Router, writers: Mapping[str, FolderWriter]
     courier = Courier(held=held, pipeline=pipeline, receipts=state.receipts, store=state.store, returns=returns)
     forwarder = _build_forwarder(state, router, writers[INSTANCE], waking)
 
+    for writer in writers.values():
+        writer.target.on_append = waking.mail.summaries.note_append
     pipeline.subscribe(filed=counters.filed, failed=counters.failed)
     pipeline.subscribe(filed=state.receipts.filed)
     pipeline.subscribe(filed=waiters.filed, failed=waiters.failed)

@@ -31,10 +31,9 @@ from sotbus.client.session.status import (
     judge,
     judge_service,
 )
-from sotbus.core.wake.backlog import Backlog, read_backlog
+from sotbus.core.wake.backlog import Backlog
 from sotbus.core.wake.history import NO_WAKER
 from sotbus.errors import SotbusError
-from sotbus.folder.mailbox import served, shown_replies
 from sotbus.folder.mailbox.reader import UnlockedMailbox
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.folder.registry.entry import Entry, age_s
@@ -57,6 +56,7 @@ if TYPE_CHECKING:
 
     from sotbus.core.wake.mail import SessionMail
     from sotbus.core.wake.status import Statuses
+    from sotbus.core.wake.summaries import Summaries
     from sotbus.links.routing import Router
     from sotbus.state.sessions.directory import LocalRecipients
     from sotbus.state.sessions.endings import Endings
@@ -66,8 +66,6 @@ if TYPE_CHECKING:
     from sotbus.wire.resolve.directory import Directory, RegisteredSession, ServiceStatus
     from sotbus.wire.results import Listed
 
-
-Version = tuple[int, int, int] | None
 
 MAX_TEXT = 300
 """Maximum length, in characters, of a displayed text that another program supplied, such as a session's summary."""
@@ -91,44 +89,32 @@ ASK_S = 0.5
 
 
 class UnreadCounts:
-    """A cache of the unread mail counts of mailboxes.
+    """The unread mail of the mailboxes in a listing.
 
     ``handle_lines`` is a running total of new messages to handles, whichever process wrote them. It grows whenever a
-    cached inbox of a handle is found to have more lines than before.
+    handle's inbox is found to have more lines than in the previous pass.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, summaries: Summaries) -> None:
         self.handle_lines = 0
+        self.summaries = summaries
         self._open_withdrawals = lru_cache(Withdrawals)  # each has a clock, which is costly to set
-        self._before: dict[str, tuple[tuple[Version, ...], Backlog | None]] = {}
-        self._now: dict[str, tuple[tuple[Version, ...], Backlog | None]] = {}
+        self._lines_before: dict[str, int] = {}  # by handle
+        self._lines: dict[str, int] = {}
 
     def begin(self) -> None:
-        """Start a new pass over the mailboxes. Drop from the cache those that the previous pass did not read."""
-        self._before, self._now = self._now, {}
+        """Start a new pass over the mailboxes."""
+        self._lines_before = self._lines
+        self._lines = {}
 
     def of(self, box: Mailbox) -> Backlog | None:
-        """Return a summary of a mailbox's unread mail, or None if the mailbox does not exist.
-
-        This takes no lock and marks nothing as read.
-
-        *Errors*: SotbusError.
-        """
-        path = box.path
-        known = self._now.get(path) or self._before.get(path)
-        before = known[1] if known else None
-        try:
-            inbox = _version(path)
-            folder = box.client.folder
-            marks = _version(shown_replies.marks_path(folder, box.key)) if inbox and box.owner is None else None
-            record = inbox and _version(served.record_path(folder, box.key))
-            versions = inbox, inbox and _version(folder.cursor(box.key)), marks, record
-            found = before if known and known[0] == versions else inbox and read_backlog(box, before)
-        except OSError as error:
-            raise SotbusError(f"cannot read the mailbox {path}: {error.strerror}") from error
-        if known and found and box.owner is not None:
-            self.handle_lines += max(0, found.total - (before.total if before else 0))
-        self._now[path] = versions, found
+        """Return a summary of a mailbox's unread mail, or None if the mailbox does not exist. *Errors*: SotbusError."""
+        found = self.summaries.get(box)
+        if box.owner is not None:
+            lines = found.total if found else 0
+            before = self._lines.get(box.key, self._lines_before.get(box.key, lines))
+            self.handle_lines += max(0, lines - before)
+            self._lines[box.key] = lines
         return found
 
     def of_service(self, box: Mailbox) -> Backlog | None:
@@ -144,14 +130,6 @@ class UnreadCounts:
         except OSError as error:
             raise SotbusError(f"cannot read the mailbox {box.path}: {error.strerror}") from error
         return found._replace(unread=len(waiting), oldest=str(waiting[0].get("ts", "")) if waiting else "")
-
-
-def _version(path: str) -> Version:
-    try:
-        found = os.stat(path)
-    except FileNotFoundError:
-        return None
-    return found.st_ino, found.st_size, found.st_mtime_ns
 
 
 class Local(NamedTuple):
@@ -185,7 +163,7 @@ class LocalSessions:
         self._expected = expected
         self._jobs = jobs
         self._successors = successors
-        self.unread = UnreadCounts()
+        self.unread = UnreadCounts(mail.summaries)
         self._recipients = recipients
         self._instances = recipients.instances
         self._mail = mail

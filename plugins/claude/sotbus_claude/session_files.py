@@ -23,6 +23,8 @@ MAX_BYTES = 1 << 16
 BUSY = {"busy": True, "waiting": True, "idle": False, "shell": False}
 """The values of ``status``. ``waiting`` is a dialog; ``shell`` is an idle prompt beside a background command."""
 
+_domains: dict[int, str] = {}
+
 
 def calling_session(environ: Mapping[str, str]) -> HarnessSession | None:
     """The session whose process is the nearest ancestor of this one, None where no file shows it."""
@@ -133,13 +135,21 @@ def _pid_domain() -> str:
     """Return the ``pidDomain`` that Claude Code writes here. On Linux it names the machine and the pid namespace."""
     if system.NAME != "linux":
         return system.NAME
+    own_pid = os.getpid()  # a forked child may be in another namespace
+    if own_pid in _domains:
+        return _domains[own_pid]
     try:
         with open(system.MACHINE_ID_SOURCE, "rb", buffering=0) as file:
             machine = file.read(256).decode("ascii", "replace").strip()
     except OSError:
         machine = ""
     namespace = pid_namespace("self")
-    return f"linux:{machine}:pid:[{namespace}]" if namespace else f"linux:{machine}:"
+    if not namespace:
+        return f"linux:{machine}:"
+    domain = f"linux:{machine}:pid:[{namespace}]"
+    if machine:
+        _domains[own_pid] = domain
+    return domain
 
 
 def _start(state: dict[str, Any]) -> str:

@@ -494,9 +494,10 @@ def attention_deadline(line: bytes, handle: str, pause: str = "") -> str:
 
     :param pause: the reason for which the session is paused, or ``""``.
     """
-    if not message.counts(line, handle):
+    value = message.parse_mail(line, handle)
+    if value is None:
         return ""
-    more = (message.parse(line) or {}).get("sotbus")
+    more = value.get("sotbus")
     if not isinstance(more, dict):
         return "" if pause else FOREVER
     if pause and not passes_pause(more, pause):

@@ -404,9 +404,11 @@ class RecordReader:
             data = read_file(self._path)
         except (OSError, ValueError):
             return None
-        if data != self._last[0]:
-            self._last = data, _parse(data)
-        return self._last[1]
+        parsed, record = self._last  # once, since another thread may replace it
+        if data != parsed:
+            record = _parse(data)
+            self._last = data, record
+        return record
 
 
 def _parse(data: bytes) -> Record | None:

@@ -54,6 +54,10 @@ class Backlog(NamedTuple):
         return any(number > after and until > now for number, until in self.asking)
 
 
+NO_MAILBOX = Backlog(Cursor.parse(""))
+"""The summary of a mailbox that does not exist."""
+
+
 def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backlog:
     """Summarize a mailbox's unread mail, without locking the mailbox.
 
@@ -74,7 +78,7 @@ def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backl
         unread = mailbox.unread()
 
     empty = Backlog(read_to=read_to, total=unread.offset, settled=[_first_lines(unread.offset, end=unread.start)])
-    backlog = _extend_backlog(empty, unread, box.key, pause)
+    backlog = extend_backlog(empty, unread, box.key, pause)
     if _is_exact(read_to, unread.offset):
         return backlog
     return backlog._replace(last=None)  # later lines can move the reader's position, so the next call starts afresh
@@ -88,7 +92,7 @@ def _add_appended(before: Backlog | None, mailbox: UnlockedMailbox, key: str, pa
     is_same_file = appended.inode == before.last.inode and not appended.cut_back
     is_continued = is_same_file and appended.start == before.last.end
     if is_continued and _count_shown(appended.marks, before.total) == before.shown:
-        return _extend_backlog(before, appended, key, pause)
+        return extend_backlog(before, appended, key, pause)
     return None
 
 
@@ -182,7 +186,7 @@ def _each_line(fd: int, spans: Sequence[LineSpan]) -> Iterator[bytes]:
         yield from blocks.lines_between(fd, span.start, span.end)
 
 
-def _extend_backlog(before: Backlog, seen: Snapshot, key: str, pause: str) -> Backlog:
+def extend_backlog(before: Backlog, seen: Snapshot, key: str, pause: str) -> Backlog:
     """Return a summary of the lines that ``before`` covers together with the later lines in ``seen``.
 
     :param key: the mailbox's key, which decides whether a line is mail for its reader.

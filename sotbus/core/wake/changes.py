@@ -135,7 +135,6 @@ class Changes:
         """Drop what is known about a mailbox that no session reads any more."""
         self._sizes.pop(path, None)
         self._links.discard(path)
-        self._mail.forget(path)
 
     def _written(self) -> set[str]:
         """Return the paths for which inotify has reported writes, and note the folders for which it cannot tell."""

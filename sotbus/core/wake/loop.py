@@ -152,5 +152,5 @@ def build_wake_loop(
         log=log,
         clock=clock,
     )
-    steps = WakeSteps(gatherer=gatherer, wakers=wakers, recorder=recorder, mail=mail, threads=threads)
+    steps = WakeSteps(gatherer=gatherer, wakers=wakers, recorder=recorder, mail=mail, jobs=jobs)
     return WakeLoop(schedule, steps, watchers=wakers.watchers, instances=instances, agents=agents, jobs=jobs)

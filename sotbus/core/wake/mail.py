@@ -13,17 +13,14 @@ from typing import TYPE_CHECKING, Any
 from sotbus.client.session.mail import READS, Mailbox
 from sotbus.client.session.mailboxes import list_mailboxes, owns_entry
 from sotbus.client.session.record import Record
-from sotbus.core.wake.backlog import read_backlog
-from sotbus.errors import SotbusError
-from sotbus.folder.mailbox import shown_replies
+from sotbus.core.wake.backlog import NO_MAILBOX
+from sotbus.core.wake.summaries import Summaries
 from sotbus.folder.registry.entry import Entry
-from sotbus.machine.files import file_version
 from sotbus.wire import message
 from sotbus.wire.resolve.local import INSTANCE
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
-    from sotbus.core.wake.backlog import Backlog
     from sotbus.state.sessions.reconciler import Reconciler
     from sotbus.state.sessions.services import ServiceTable
     from sotbus.wire.resolve.directory import RegisteredSession
@@ -58,10 +55,9 @@ class SessionMail:
 
     def __init__(self, clients: Mapping[str, Client], services: ServiceTable, reconciler: Reconciler) -> None:
         self.clients = clients
+        self.summaries = Summaries()
         self._services = services
         self._reconciler = reconciler
-        self._backlogs: dict[str, dict[str, Backlog]] = {}  # by path, and then by the reason for a pause
-        self._read_out: dict[str, tuple[object, Backlog]] = {}  # by path, file versions that had no unread mail
 
     def record(self, session: RegisteredSession) -> Record | None:
         return self._reconciler.current(session)
@@ -121,11 +117,6 @@ class SessionMail:
         """Return a value that changes whenever a session's mailboxes may have changed, for caching :meth:`paths`."""
         return self._services.version, self._reconciler.mail_version
 
-    def forget(self, path: str) -> None:
-        """Drop the cached summary of a mailbox that no session reads any more."""
-        self._backlogs.pop(path, None)
-        self._read_out.pop(path, None)
-
     def waiting(
         self,
         session: RegisteredSession,
@@ -145,7 +136,7 @@ class SessionMail:
         *Errors*: SotbusError if a mailbox cannot be read.
         """
         boxes = [box for box in self.mailboxes(session, agents) if box.owner != ignored]
-        backlogs = {box.name: self._backlog(box, pause) for box in boxes}
+        backlogs = {box.name: self.summaries.get(box, pause) or NO_MAILBOX for box in boxes}
         now = message.stamp(self.clients[INSTANCE].clock())
         asking = {name: backlog for name, backlog in backlogs.items() if backlog.asks(now)}
         if not asking:
@@ -170,29 +161,6 @@ class SessionMail:
         """Return how many of a session's mail reads stopped at their size limit and left mail unread. No I/O."""
         record = self.last_record(session)
         return record.unfinished_reads if record else 0
-
-    def _backlog(self, box: Mailbox, pause: str) -> Backlog:
-        """Update and return a mailbox's summary. If it had no unread mail and is unchanged, it is not opened."""
-        folder = box.client.folder
-        mailbox_version = file_version(box.path)
-        cursor_version = file_version(folder.cursor(box.key))
-        marks_version = file_version(shown_replies.marks_path(folder, box.key))
-        versions = [mailbox_version, cursor_version, marks_version]
-        read_out = self._read_out.get(box.path)
-        if read_out is not None:
-            cached_versions, cached_backlog = read_out
-            if cached_versions == versions:
-                return cached_backlog
-
-        backlogs_by_pause = self._backlogs.setdefault(box.path, {})
-        try:
-            backlog = read_backlog(box, backlogs_by_pause.get(pause), pause)
-        except OSError as error:
-            raise SotbusError(f"cannot read the mailbox ({error.strerror}): {box.path}") from error
-        backlogs_by_pause[pause] = backlog
-        if mailbox_version is not None and not backlog.unread:
-            self._read_out[box.path] = (versions, backlog)
-        return backlog
 
 
 def _describe(session: RegisteredSession) -> Record:

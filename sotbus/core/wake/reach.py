@@ -63,14 +63,15 @@ class WakerReach:
         """Ask the wakers about each live agent that has no watcher, and no answer younger than ``max_age_s``."""
         self._forget_ended()
         for session in sessions:
-            key = wake_key(session)
-            now = trio.current_time()
-            cached = self._answers.get(key)
-            if cached is not None and now - cached.at < max_age_s:
-                continue
-            if not session.harness or self._has_watcher(session) or not self._instances.is_live(session):
-                continue
-            self._answers[key] = await self._ask_about(session, now)
+            if self.must_ask(session, max_age_s):
+                self._answers[wake_key(session)] = await self._ask_about(session, trio.current_time())
+
+    def must_ask(self, session: RegisteredSession, max_age_s: float) -> bool:
+        """Check whether :meth:`ask` would ask about a session."""
+        cached = self._answers.get(wake_key(session))
+        if cached is not None and trio.current_time() - cached.at < max_age_s:
+            return False
+        return bool(session.harness) and not self._has_watcher(session) and self._instances.is_live(session)
 
     async def _ask_about(self, session: RegisteredSession, now: float) -> _Answer:
         record = self._mail.last_record(session)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import service_mark
@@ -12,7 +13,8 @@ from sotbus.core.wake.mail import holds
 from sotbus.core.wake.wakers import wake_key
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry, age_s
-from sotbus.machine.processes import environ_at_start, is_stopped
+from sotbus.machine import system
+from sotbus.machine.processes import is_stopped
 from sotbus.state.sessions.directory import own_entry
 from sotbus.state.standstill import PastTimes, Skips
 
@@ -24,14 +26,19 @@ if TYPE_CHECKING:
     from sotbus.core.wake.mail import SessionMail
     from sotbus.core.wake.reach import WakerReach
     from sotbus.machine.process_watch import Processes
+    from sotbus.machine.processes import ProcessId
     from sotbus.plugin.base_harness import BaseHarness
     from sotbus.protocols import HarnessSession
     from sotbus.state.sessions.endings import Endings
     from sotbus.state.sessions.instances import Instances
+    from sotbus.wire.address import Instance
     from sotbus.wire.resolve.directory import RegisteredSession
 
 ANSWER_S = 30.0
 """Seconds for which the wakers' answer about a session is used. Asking a waker may start a process."""
+
+ENVIRONS = 128
+"""Number of sessions whose environment is kept. Each takes several kilobytes."""
 
 
 class Statuses:
@@ -87,6 +94,10 @@ class Statuses:
             facts.retries = self._attempts.is_on
             facts.retry_at = self._attempts.retry_at(wake_key(session), facts, self._clock())
         return facts
+
+    def needs_wakers(self, session: RegisteredSession) -> bool:
+        """Check whether :meth:`ask_wakers` would ask about a session. Call this in the trio thread."""
+        return self._reach.must_ask(session, ANSWER_S)
 
     async def ask_wakers(self, sessions: Iterable[RegisteredSession], *, max_age_s: float = ANSWER_S) -> None:
         """Find out which waker reaches each of these agents that has no watcher, unless that was just found out.
@@ -163,6 +174,7 @@ class TurnFacts:
         self._environ = environ
         self._clock = clock
         self._past = PastTimes()
+        self._read_environ = lru_cache(ENVIRONS)(self._environ_at_start)
 
     def add_activity(self, facts: Facts, session: RegisteredSession) -> None:
         """Add whether an agent is busy or shows a dialog. The files of a session in a container are never opened."""
@@ -192,11 +204,18 @@ class TurnFacts:
         if facts.failure is not None:
             facts.failure.at = self._past.correct(facts.failure.at, self._clock())
 
+    def _environ_at_start(self, _instance: Instance, process: ProcessId | None) -> dict[str, str]:
+        """Read a session's environment. Only exec(2) changes it, which starts another session. *Errors*: OSError."""
+        return system.environ(process.pid, self._processes.proc) if process else {}
+
     def _find_listed(self, harness: BaseHarness, session: RegisteredSession) -> HarnessSession | None:
         """Find a session among those that the agent program lists for its process."""
         pid = session.process.pid if session.process else 0
-        environ = environ_at_start(pid, self._processes.proc) or self._environ
-        for listed in harness.sessions_of(environ, pid):
+        try:
+            environ = self._read_environ(session.instance, session.process)
+        except OSError:
+            environ = {}
+        for listed in harness.sessions_of(environ or self._environ, pid):
             is_named = listed.conversation.lower() in (session.instance.uuid, session.native.lower())
             if is_named or harness.one_process_each:
                 return listed

@@ -10,20 +10,17 @@ from sotbus.core.wake.history import NO_WAKER
 from sotbus.core.wake.recording import Completed, Failed, PromptTyped, Unfinished
 from sotbus.core.wake.wakers import describe
 from sotbus.errors import PluginError, SotbusError
-from sotbus.machine.threads import run_in_thread
 from sotbus.protocols import WakeOutcome
 from sotbus.state.tasks import Step
 
 if TYPE_CHECKING:
-    import trio
-
     from sotbus.core.wake.decision import WakeFacts
     from sotbus.core.wake.gathering import Gatherer
     from sotbus.core.wake.mail import SessionMail
     from sotbus.core.wake.recording import Recorder, Result
     from sotbus.core.wake.retries import Retry
     from sotbus.core.wake.wakers import Wakers
-    from sotbus.machine.shared_thread import Job
+    from sotbus.machine.shared_thread import Job, SharedThread
     from sotbus.wire.resolve.directory import RegisteredSession
 
 
@@ -31,13 +28,13 @@ class WakeSteps:
     """The four steps of a wake, which :meth:`wake` runs in order."""
 
     def __init__(
-        self, gatherer: Gatherer, wakers: Wakers, recorder: Recorder, mail: SessionMail, threads: trio.CapacityLimiter
+        self, gatherer: Gatherer, wakers: Wakers, recorder: Recorder, mail: SessionMail, jobs: SharedThread
     ) -> None:
         self.gatherer = gatherer
         self.recorder = recorder
         self._wakers = wakers
         self._mail = mail
-        self._threads = threads
+        self._jobs = jobs
 
     async def wake(self, session: RegisteredSession, queued: Job[WakeFacts] | None = None) -> Retry | None:
         """Wake a session if a wake is due. Return when to consider it again, or None if only new mail matters.
@@ -100,5 +97,5 @@ class WakeSteps:
     async def _has_read_its_mail(self, session: RegisteredSession, facts: WakeFacts) -> bool:
         """Check whether a session's waking mail has gone since the facts were gathered."""
         read_mail = partial(self._mail.waiting, session, facts.woken_totals, facts.agents)
-        unread = await run_in_thread(read_mail, self._threads)
+        unread = await self._jobs.run(read_mail)
         return unread is None

@@ -60,7 +60,17 @@ class Inbox:
         plugin's does.
     """
 
-    __slots__ = ("_appender", "_own_disk", "cut_bytes", "folder", "handle", "lock_path", "manager", "on_cut", "path")
+    __slots__ = (
+        "_appender",
+        "cut_bytes",
+        "folder",
+        "handle",
+        "is_on_own_disk",
+        "lock_path",
+        "manager",
+        "on_cut",
+        "path",
+    )
 
     def __init__(
         self,
@@ -76,7 +86,7 @@ class Inbox:
         self.lock_path = folder.inbox_lock(handle)
         self.manager = manager
         self.on_cut = on_cut
-        self._own_disk = mounts.of_lock(manager.identity).own_disk
+        self.is_on_own_disk = mounts.of_lock(manager.identity).own_disk
         self._appender = appender
         self.cut_bytes = 0  # of the append in progress
 
@@ -114,7 +124,7 @@ class Inbox:
         Call this only inside :meth:`locked`, and close the file before leaving it. On NFS, an inbox that was opened
         before its lock was taken would have a stale size.
         """
-        opener = os.open if self._own_disk else mounts.open_file
+        opener = os.open if self.is_on_own_disk else mounts.open_file
         fd, status = files.open_with_status(self.path, APPEND_FLAGS, opener)
         owner = status.st_uid
         if owner != os.geteuid() and owner != os.stat(self.folder.inboxes).st_uid:
@@ -144,7 +154,7 @@ class Inbox:
         except BaseException as error:
             no_room = isinstance(error, OSError) and error.errno in NO_ROOM_ERRNOS
             lost = error if leased and isinstance(error, OSError) and not no_room else None
-            if no_room and not self._own_disk:
+            if no_room and not self.is_on_own_disk:
                 # An NFS client still caches the data that the server refused. It would send part of it after the
                 # truncation, which leaves NUL bytes up to the end of a page (measured on NFS v4.2, 6.1).
                 forget_lost_write(fd)
@@ -292,6 +302,17 @@ def forget_lost_write(fd: int) -> None:
         return
 
 
+class Appended:
+    """The ``data`` of an append, and the inbox's status ``before`` and ``after`` it. Both were read under the lock."""
+
+    __slots__ = ("after", "before", "data")
+
+    def __init__(self, before: os.stat_result, data: bytes, after: os.stat_result) -> None:
+        self.before = before
+        self.data = data
+        self.after = after
+
+
 class Batch:
     """Several lines that are appended with one write and one sync: ``inbox.append(Batch(choose), bound_s)``.
 
@@ -299,25 +320,41 @@ class Batch:
         write, with the offset at which the first line will begin. If it raises, the append fails.
 
     ``lines`` holds the chosen lines. ``syncs`` counts the syncs, including that of a new inbox's folder.
+    ``appended`` describes a successful write to a local disk.
 
     *Durability*: when the append returns, all lines are on disk, complete and in order.
     *Errors*: see :meth:`Inbox.append`. Either no line is stored, though blank lines may remain (:func:`take_back`), or
     ``outcome_unknown`` is set and applies to all of them.
     """
 
-    __slots__ = ("_choose", "lines", "syncs")
+    __slots__ = ("_choose", "appended", "lines", "syncs")
 
     def __init__(self, choose: Callable[[int], Sequence[bytes]]) -> None:
         self._choose = choose
         self.lines: Sequence[bytes] = ()
         self.syncs = 0
+        self.appended: Appended | None = None
 
     def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None:
         """Choose the lines, then write and sync them. :meth:`Inbox.append` calls this."""
         self.lines = lines = self._choose(length)
-        if lines:
-            self.syncs = 2 if length == 0 else 1
-            inbox.write(fd, length, b"".join(lines), leased, len(lines) - 1)
+        if not lines:
+            return
+        self.syncs = 2 if length == 0 else 1
+        data = b"".join(lines)
+        before = _read_status(inbox, fd)
+        inbox.write(fd, length, data, leased, len(lines) - 1)
+        after = _read_status(inbox, fd)
+        if before is not None and after is not None:
+            self.appended = Appended(before, data, after)
+
+
+def _read_status(inbox: Inbox, fd: int) -> os.stat_result | None:
+    """Return the status of an open inbox on a local disk. Elsewhere it may cost a request, and may be stale."""
+    try:
+        return os.fstat(fd) if inbox.is_on_own_disk else None
+    except OSError:  # this must not fail an append that has succeeded
+        return None
 
 
 def take_back(fd: int, length: int, blanks: int) -> None:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -100,6 +100,7 @@ class ProcessChain:
     ``""`` for none, and None if the client does not say.
 
     ``chain`` has the pids by which the node can inspect the processes. ``ids`` has those of their own PID namespace.
+    ``subagents`` keeps the result of :func:`find_subagent` for each agent program that it was asked about.
     """
 
     chain: tuple[Process, ...]
@@ -107,6 +108,7 @@ class ProcessChain:
     harnesses: tuple[Process, ...]
     said: str = ""
     pin: str | None = None
+    subagents: dict[ProcessId, str] = field(default_factory=dict, compare=False)
 
     @property
     def caller(self) -> ProcessId:
@@ -293,9 +295,12 @@ class Callers:
         """
         if not (owner.harness and owner.process) or (owner.shared and owner.instance not in self._children):
             return None
-        proc = self.processes.proc
-        shell_pid = family.below(owner.process)[0]
-        agent_id = find_subagent(owner.harness, environ_at_start(family.pid, proc), shell_pid, proc)
+        agent_id = family.subagents.get(owner.process)
+        if agent_id is None:
+            proc = self.processes.proc
+            shell_pid = family.below(owner.process)[0]
+            agent_id = find_subagent(owner.harness, environ_at_start(family.pid, proc), shell_pid, proc)
+            family.subagents[owner.process] = agent_id
         if owner.shared:
             return self._children.find(owner.instance, agent_id or self._named(family, owner.process, owner.harness))
         child = self._children.find(owner.instance, agent_id)

@@ -16,7 +16,6 @@ from sotbus.state.values import in_thread
 from sotbus.supervision.jobs.job import describe
 from sotbus.supervision.notices import GONE, PENDING, UNDELIVERED, UNREAD
 from sotbus.supervision.overview_remote import WORK_FIELDS
-from sotbus.supervision.overview_rows import UnreadCounts
 from sotbus.supervision.remedies import MAX_DISMISSED
 from sotbus.supervision.stalls import wording
 from sotbus.supervision.stalls.schedulers import CLUSTER_LOGIN, SCHEDULER_DOWN, scheduler_subject
@@ -67,7 +66,7 @@ class OwnWork:
         self._notices = notices
         self._sessions = sessions
         self._inbox = inbox
-        self._unread = UnreadCounts()
+        self._summaries = sessions.unread.summaries
         self._thread = trio.CapacityLimiter(1)
 
     async def report(self, deadline: float, *, with_rows: bool) -> BoxWork:
@@ -133,7 +132,7 @@ class OwnWork:
                 yield need
 
     def _mail(self) -> Iterator[Need]:
-        if self._inbox is not None and (backlog := self._unread.of(self._inbox)) and backlog.unread:
+        if self._inbox is not None and (backlog := self._summaries.get(self._inbox)) and backlog.unread:
             text = f"{counted(backlog.unread, 'unread message')} in your inbox"
             yield Need(kind=MAIL, text=text, age_s=max(0, age_s(backlog.oldest) or 0), count=backlog.unread)
 

@@ -76,7 +76,7 @@ class RecipientNotes:
         self._jobs = SharedThread(self._threads)
 
     async def run(self) -> None:
-        """Gather the facts for notes until cancelled. Simultaneous sends share a thread hop. *Errors*: NoThread."""
+        """Gather the facts for notes until cancelled. Simultaneous sends share a thread hop."""
         await self._jobs.serve()
 
     async def add_to(self, result: SendResult, new: Outgoing, sent: Dispatch) -> None:
@@ -123,8 +123,10 @@ class RecipientNotes:
         if (session := self._session(instance)) is None:
             raise NotFound(f"this node does not know {bounded(instance)}")
         agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
-        found = await self._describe(session_label(session, agents), session, agents)
-        return _build_note(found, found.name or UNNAMED)
+        with trio.move_on_after(LOOK_S * 1.5):
+            found = await self._describe(session_label(session, agents), session, agents)
+            return _build_note(found, found.name or UNNAMED)
+        raise hung(LOOK_S)
 
     async def check_all(self, bound_s: float) -> list[WakeCheck]:
         """Report for each live interactive agent whether it could be woken. *Errors*: SotbusError."""
@@ -197,14 +199,14 @@ class RecipientNotes:
         return known[0] if len(known) == 1 else max(reversed(known), key=self._instances.is_live, default=None)
 
     async def _describe(self, name: str, session: RegisteredSession, agents: Mapping[str, Any]) -> _Recipient:
-        with trio.move_on_after(LOOK_S / 2):  # the rest is worth telling without their answer
-            await self._statuses.ask_wakers([session])
+        """Judge a session. The caller must bound the wait."""
+        if self._statuses.needs_wakers(session):
+            with trio.move_on_after(LOOK_S / 2):  # the rest is worth telling without their answer
+                await self._statuses.ask_wakers([session])
         # The messages of one batch share a look. The registry's entries are replaced, never changed.
         same_look = (session, id(agents))
-        with trio.move_on_after(LOOK_S):
-            status = await self._jobs.run(partial(self._statuses.status, session, agents), key=same_look)
-            return _Recipient(name, status)
-        raise hung(LOOK_S)
+        status = await self._jobs.run(partial(self._statuses.status, session, agents), key=same_look)
+        return _Recipient(name, status)
 
 
 def _mark_delivered(result: SendResult) -> None:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from sotbus.folder.folder import Folder
-    from sotbus.folder.mailbox.inbox import Appender
+    from sotbus.folder.mailbox.inbox import Appended, Appender
     from sotbus.folder.protocols import LockManager
     from sotbus.folder.settings import Settings
     from sotbus.protocols import Filing
@@ -278,6 +278,7 @@ class WriteTarget:
     :param clock: returns seconds since the epoch, for the lines' timestamps.
     :param unread_limit: the limit on a mailbox's unread mail, or None for no limit.
     :param appender: the plugin's delivery that appends each batch; see :class:`Inbox`.
+    :param on_append: called in the worker thread with a mailbox's path and each batch that was synced to a local disk.
     """
 
     folder: Folder
@@ -289,6 +290,12 @@ class WriteTarget:
     clock: Callable[[], float] = time.time
     unread_limit: UnreadLimit | None = None
     appender: Appender | None = None
+    on_append: Callable[[str, Appended], object] = lambda _path, _appended: None
+
+
+def _idle_s() -> float:
+    """Read a clock that advances only while this thread does not run."""
+    return time.monotonic() - time.thread_time()
 
 
 class GroupCommit:
@@ -298,6 +305,7 @@ class GroupCommit:
 
     - ``decided``: the messages that have succeeded or failed, in order.
     - ``lines``, ``syncs``: the number of lines written, and of syncs of the inbox file.
+    - ``waited_s``: the time for which its thread did not run, as during a sync.
     - ``cut_bytes``: the size of the incomplete line that a crashed writer had left, and that this write removed.
     - ``fault``: an unexpected exception, or None.
     - ``lock_is_held``: whether another process held the inbox lock at the last attempt to take it.
@@ -319,6 +327,7 @@ class GroupCommit:
         self.decided: list[WaitingFiling] = []
         self.lines = self.syncs = self.cut_bytes = 0
         self.longest_wait_s = 0.0
+        self.waited_s = 0.0
         self.fault: Exception | None = None
 
     def run(self) -> None:
@@ -329,8 +338,10 @@ class GroupCommit:
         first = self._queue.all()
         if not first:
             return
+        idle_s = _idle_s()
         try:
             self._run(first)
+            self.waited_s = _idle_s() - idle_s
         except Exception as error:
             self.fault = error
             why = f"the append failed: {type(error).__name__}: {error}"
@@ -372,6 +383,8 @@ class GroupCommit:
             for filing in self._written:
                 filing.is_written = True
             self._decide(self._written, None)
+            if batch.appended is not None:
+                target.on_append(inbox.path, batch.appended)
         self.syncs += batch.syncs
         if self._open and inbox is not None:
             self._settle(inbox)

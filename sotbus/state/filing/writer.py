@@ -2,21 +2,24 @@
 
 Messages that wait for the same mailbox share one lock hold, one store commit and one sync, and each gets its own result
 after the sync. One thread at a time writes a mailbox; its batch is whatever is queued when it gets the lock.
+
+On a fast disk one thread writes the batches of all mailboxes in turn. On a slow one, each batch gets a thread.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from contextlib import suppress
-from dataclasses import dataclass, field, fields
+from collections import OrderedDict, deque
+from dataclasses import dataclass, fields
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
 import trio
 
 from sotbus.errors import Busy, Conflict, FilingFailed, NoThread
+from sotbus.machine.shared_thread import SharedThread
 from sotbus.machine.text import seconds
-from sotbus.machine.threads import run_in_thread, start_thread
+from sotbus.machine.threads import run_in_thread
 from sotbus.plugin.folder_delivery import DELIVERED
 from sotbus.protocols import Receipt
 from sotbus.state.filing.batch import STILL_OPEN, Deadlines, FilingQueue, GroupCommit, Wait, WaitingFiling, body_hash
@@ -30,6 +33,7 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from sotbus.machine.shared_thread import Job
     from sotbus.plugin.folder_delivery import FolderDelivery
     from sotbus.protocols import Filing
     from sotbus.state.filing.batch import WriteTarget
@@ -38,14 +42,11 @@ if TYPE_CHECKING:
 GRACE_S = 1.0
 """Seconds that a stopping writer waits for its thread before abandoning it."""
 
-LARGE_BATCH_LINES = 4
-"""Number of lines from which a batch counts as large.
+SLOW_DISK_S = 0.001
+"""Seconds of waiting in each batch from which threads gain more by waiting together than they lose over the GIL."""
 
-After a large batch, the writer lets the requests that have already arrived join the queue before it starts the next.
-"""
-
-GATHER_PASSES = 4
-"""Maximum number of scheduler passes spent collecting requests for a batch."""
+RECENT_BATCHES = 16
+"""Number of batches by which the disk's speed is judged. The quickest counts, since threads also wait for the GIL."""
 
 LOCK_WAITERS = 32
 """Maximum number of threads waiting for inbox locks that other processes hold. Each may keep a descriptor open."""
@@ -87,27 +88,41 @@ class WriterStatistics:
             setattr(self, counter.name, max(mine, more) if longest else mine + more)
 
 
-@dataclass
 class Workers:
-    """The thread limits, nursery and callbacks shared by the mailbox writers of one folder.
+    """The threads, deadlines and callbacks shared by the mailbox writers of one folder.
+
+    ``writing`` runs the batches. ``lock_waiters`` runs those that wait for an inbox lock that another process holds.
+    They do not count against ``threads``, so that other mailboxes can be written meanwhile.
 
     The callbacks must not raise.
 
     :param threads: limits the threads that write to this folder, so that a hung mount cannot use up all threads.
-    :param nursery: runs the tasks that wait for a free thread.
     :param on_cut: called after a crashed writer's incomplete line is removed, with the handle and the line's size in
         bytes.
     :param on_fault: called with the handle and an unexpected error. The affected messages fail.
-    :param lock_waiters: limits the threads that wait for an inbox lock that another process holds. They do not count
-        against ``threads``, so that other mailboxes can be written meanwhile.
     """
 
-    threads: trio.CapacityLimiter
-    nursery: trio.Nursery | None = None
-    on_cut: Callable[[str, int], object] = lambda _handle, _bytes: None
-    on_fault: Callable[[str, Exception], object] = lambda _handle, _error: None
-    lock_waiters: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(LOCK_WAITERS))
-    deadlines: Deadlines = field(default_factory=Deadlines)
+    def __init__(
+        self,
+        threads: trio.CapacityLimiter,
+        on_cut: Callable[[str, int], object] = lambda _handle, _bytes: None,
+        on_fault: Callable[[str, Exception], object] = lambda _handle, _error: None,
+    ) -> None:
+        self.threads = threads
+        self.on_cut = on_cut
+        self.on_fault = on_fault
+        self.deadlines = Deadlines()
+        self.writing = SharedThread(threads, self._is_disk_slow)
+        self.lock_waiters = SharedThread(trio.CapacityLimiter(LOCK_WAITERS), do_jobs_wait=lambda: True)
+        self._waited_s = deque([0.0], maxlen=RECENT_BATCHES)
+
+    def note_batch(self, commit: GroupCommit) -> None:
+        """Learn the disk's speed from a finished batch."""
+        if commit.lines and not commit.waits:
+            self._waited_s.append(commit.waited_s)
+
+    def _is_disk_slow(self) -> bool:
+        return min(self._waited_s) > SLOW_DISK_S
 
 
 class MailboxWriter:
@@ -129,15 +144,13 @@ class MailboxWriter:
         self._queue = FilingQueue()
         self._counts = WriterStatistics()
         self._commit: GroupCommit | None = None
-        self._awaits_thread: GroupCommit | None = None
-        self._is_crowded = False
+        self._job: Job[None] | None = None  # runs ``_commit``
         self._stopping = False
-        self._last_commit_over = trio.Event()
 
     @property
     def idle(self) -> bool:
         """Whether no batch is being written or waiting for a thread."""
-        return self._commit is None and self._awaits_thread is None
+        return self._commit is None
 
     def statistics(self) -> WriterStatistics:
         """Return this mailbox's statistics, including the current queue length."""
@@ -201,8 +214,7 @@ class MailboxWriter:
         if not withdrawn:
             why = f"the append for @{self.handle} did not finish within {within}, so the outcome is unknown"
             raise FilingFailed(why, outcome_unknown=True)
-        commit = self._commit or self._awaits_thread
-        if commit is not None and commit.lock_is_held:
+        if self._commit is not None and self._commit.lock_is_held:
             raise FilingFailed(
                 f"timed out after {within}: another process held the inbox lock for @{self.handle} — nothing was "
                 "appended"
@@ -232,80 +244,43 @@ class MailboxWriter:
             )
         if waiting.message_id is not None:
             self._target.store.flights[waiting.message_id] = waiting
-        if self._commit is None and self._awaits_thread is None:
+        if self._commit is None:
             self._begin()
+        else:
+            self._threads(self._commit).start()
 
     def _forget(self, waiting: WaitingFiling) -> None:
         if waiting.message_id is not None:
             self._target.store.flights.pop(waiting.message_id, None)
 
     def _begin(self, *, waits: bool = False) -> None:
-        """Start a worker thread that writes the next batch.
-
-        Under light load the thread is started at once, because starting it from a new trio task would cost about a
-        tenth as much as a disk sync. After a large batch, or if no thread is free, :meth:`_begin_later` starts it.
+        """Have a worker thread write the next batch.
 
         :param waits: whether to wait for the inbox lock, because another process held it at the last attempt.
         """
-        commit, nursery = GroupCommit(self._target, self.handle, self._queue, waits=waits), self._workers.nursery
-        if nursery is None:
-            return  # the node is stopping, and will fail the queued messages
-        if not self._is_crowded:
-            with suppress(trio.WouldBlock):
-                self._thread_limiter(commit).acquire_on_behalf_of_nowait(commit)
-                self._start(commit)
-                return
-        self._awaits_thread = commit
-        nursery.start_soon(self._begin_later, commit, name=f"mailbox writer of @{self.handle}")
+        self._commit = commit = GroupCommit(self._target, self.handle, self._queue, waits=waits)
+        threads = self._threads(commit)
+        self._job = threads.add(commit.run, partial(self._end, commit))
+        threads.start()
 
-    def _thread_limiter(self, commit: GroupCommit) -> trio.CapacityLimiter:
-        return self._workers.lock_waiters if commit.waits else self._workers.threads
+    def _threads(self, commit: GroupCommit) -> SharedThread:
+        return self._workers.lock_waiters if commit.waits else self._workers.writing
 
-    async def _begin_later(self, commit: GroupCommit) -> None:
-        """Start writing a batch, after letting other tasks queue their messages and waiting for a free worker thread.
-
-        Starting the worker while the trio thread is still handling requests would gain nothing. The worker would wait
-        for the GIL, and be woken in vain at each system call of the trio thread.
-        """
-        try:
-            for _ in range(GATHER_PASSES):
-                depth = len(self._queue)
-                await trio.lowlevel.checkpoint()
-                if len(self._queue) <= depth:
-                    break
-            await self._thread_limiter(commit).acquire_on_behalf_of(commit)
-        finally:
-            self._awaits_thread = None
-        self._start(commit)
-
-    def _start(self, commit: GroupCommit) -> None:
-        token = trio.lowlevel.current_trio_token()
-
-        def over() -> None:
-            with suppress(trio.RunFinishedError):  # the event loop has ended, so no task waits for the result
-                token.run_sync_soon(self._end, commit)
-
-        self._commit = commit
-        try:
-            start_thread(commit.run, over)
-        except NoThread as error:
-            self._thread_limiter(commit).release_on_behalf_of(commit)
-            self._commit = None
-            self._refuse_waiting(f"{error} — nothing was appended")
-
-    def _end(self, commit: GroupCommit) -> None:
+    def _end(self, commit: GroupCommit, job: Job[None]) -> None:
         """Pass a finished batch's results to the callers, and start the next batch if messages are waiting.
 
         This runs in the trio thread.
         """
-        self._thread_limiter(commit).release_on_behalf_of(commit)
         if commit is not self._commit:
             return  # this batch was still stuck during stop(), which has already published its results
         self._commit = None
+        self._job = None
         self._publish(commit)
+        if job.error is not None:  # no thread could be started
+            self._refuse_waiting(f"{job.error} — nothing was appended")
         if self._stopping:
-            self._last_commit_over.set()
-        elif len(self._queue):
+            return
+        if len(self._queue):
             self._begin(waits=commit.lock_is_held)
         else:
             self._on_idle(self)
@@ -320,9 +295,9 @@ class MailboxWriter:
         """
         self._stopping = True
         self._refuse_waiting("the node is stopping — nothing was appended")
-        if self._commit is not None:
+        if self._commit and self._job and not self._threads(self._commit).withdraw(self._job):
             with trio.move_on_after(GRACE_S, shield=True):
-                await self._last_commit_over.wait()
+                await self._job.over.wait()
         commit, self._commit = self._commit, None
         if commit is not None:
             self._publish(commit)
@@ -342,7 +317,7 @@ class MailboxWriter:
             self._forget(waiting)
             counts.failed += waiting.error is not None
             waiting.finish()
-        self._is_crowded = commit.lines >= LARGE_BATCH_LINES
+        self._workers.note_batch(commit)
         counts.batches += commit.lines > 0
         counts.lines += commit.lines
         counts.largest_batch = max(counts.largest_batch, commit.lines)
@@ -365,6 +340,7 @@ class FolderWriter:
         self._workers = workers
         self._writers: OrderedDict[str, MailboxWriter] = OrderedDict()
         self._dropped = WriterStatistics()
+        self._is_running = False
         self._store_threads = trio.CapacityLimiter(STORE_THREADS)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -375,12 +351,14 @@ class FolderWriter:
         """
         async with trio.open_nursery() as nursery:
             await nursery.start(self._workers.deadlines.run)
-            self._workers.nursery = nursery
+            nursery.start_soon(self._workers.writing.serve)
+            nursery.start_soon(self._workers.lock_waiters.serve)
+            self._is_running = True
             task_status.started()
             try:
                 await trio.sleep_forever()
             finally:
-                self._workers.nursery = None
+                self._is_running = False
                 with trio.CancelScope(shield=True):
                     async with trio.open_nursery() as ending:
                         for writer in self._writers.values():
@@ -405,7 +383,7 @@ class FolderWriter:
         if delivery is not None:
             self.target.manager = delivery.manager
             self.target.appender = delivery.appender
-        if self._workers.nursery is None:
+        if not self._is_running:
             raise FilingFailed("the node is not accepting mail — nothing was appended")
         writer = self._writers.get(filing.to)
         if writer is None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import threading
 from contextlib import suppress
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import record as records
@@ -42,6 +43,9 @@ QUIET_S = 5.0
 Modification times are coarse, so a second change soon after the first may leave the folder's time unchanged.
 """
 
+READERS = 128
+"""Number of record files that are parsed again only if their bytes have changed."""
+
 EDIT_WAIT_S = 2.0
 """Seconds for which the node waits for the lock of a record that it changes."""
 
@@ -72,6 +76,7 @@ class Reconciler:
         self._latest: dict[tuple[str, ProcessId | None], tuple[str, Record]] = {}
         self._joined: dict[tuple[str, ProcessId | None], tuple[str, ...]] = {}
         self._listed_at = 0.0
+        self._find_reader = lru_cache(READERS)(records.RecordReader)
 
     def joined_handles(self, session: RegisteredSession) -> tuple[str, ...]:
         """Return every handle that a session's record files have named, including handles that it has since lost.
@@ -90,11 +95,11 @@ class Reconciler:
         return [record for _, record in list(self._latest.values())]
 
     def current(self, session: RegisteredSession) -> Record | None:
-        """Read a session's record file from disk. Return None if it has none."""
+        """Read a session's record file from disk. Return None if it has none. Do not change the result."""
         if self.cached(session) is None:
             with suppress(SotbusError):  # the next pass tries again
                 self.run()
-        record = records.read(path) if (path := self.path(session)) else None
+        record = self._find_reader(path).read() if (path := self.path(session)) else None
         return record and self._without_foreign_paths(record, session.process)
 
     def _without_foreign_paths(self, record: Record, process: ProcessId | None) -> Record:

@@ -6,8 +6,10 @@ import pytest
 import trio
 import trio.testing
 
+from sotbus.errors import NoThread
 from sotbus.machine import shared_thread
 from sotbus.machine.shared_thread import SharedThread
+from sotbus.machine.threads import start_thread
 
 
 @pytest.fixture
@@ -20,11 +22,12 @@ async def jobs(nursery):
 async def test_queued_jobs_and_those_that_they_add_share_one_hop(jobs, monkeypatch):
     hops, ran = [], []
 
-    async def counted(work, threads):
+    def counted(work, done):
         hops.append(work)
-        await trio.to_thread.run_sync(work, limiter=threads)
+        start_thread(work, done)
 
-    monkeypatch.setattr(shared_thread, "run_in_thread", counted)
+    monkeypatch.setattr(shared_thread, "start_thread", counted)
+    monkeypatch.setattr(shared_thread, "HOP_S", 60)
     monkeypatch.setattr(shared_thread, "SLOW_S", 60)
     jobs.add(lambda: ran.append("queued"))
     failing = jobs.add(lambda: 1 / 0)
@@ -100,3 +103,29 @@ async def test_a_shared_job_runs_unless_all_its_callers_are_cancelled(nursery):
         nursery.start_soon(jobs.serve)
         await jobs.run(lambda: ran.append("second"), "second")
     assert ran == ["first", "second"]
+
+
+async def test_a_steady_supply_of_jobs_does_not_hold_back_a_result(jobs, monkeypatch):
+    monkeypatch.setattr(shared_thread, "SLOW_S", 60)
+    has_result = threading.Event()
+
+    def again():
+        if not has_result.is_set():
+            jobs.add(again)
+
+    try:
+        with trio.fail_after(20):
+            await jobs.run(again)
+    finally:
+        has_result.set()
+
+
+async def test_a_job_that_gets_no_thread_fails_and_the_next_one_runs(jobs, monkeypatch):
+    def none_left(*_):
+        raise RuntimeError("can't start new thread")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(trio.lowlevel, "start_thread_soon", none_left)
+        with pytest.raises(NoThread):
+            await jobs.run(int, key="same")
+    assert await jobs.run(int, key="same") == 0

@@ -11,6 +11,7 @@ import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ from sotbus.folder.lock.gate import WriterGate
 from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox.search import parse_message_id
 from sotbus.folder.settings import NO_TOPOLOGY, Settings
+from sotbus.machine import shared_thread
 from sotbus.protocols import Filing, Receipt
 from sotbus.state.filing import batch as group_commit
 from sotbus.state.filing.batch import (
@@ -40,7 +42,7 @@ from sotbus.state.filing.batch import (
     line_of,
 )
 from sotbus.state.filing.settling import line_hash
-from sotbus.state.filing.writer import IDLE_KEPT, LARGE_BATCH_LINES, LOCK_WAITERS, FolderWriter, MailboxWriter, Workers
+from sotbus.state.filing.writer import IDLE_KEPT, LOCK_WAITERS, RECENT_BATCHES, FolderWriter, MailboxWriter, Workers
 from sotbus.state.standstill import elapsed_s
 from sotbus.state.store.database import StoreError
 from sotbus.state.store.store import FILED, NOT_FILED, OPEN, Intent, Store
@@ -914,6 +916,38 @@ async def test_a_mailbox_that_hangs_stalls_no_other_one(
     await hangs.end()
 
 
+async def file_in_each(node: Node, handles: str) -> None:
+    async with trio.open_nursery() as nursery:
+        for handle in handles:
+            nursery.start_soon(node.file, filing(to=handle))
+
+
+async def test_mailboxes_share_a_thread_while_the_disk_is_fast_and_sync_together_while_it_is_slow(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shared_thread, "SLOW_S", 60)
+    threads: list[int] = []
+
+    def note_threads(_fd: int) -> None:
+        threads.append(node.limiter.borrowed_tokens)
+
+    monkeypatch.setattr(os, "fdatasync", note_threads)
+    monkeypatch.setattr(group_commit, "_idle_s", count(step=0.005).__next__)
+    for _ in range(RECENT_BATCHES // 4):
+        await file_in_each(node, "bcde")
+    assert set(threads) == {1}
+
+    together = threading.Barrier(4, timeout=20)
+    monkeypatch.setattr(os, "fdatasync", lambda _fd: together.wait())
+    await file_in_each(node, "bcde")
+
+    monkeypatch.setattr(os, "fdatasync", note_threads)
+    monkeypatch.setattr(group_commit, "_idle_s", float)
+    await file_in_each(node, "b")
+    await file_in_each(node, "bcde")
+    assert set(threads) == {1}
+
+
 async def test_locked_mailboxes_do_not_delay_a_free_one(node: Node, nursery: trio.Nursery, world: World) -> None:
     """A hundred of them, with a thousand senders, take few descriptors and none of the mount's threads."""
     handles = [f"held-{number}" for number in range(100)]
@@ -1157,7 +1191,7 @@ def test_an_error_is_raised_anew_for_each_caller_whatever_its_constructor_takes(
 
 
 async def test_senders_of_a_large_batch_who_send_again_share_the_next_batch(world: World, store: Store) -> None:
-    senders, rounds = 4 * LARGE_BATCH_LINES, 5
+    senders, rounds = 4 * shared_thread.CROWD, 5
 
     async def keep_sending() -> None:
         for _ in range(rounds):

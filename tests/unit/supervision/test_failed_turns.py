@@ -11,7 +11,7 @@ import trio
 from sotbus.client.session import budget
 from sotbus.client.session.record import IDLE, Record
 from sotbus.client.session.status import FAILED, LIMIT, LOGIN, OUTAGE, Failure
-from sotbus.core.wake import loop, recording, steps
+from sotbus.core.wake import loop, recording
 from sotbus.core.wake.attempts import STAGGER_S, Attempts
 from sotbus.core.wake.history import WakeHistory
 from sotbus.core.wake.mail import Waiting
@@ -205,8 +205,9 @@ async def at_once(work, _):
 def node(tmp_path, monkeypatch):
     (tmp_path / "state").mkdir(mode=0o700)
     made = Node(tmp_path / "state")
-    for module in (steps, recording, failed_turns, shared_thread):
+    for module in (recording, failed_turns):
         monkeypatch.setattr(module, "run_in_thread", at_once)
+    monkeypatch.setattr(shared_thread, "start_thread", lambda work, done: (work(), done()))
     monkeypatch.setattr(pauses, "time", SimpleNamespace(time=made.clock))
     monkeypatch.setattr(loop, "LOOK_S", 20.0)  # fewer passes in a simulated hour
     monkeypatch.setattr(failed_turns, "CHECK_S", 20.0)

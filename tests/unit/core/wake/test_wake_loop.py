@@ -19,7 +19,7 @@ import trio.testing
 from sotbus.client.session.budget import MANUAL
 from sotbus.client.session.record import IDLE, Record
 from sotbus.core.wake import loop as wake_loop
-from sotbus.core.wake import recording, schedule, steps
+from sotbus.core.wake import recording, schedule
 from sotbus.core.wake.decision import AGAIN_S
 from sotbus.core.wake.history import NO_WAKER, Refusal, WakeHistory
 from sotbus.core.wake.loop import WakeLoop, build_wake_loop
@@ -153,8 +153,8 @@ async def at_once(work: Callable[[], T], _: trio.CapacityLimiter) -> T:
 
 @pytest.fixture
 def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    for module in (steps, recording, shared_thread):
-        monkeypatch.setattr(module, "run_in_thread", at_once)
+    monkeypatch.setattr(recording, "run_in_thread", at_once)
+    monkeypatch.setattr(shared_thread, "start_thread", lambda work, done: (work(), done()))
     (tmp_path / "state").mkdir(mode=0o700)
     return tmp_path / "state"
 
@@ -591,8 +591,8 @@ async def test_wakes_through_watchers_share_their_thread_hops_and_one_commit(sta
         hops.append(work)
         return await at_once(work, threads)
 
-    for module in (steps, recording, shared_thread):
-        monkeypatch.setattr(module, "run_in_thread", counted)
+    monkeypatch.setattr(recording, "run_in_thread", counted)
+    monkeypatch.setattr(shared_thread, "start_thread", lambda work, done: (hops.append(work), work(), done()))
     monkeypatch.setattr(schedule, "next_tick", lambda every_s: trio.current_time() + every_s)
     session = Session(state, {})
     everyone = with_twins(session, 9)

@@ -133,10 +133,10 @@ class Sessions(list):
     version = 0
 
     def __init__(self, client, count):
-        self.folder, self.forgotten = client.folder, []
+        self.folder = client.folder
         super().__init__(self.session(number) for number in range(count))
         paths = lambda one: (self.folder.inbox(one.handle),)  # noqa: E731
-        mail = SimpleNamespace(clients={"handle": client}, version=int, paths=paths, forget=self.forgotten.append)
+        mail = SimpleNamespace(clients={"handle": client}, version=int, paths=paths)
         mail.unfinished_reads = lambda _: 0
         self.changes = Changes(self, mail)
 
@@ -191,7 +191,7 @@ def test_a_new_session_finds_the_mail_that_came_before_it_and_an_ended_one_is_fo
     sessions[0], sessions.version = sessions.session(7), 1
     assert sessions.changes.is_read(inbox("h7"))
     assert sessions.changed(is_full=False) == ["h7"]
-    assert (list(sessions.changes.sessions), sessions.forgotten) == ([wake_key(sessions[0])], [inbox("h0")])
+    assert (list(sessions.changes.sessions), sessions.changes.is_read(inbox("h0"))) == ([wake_key(sessions[0])], False)
 
 
 @pytest.mark.skipif(system.libc() is None, reason="needs inotify")
