@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 DIALLED, DIALS_IN, DIALS_SOCKET = "is dialled", "dials in", "dials in over the socket"
 """Descriptions of which end opens a link."""
 
+SHARE_S = 0.03
+"""Seconds for which a failed request waits for others, so that the transports are asked once for all of them."""
+
 
 class Diagnosis(NamedTuple):
     """The fields of the same names in :class:`LinkStatus`. All are empty for a link that is up."""
@@ -105,6 +108,22 @@ class LinkReports:
         if not hint and needs_person(peer, cause):
             hint = advice
         return Diagnosis(cause, advice, hint)
+
+
+class SharedReports:
+    """The source of :class:`LinkReports` for separate requests that fail together, as when a command asks every box."""
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+        self._next = LinkReports(links)
+
+    async def after_failure(self) -> LinkReports:
+        """Return reports that are taken after this call began, and are shared with the calls around it."""
+        reports = self._next
+        await trio.sleep(SHARE_S)
+        if reports is self._next:
+            self._next = LinkReports(self._links)
+        return reports
 
 
 def link_statuses(links: Links, reports: LinkReports) -> list[LinkStatus]:

@@ -11,6 +11,7 @@ import dataclasses
 import json
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -95,7 +96,7 @@ class _AsyncGuard(Guard[Inner]):
         trio.lowlevel.spawn_system_task(run, context=contextvars.copy_context())
         cancelled: list[trio.Cancelled] = []
         try:
-            with trio.move_on_at(deadline):
+            with trio.move_on_at(deadline) if limit_s < math.inf else nullcontext():  # a scope is costly
                 await over.wait()
         except trio.Cancelled as error:
             cancelled.append(error)
@@ -193,15 +194,14 @@ class _LinkGuard(_AsyncGuard[Any]):
         def read() -> dict[str, object]:
             ask = getattr(self.inner, "statistics", None)
             found = ask() if callable(ask) else None
-            found = dataclasses.asdict(found) if dataclasses.is_dataclass(found) else found  # type: ignore[arg-type]
-            if not isinstance(found, dict | None):
+            if not (isinstance(found, dict | None) or dataclasses.is_dataclass(found)):
                 raise self._wrong(method, found, "a dict or a dataclass")
             try:
-                json.dumps(found, ensure_ascii=False, allow_nan=False).encode()
+                data = json.dumps(found, ensure_ascii=False, allow_nan=False, default=_dataclass_fields).encode()
             except (TypeError, ValueError) as error:  # the node could not send its status
                 problem = f"returned a value that is not JSON: {error}"
                 raise Misbehaved(Fault.of(self.plugin, method, problem, self.inner)) from None
-            return _on_one_line(found or {})
+            return _on_one_line(json.loads(data) or {})
 
         return self._ask(method, read, {})
 
@@ -278,10 +278,17 @@ class GuardedLinkDelivery(_LinkGuard):
             return await self.inner.ask(node, op, payload, deadline_s)
 
 
+def _dataclass_fields(value: Any) -> dict[str, object]:
+    """Return a dataclass's fields for the JSON encoder, without the deep copy of ``asdict``. *Errors*: TypeError."""
+    if not dataclasses.is_dataclass(value):
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+
+
 def _on_one_line(statistics: dict[str, Any]) -> dict[str, Any]:
     """Join the lines of the texts in a transport's statistics and in those of its peers, which often quote errors."""
     found = {key: one_line(value) if isinstance(value, str) else value for key, value in statistics.items()}
-    if isinstance(peers := found.get("peers"), (list, tuple)):
+    if isinstance(peers := found.get("peers"), list):
         found["peers"] = [_on_one_line(peer) if isinstance(peer, dict) else peer for peer in peers]
     return found
 

@@ -91,8 +91,10 @@ class LinkDelivery:
         self._counts["asked"] += 1
         began = time.monotonic()
         try:
-            with trio.fail_after(max(0.0, deadline_s)):  # in case the transport ignores its deadline
+            with trio.move_on_after(max(0.0, deadline_s)) as limit:  # in case the transport ignores its deadline
                 data = await self.transport.request(node, request, deadline_s)
+            if limit.cancelled_caught:
+                raise trio.TooSlowError
             if not isinstance(data, bytes):
                 raise TypeError("the transport did not return bytes")
         except NotSentError:

@@ -13,7 +13,7 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.links import rights
 from sotbus.links.listing import failed
 from sotbus.links.spoke_relay import other_spokes
-from sotbus.links.status import LinkReports
+from sotbus.links.status import LinkReports, SharedReports
 from sotbus.machine.text import bounded, suggest
 from sotbus.state.values import OVERSEER, in_thread
 from sotbus.wire import subcodes
@@ -49,6 +49,7 @@ class Oversight:
         self._spokes = router.nodes.spokes
         self._here = router.recipients.node
         self._needs = needs
+        self._reports = SharedReports(router.links)
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def list_boxes(self, request: OwnBoxesRequest, caller: Caller, bound_s: float) -> OwnBoxList:
@@ -86,7 +87,7 @@ class Oversight:
             return await self._links.call(peer, request, bound_s)
         except SotbusError as error:
             error.outcome_unknown &= request.operation == PauseRequest.op  # the others only read
-            raise self._explain(error, request.node, peer) from None
+            raise await self._explain(error, request.node, peer) from None
 
     async def serve(self, request: OverseeRequest, caller: Caller, bound_s: float, perform: Perform) -> dict[str, Any]:
         """Perform a peer's request, or as its hub pass it on. *Errors*: SotbusError."""
@@ -101,12 +102,12 @@ class Oversight:
         except SotbusError as error:
             if error.raised_by:
                 raise
-            raise _unreachable(self._why_silent(request.node, error)) from None
+            raise _unreachable(self._why_silent(request.node, error, await self._reports.after_failure())) from None
 
     async def _check_on_host(self, caller: Caller, bound_s: float) -> None:
         await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
 
-    def _explain(self, error: SotbusError, node: str, peer: str) -> SotbusError:
+    async def _explain(self, error: SotbusError, node: str, peer: str) -> SotbusError:
         """Return the error for the person. Its remedy is built here, and never taken from a peer's text."""
         failing = node if error.raised_by == node else peer
         box = self._needs.box_name(failing)
@@ -116,18 +117,19 @@ class Oversight:
             hint = f"upgrade sotbus on {box}, and run 'sotbus setup' there"
             return Refused(f"{box} runs an older sotbus", error.code, hint=hint)
         if error.subcode == subcodes.SPOKE_AWAY:
-            return self._not_reached(node, failed(peer, error).answer.detail, error)
+            return self._not_reached(node, failed(peer, error).answer.detail, error, LinkReports(self._links))
         if not error.raised_by:
-            return self._not_reached(peer, self._why_silent(peer, error), error)
+            reports = await self._reports.after_failure()
+            return self._not_reached(peer, self._why_silent(peer, error, reports), error, reports)
         return error
 
-    def _why_silent(self, peer: str, error: SotbusError) -> str:
-        why = "" if self._links.is_up(peer) else LinkReports(self._links).why_down(peer)
+    def _why_silent(self, peer: str, error: SotbusError, reports: LinkReports) -> str:
+        why = "" if self._links.is_up(peer) else reports.why_down(peer)
         return why or failed(peer, error).answer.detail
 
-    def _not_reached(self, node: str, why: str, error: SotbusError) -> Unavailable:
+    def _not_reached(self, node: str, why: str, error: SotbusError, reports: LinkReports) -> Unavailable:
         box = self._needs.box_name(node)
-        advice, command = self._needs.remedy_for_down(node, box, LinkReports(self._links))
+        advice, command = self._needs.remedy_for_down(node, box, reports)
         failure = Unavailable(f"{box} is unreachable: {why}", hint="; ".join(filter(None, (advice, _run(command)))))
         failure.outcome_unknown = error.outcome_unknown
         failure.nodes = (node,)

@@ -3,9 +3,11 @@
 from collections import Counter
 from types import SimpleNamespace
 
+import trio
+
 from sotbus.config.peers import Peer
 from sotbus.links.links import Links
-from sotbus.links.status import LinkReports, contact_peers, link_statistics, link_statuses
+from sotbus.links.status import LinkReports, SharedReports, contact_peers, link_statistics, link_statuses
 from sotbus.protocols import NotSentError
 from sotbus.wire.fields import convert
 from sotbus.wire.results import NodeStatus
@@ -41,4 +43,19 @@ async def test_one_report_of_the_transport_explains_all_links_that_are_down():
     assert delivery.asked == 1
     links = link_statuses(delivery.links, LinkReports(delivery.links))
     assert [link.why for link in links] == [peer.detail for peer in peers]
+    assert delivery.asked == 2
+
+
+async def test_requests_that_fail_together_share_a_report_that_is_newer_than_each(autojump_clock):
+    delivery = Unreachable(20)
+    shared = SharedReports(delivery.links)
+
+    async def explain(name):
+        assert (await shared.after_failure()).why_down(name) == f"{name} is off"
+
+    async with trio.open_nursery() as nursery:
+        for name in delivery.links.peers:
+            nursery.start_soon(explain, name)
+    assert delivery.asked == 1
+    await explain("u.gpu0")
     assert delivery.asked == 2
