@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from sotbus.agents.hook.presence import FAULT_TICK, MAIL_TICK
@@ -27,6 +28,9 @@ if TYPE_CHECKING:
     from sotbus.client.session.client import Client
 
 RECORDS, SELF_FILES, HOOK_FILES, TEMPORARY_FILES = "session records", "self files", "hook files", "temporary files"
+
+LONG_KEY = 21
+"""Minimum length of an identifier that is searched for in file names. A short handle would match by chance."""
 
 _PROCESS = re.compile(r"-(?=(\d{1,9})-(\d+))")
 """The pattern of a pid and the process's start time (in clock ticks) in a file name."""
@@ -56,7 +60,7 @@ class Leftovers:
         self.in_use = set(agents)
         self._client = client
         self._before_s = before_s
-        self._old_records: list[str] = []
+        self._old_records: set[str] = set()
         for _, entry in Entry.items(agents):
             self.in_use |= {entry.instance, entry.slot, entry.conversation}
         for path in records.paths_in(self.records.current):
@@ -70,7 +74,7 @@ class Leftovers:
                     *record.handles.values(),
                 }
             else:
-                self._old_records.append(path)
+                self._old_records.add(path)
         self.in_use.discard("")
 
     def is_recent(self, path: str) -> bool:
@@ -85,7 +89,7 @@ class Leftovers:
         :param folders: more folders to search for the temporary files of killed processes.
         """
         folder, host = self._client.folder, self._client.box.declared_host
-        for path in self._old_records:
+        for path in sorted(self._old_records):
             if not self.is_recent(path):
                 yield RECORDS, path
         for path in restrictions.list_unused(self._client) + agent_text.list_unused(self._client):
@@ -119,8 +123,18 @@ class Leftovers:
                 if (pattern is None or pattern.search(entry.name)) and not self.is_recent(entry.path):
                     yield entry
 
+    @cached_property
+    def _long_keys(self) -> dict[str, list[str]]:
+        """The IDs and slots in use, by their last ``LONG_KEY`` characters."""
+        found: dict[str, list[str]] = {}
+        for key in self.in_use:
+            if len(key) >= LONG_KEY:
+                found.setdefault(key[-LONG_KEY:], []).append(key)
+        return found
+
     def _is_free(self, name: str) -> bool:
         """Check that a file name refers to neither a kept session nor a running process."""
-        if any(len(key) > 20 and key in name for key in self.in_use):  # IDs and slots; short handles match by chance
-            return False
+        for end in range(LONG_KEY, len(name) + 1):
+            if any(key in name for key in self._long_keys.get(name[end - LONG_KEY : end], ())):
+                return False
         return not any(is_alive(int(pid), start, self._client.box.proc) for pid, start in _PROCESS.findall(name))

@@ -55,5 +55,6 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
         notices = Notices(store, receipts, successors, client.settings.max_text_bytes)
         folder = own_jobs or JobFolder(state)
         jobs = JobTable(store, notices, folder)
+        jobs.load()
         logs = JobLogs(folder, jobs, notices)
         return Pruner(client, store, instances, children, mutes, wakes, index, jobs, logs).run(request)

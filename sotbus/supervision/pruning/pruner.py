@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import os
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import ExitStack, suppress
 from functools import partial
-from itertools import chain, islice
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import old_rows
@@ -23,11 +23,13 @@ from sotbus.core.wake.wakers import wake_key
 from sotbus.errors import BadRequest, FolderError, SotbusError
 from sotbus.folder.mailbox import prune
 from sotbus.folder.registry.handles import is_handle
+from sotbus.folder.registry.registry import RegistryFile
 from sotbus.machine.files import error_reason
 from sotbus.state.filing import removal
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.store.store import KEPT_S
 from sotbus.supervision.pruning.leftovers import RECORDS, Leftovers, old_entries
+from sotbus.wire.address import without_subagent
 from sotbus.wire.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.wire.results import Pruned, PrunedMailbox
 
@@ -53,13 +55,21 @@ BATCH = 50
 """Number of mailboxes that are locked together, so that they share one commit and one sync."""
 
 PAGE = 3000
-"""Maximum number of mailboxes in one response, which is limited to 1 MiB."""
+"""Number of reported mailboxes at which a page ends, because a response is limited to 1 MiB."""
 
 PAGE_S = 2.0
 """Seconds after which a prune request starts no further batch of mailboxes.
 
 An offline prune holds the node's database, so this keeps a starting node from waiting long for it.
 """
+
+SETUP_S, MAX_STRETCH = 0.2, 4
+"""Seconds that a page may spend on listing all sessions, and the most by which a slower listing stretches ``PAGE_S``.
+
+Each page lists them anew. With pages of one length, that work would grow with the square of their number.
+"""
+
+_IS_OWN_COPY = "via = '' AND link_id NOT IN (SELECT link_id FROM held)"
 
 
 class Pruner:
@@ -140,11 +150,15 @@ class _Page:
         self._pruner = pruner
         self._client = client = pruner.client
         self._request = request
+        self._begun = time.monotonic()
         self._now_s = time.time()
         self._before_s = self._now_s - request.older_s
         self._counts: Counter[str] = Counter()
         self._mailboxes: list[PrunedMailbox] = []
         self._inboxes: dict[str, MailboxFiles] = {}
+        self._copies: defaultdict[str, list[str]] = defaultdict(list)
+        self._registry = RegistryFile(client)
+        self._kept: dict[str, Any] = {}
         self._old = old_entries(client, client.entries(), request.older_s)
         if self._old and request.apply:
             self._old = old_rows.remove(client, request.older_s, old_entries)
@@ -154,22 +168,38 @@ class _Page:
 
     def run(self, kind: str, after: str) -> Pruned:
         note = self._why_no_inboxes() if kind == HANDLE else ""
-        keys = [] if note else _first_after(self._keys(kind, after), after)
-        end, done = time.monotonic() + PAGE_S, 0
-        while done < len(keys) and (not done or time.monotonic() < end):
-            self._batch(kind, keys[done : done + BATCH])
-            done += BATCH
-        if done < len(keys) or len(keys) == PAGE:
-            following = f"{kind}/{keys[:done][-1]}"
+        keys = [] if note else sorted({key for key in self._keys(kind, after) if key > after})
+        if kind == INSTANCE:
+            self._find_copies()
+        done = self._prune_some(kind, keys)
+        if done < len(keys):
+            following = f"{kind}/{keys[done - 1]}"
         elif not (following := next(iter(KINDS[KINDS.index(kind) + 1 :]), "")):
             self._finish()
             note = self._remove_job_files()
         return Pruned(counts=dict(+self._counts), mailboxes=self._mailboxes, next=following, note=note)
 
+    def _prune_some(self, kind: str, keys: Sequence[str]) -> int:
+        """Prune batches of mailboxes until the page is full or its time is over. Return how many keys were taken."""
+        now = time.monotonic()
+        end = now + PAGE_S * min(MAX_STRETCH, max(1, (now - self._begun) / SETUP_S))
+        for start in range(0, len(keys), BATCH):
+            if start and (len(self._mailboxes) >= PAGE or time.monotonic() >= end):
+                return start
+            self._batch(kind, keys[start : start + BATCH])
+        return len(keys)
+
     def _agents(self) -> dict[str, Any]:
-        """Return the registry entries that this prune keeps."""
-        gone = () if self._request.apply else self._old
-        return {handle: entry for handle, entry in self._client.entries().items() if handle not in gone}
+        """Return the registry entries that this prune keeps, as they are now."""
+        if self._registry.changed():
+            gone = () if self._request.apply else self._old
+            self._kept = {handle: entry for handle, entry in self._client.entries().items() if handle not in gone}
+        return self._kept
+
+    def _find_copies(self) -> None:
+        """Find each session's copies of its mail to other nodes. No index has the sender, so all are read at once."""
+        for sender, link_id in self._pruner.store.read(f"SELECT sender, link_id FROM crossings WHERE {_IS_OWN_COPY}"):
+            self._copies[without_subagent(sender)].append(link_id)
 
     def _why_no_inboxes(self) -> str:
         try:
@@ -184,7 +214,7 @@ class _Page:
         keys = removal.keys_in(index.clients[kind].folder)
         if kind == SUBAGENT:
             return keys
-        keys = chain(keys, islice(index.mailboxes(kind, after), PAGE + 1))  # also those whose files are gone
+        keys = chain(keys, index.mailboxes(kind, after))  # also those whose files are gone
         if kind == HANDLE:
             return filter(is_handle, keys)
         recorded = (os.path.basename(path).removesuffix(".json") for path in paths_in(self._leftovers.records.by_id))
@@ -283,19 +313,17 @@ class _Page:
         nodes. Held mail outlives its sender.
         """
         index, store = self._pruner.index, self._pruner.store
-        ids, senders = index.ids_in(kind, keys), keys if kind == INSTANCE else []
-        marks = ", ".join("?" * len(senders))
-        sent = f"FROM crossings WHERE via = '' AND substr(sender, 1, instr(sender || '/', '/') - 1) IN ({marks})"
-        sent += " AND link_id NOT IN (SELECT link_id FROM held)"
-        copies = store.read(f"SELECT count(*) {sent}", senders)[0][0] if senders else 0
+        ids = index.ids_in(kind, keys)
+        copies = [(link_id,) for key in keys for link_id in self._copies.get(key, ())]
         acked = [
             (message_id,) for message_id in ids if store.read("SELECT 1 FROM acks WHERE message_id = ?", (message_id,))
         ]
-        self._counts.update({"index rows": len(ids), "acknowledgements": len(acked), "copies of mail to peers": copies})
+        self._counts.update({"index rows": len(ids), "acknowledgements": len(acked)})
+        self._counts["copies of mail to peers"] += len(copies)
 
         def work(database: sqlite3.Connection) -> None:
             database.executemany("DELETE FROM acks WHERE message_id = ?", acked)
-            database.execute(f"DELETE {sent}", senders)
+            database.executemany(f"DELETE FROM crossings WHERE link_id = ? AND {_IS_OWN_COPY}", copies)
 
         if self._request.apply and keys:
             if acked or copies:
@@ -325,14 +353,3 @@ class _Page:
         if self._request.apply:
             with suppress(FileNotFoundError):
                 os.unlink(path)
-
-
-def _first_after(keys: Iterable[str], after: str) -> list[str]:
-    """Return the first ``PAGE`` distinct keys that sort after ``after``, without holding all keys in memory."""
-    found: set[str] = set()
-    for key in keys:
-        if key > after:
-            found.add(key)
-            if len(found) >= 4 * PAGE:
-                found = set(sorted(found)[:PAGE])
-    return sorted(found)[:PAGE]

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -220,6 +221,22 @@ def test_pages_reach_every_session(past: Past, monkeypatch: pytest.MonkeyPatch) 
     for number in range(7):
         past.ended(str(UUID(int=number)))
     assert past.prune(apply=False)[0]["addresses"] == past.prune()[0]["mailboxes"] == 7
+
+
+def test_the_registry_and_the_copies_are_not_read_for_each_batch(past: Past, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pruner, "BATCH", 1)
+    monkeypatch.setattr(pruner, "PAGE_S", 60)
+    past.client.ensure()
+    for number in range(20):
+        Path(past.client.folder.inbox(f"old{number}")).touch()
+        Path(past.folder.inbox(str(UUID(int=number)))).touch()
+    age(past.client.folder.root, past.folder.root)
+    entries, read = Mock(wraps=past.client.entries), Mock(wraps=past.store.read)
+    monkeypatch.setattr(past.client, "entries", entries)
+    monkeypatch.setattr(past.store, "read", read)
+    assert past.prune(apply=False)[0]["mailboxes"] == 40
+    assert entries.call_count == 2 * len(pruner.KINDS)
+    assert sum("crossings" in call.args[0] for call in read.call_args_list) == 1
 
 
 def before_call(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, action: Callable[[], object]) -> None:
