@@ -978,7 +978,7 @@ def _add_job_options(parser: Parser) -> None:
     parser.flag("--json", "print the job as one JSON object")
 
 
-@command(JOBS, "jobs", "start a job, and get a message when it ends")
+@command(JOBS, "job_start", "start a job, and get a message when it ends")
 def _run(parser: Parser) -> None:
     parser.describe(
         "Start a command in the background, and print its job ID and log file. When it ends, this session gets one "
@@ -998,7 +998,7 @@ def _run(parser: Parser) -> None:
     parser.add("command", "the program and its arguments; no shell is used", nargs="*", metavar="COMMAND")
 
 
-@command(JOBS, "jobs", "get a message when a process or a batch job ends")
+@command(JOBS, "job_start", "get a message when a process or a batch job ends")
 def _track(parser: Parser) -> None:
     parser.describe(
         "Track a job that is already running or queued. When it ends, this session gets one message, which wakes an "

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.scope import is_agent
 from sotbus.bus.jobs import source
-from sotbus.bus.jobs.submission import load_schedulers
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import BadRequest, Refused
 from sotbus.machine.text import quoted
@@ -31,6 +30,8 @@ class JobIds:
 
     @cached_property
     def schedulers(self) -> dict[str, GuardedScheduler]:
+        from sotbus.bus.jobs.submission import load_schedulers  # slow to import, and a plain number does not need it
+
         return load_schedulers(self._client)
 
     @cached_property

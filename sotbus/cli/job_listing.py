@@ -51,7 +51,8 @@ def print_jobs(client: Client, ids: JobIds, selector: str, *, as_json: bool) -> 
     if _is_only_here(client, ids, selector):
         selector = own_node_name(client)
     watchdog.pause()  # each request has its own timeout
-    answers = [_complete(node, first) for first in ask_boxes(node, list_boxes(node, selector), JobsRequest())]
+    request = JobsRequest(latest=0 if as_json else RECENT)
+    answers = [_complete(node, request, first) for first in ask_boxes(node, list_boxes(node, selector), request)]
     watchdog.progress()
     if answers[0].error:  # this box, or the only one that was asked
         raise answers[0].error
@@ -59,7 +60,8 @@ def print_jobs(client: Client, ids: JobIds, selector: str, *, as_json: bool) -> 
     if as_json:
         lines = [_as_json(ids, listed) for listed in jobs]
     elif jobs:
-        lines = [*_table(ids, jobs), *_other_hosts(client)]
+        omitted = sum(answer.result.omitted for answer in answers if answer.result)
+        lines = [*_table(ids, jobs, omitted), *_other_hosts(client)]
     else:
         lines = [_say_none(client, answers, is_narrowed=is_narrowed), *_other_hosts(client)]
     for line in lines:
@@ -74,21 +76,23 @@ def _is_only_here(client: Client, ids: JobIds, selector: str) -> bool:
     return is_agent(client) or caller.has_named_box
 
 
-def _complete(node: NodeClient, first: Answer[Jobs]) -> Answer[Jobs]:
+def _complete(node: NodeClient, request: JobsRequest, first: Answer[Jobs]) -> Answer[Jobs]:
     """Add a box's further pages to its first."""
     page = first.result
     if page is None:
         return first
     jobs = list(page.jobs)
+    omitted = page.omitted
     try:
         while page.more:
             if not page.jobs or len(jobs) > MAX_LISTED:
                 raise SotbusError(f"{first.box.box} sent an endless list of jobs")
-            page = ask_box(node, first.box, JobsRequest(len(jobs)))
+            page = ask_box(node, first.box, request.replace(skip=len(jobs) + omitted))
             jobs += page.jobs
+            omitted += page.omitted
     except SotbusError as error:
         return Answer(first.box, error=error)
-    return Answer(first.box, Jobs(jobs=jobs, more=False))
+    return Answer(first.box, Jobs(jobs=jobs, more=False, omitted=omitted))
 
 
 def _as_json(ids: JobIds, listed: BoxJob) -> str:
@@ -118,8 +122,11 @@ def _other_hosts(client: Client) -> Iterator[str]:
         yield "Do not start them again: you get their results here, or your user is told."
 
 
-def _table(ids: JobIds, jobs: Sequence[BoxJob]) -> Iterator[str]:
-    """Yield the lines that list the unfinished jobs and the recent ones, with each job's details below its row."""
+def _table(ids: JobIds, jobs: Sequence[BoxJob], omitted: int) -> Iterator[str]:
+    """Yield the lines that list the unfinished jobs and the recent ones, with each job's details below its row.
+
+    :param omitted: the number of older jobs that the boxes have left out.
+    """
     ended = sorted((each for each in jobs if each.job.is_over), key=lambda each: (each.job.ended, each.job.id))
     listed = [each for each in ended[:-RECENT] if _has_open_notice(each.job)]
     listed += ended[-RECENT:]
@@ -131,7 +138,7 @@ def _table(ids: JobIds, jobs: Sequence[BoxJob]) -> Iterator[str]:
     for (box, job), row in zip(listed, cells, strict=True):
         yield "  ".join([*row, job.name + ("" if job.source == "run" else f" ({job.source})")])
         yield from (f"{'':{len(head[0])}}  {line}" for line in _details(ids, box, job) if line)
-    if hidden := len(jobs) - len(listed):
+    if hidden := omitted + len(jobs) - len(listed):
         yield f"({hidden} older jobs are not shown; --json lists all)"
 
 

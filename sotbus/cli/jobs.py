@@ -1,107 +1,26 @@
-"""``sotbus run``, ``track`` and ``jobs`` (docs/jobs.md)."""
+"""``sotbus jobs`` (docs/jobs.md)."""
 
 from __future__ import annotations
 
 import json
-import os
 from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.scope import is_agent
-from sotbus.bus.jobs import cancellation, control, source, submission
-from sotbus.cli import context, sandbox
-from sotbus.cli.context import open_caller, open_client
+from sotbus.bus.jobs import source
+from sotbus.cli.context import open_client
 from sotbus.cli.job_ids import JobIds
-from sotbus.client.session import advice
 from sotbus.client.session.autostart import make_node_client
-from sotbus.client.session.job_identity import job_environment
 from sotbus.errors import Refused, SotbusError, UsageError
-from sotbus.machine.installation import without_launcher
-from sotbus.machine.pinned_code import pin_code
-from sotbus.machine.processes import environ_at_start
-from sotbus.machine.text import duration
-from sotbus.terminal import caller, output
+from sotbus.terminal import output
 from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.operations import ForgetJobRequest
 
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.bus.jobs.cancellation import Canceller
     from sotbus.client.session.client import Client
     from sotbus.wire.results import Job
-
-
-def run_run(given: Namespace) -> int:
-    if sandbox.is_sandboxed():
-        raise SotbusError(
-            "this command runs in the agent's sandbox, which would kill the job when the shell command ends; "
-            f"{control.NOT_STARTED}",
-            hint="ask your user to approve this one command outside the sandbox",
-        )
-    client = open_caller()
-    command = control.JobCommand(
-        given.command, _job_environ(client), context.umask, given.name, given.to, given.expect or 0, given.stdin
-    )
-    ids = JobIds(client)
-    schedulers = ids.schedulers
-    kind = next((kind for kind, scheduler in schedulers.items() if scheduler.is_submission(given.command)), None)
-    watchdog.stop()  # each step below has its own timeout, or waits for the user's program
-    if kind is None:
-        command = command._replace(may_submit=submission.may_submit_over_ssh(command, schedulers.values()))
-        _announce(client, ids, "started", control.start(client, command), given)
-    else:
-        pin_code()  # a submission may wait long for its controller or for a login
-        show = output.err if given.json else output.answer
-        job = submission.submit(client, command, kind, schedulers[kind], lambda line: show(output.shown(line)))
-        _announce(client, ids, "tracking", job, given)
-    return 0
-
-
-def _job_environ(client: Client) -> dict[str, str]:
-    """Return a job's environment, without the locale that Python itself sets in place of the C locale (PEP 538)."""
-    environ = without_launcher(job_environment(client))
-    original = environ_at_start(os.getpid(), client.box.proc)
-    if original and environ.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
-        del environ["LC_CTYPE"]
-        environ |= {name: original[name] for name in original.keys() & {"LC_CTYPE"}}
-    return environ
-
-
-def run_track(given: Namespace) -> int:
-    client = open_caller()
-    ids = JobIds(client)
-    job = given.job
-    if given.expect and source.parse_number(job.partition(":")[2]) is not None:
-        box, job = ids.locate(job)
-        if box:
-            return _run_on(ids, box, ["track", f"--expect={given.expect}"], [job], as_json=given.json)
-    request = submission.track_request(client, job, given.name, given.to, given.expect or 0)
-    _announce(client, ids, "tracking", make_node_client(client).call(request), given)
-    return 0
-
-
-def _announce(client: Client, ids: JobIds, verb: str, job: Job, given: Namespace) -> None:
-    """Print a new job's ID and log, and say who will be told of its end."""
-    to = given.to or job.to
-    if given.json:
-        output.answer(json.dumps(job))
-    else:
-        tracked = "" if job.source == "run" else f" ({job.source})"
-        output.answer(f"{verb} job {ids.format(job.id)}: {job.name}{tracked}")
-        if job.log and caller.called_as:
-            output.answer(f"log: sotbus jobs log {ids.format(job.id)}")
-        elif job.log:
-            output.answer(output.shown(f"log: {job.log}"))
-        if to:
-            output.answer(output.shown(f"{to} will get one message when it ends."))
-        elif job.owner:
-            output.answer(advice.for_job(client))
-        if given.expect and job.due:
-            output.answer(f"If it has not ended in {duration(given.expect)}, one more message says so.")
-    if not (job.owner or to):
-        output.err("note: you are in no session, so nobody is told when it ends; 'sotbus jobs' will show the result")
-        output.err("hint: --to ADDRESS sends the result of a job, for example to your inbox: --to human")
-    if job.trouble:
-        output.err(output.shown(f"warning: {job.trouble}"))
 
 
 def run_jobs(given: Namespace) -> int:
@@ -137,7 +56,9 @@ def _check_usage(given: Namespace) -> None:
 def _cancel_or_forget(client: Client, ids: JobIds, given: Namespace) -> int:
     """Act on each job, with one login for each other box. A failure does not stop the rest."""
     watchdog.stop()  # a scheduler may be slow to answer
-    canceller = cancellation.Canceller(client, lambda: ids.schedulers)
+    from sotbus.bus.jobs.cancellation import Canceller  # slow to import, and the list does not need it
+
+    canceller = Canceller(client, lambda: ids.schedulers)
     status = 0
     elsewhere: dict[str, list[str]] = {}
     for named in given.ids:
@@ -156,11 +77,11 @@ def _cancel_or_forget(client: Client, ids: JobIds, given: Namespace) -> int:
             if given.json:
                 output.json_error(error, id=source.parse_number(named) or named)
     for box, job_ids in elsewhere.items():
-        status = _run_on(ids, box, ["jobs", given.action], job_ids, as_json=given.json) or status
+        status = run_on(ids, box, ["jobs", given.action], job_ids, as_json=given.json) or status
     return status
 
 
-def _cancel(canceller: cancellation.Canceller, ids: JobIds, number: int) -> tuple[Job, str]:
+def _cancel(canceller: Canceller, ids: JobIds, number: int) -> tuple[Job, str]:
     job = canceller.cancel(number)
     what = "the batch jobs of job" if job.summary_follows else "job"
     return job, f"cancelling {what} {ids.format(job.id)}: {job.name}"
@@ -171,7 +92,7 @@ def _forget(client: Client, ids: JobIds, number: int) -> tuple[Job, str]:
     return job, f"forgot job {ids.format(job.id)}: {job.name}" + ("" if job.is_over else " (it was not cancelled)")
 
 
-def _run_on(ids: JobIds, box: str, command: list[str], job_ids: list[str], *, as_json: bool) -> int:
+def run_on(ids: JobIds, box: str, command: list[str], job_ids: list[str], *, as_json: bool) -> int:
     """Run a command for jobs on their box, and return its exit status."""
     from sotbus.bus.jobs.log import run_ssh
 

@@ -26,7 +26,6 @@ from sotbus.folder.mailbox import shown_replies
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import next_tick
 from sotbus.state.messages.lines import new_ulid
-from sotbus.state.messages.receipts import SHOWN
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.tasks import CRASH_RETRY_S, Step
 from sotbus.state.values import FEDERATED_S, Outgoing, Sender
@@ -37,7 +36,7 @@ from sotbus.wire.resolve.local import INSTANCE, SERVICE
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Mapping, Sequence
 
     from sotbus.core.send.pipeline import Pipeline
     from sotbus.state.messages.receipts import Receipts
@@ -239,7 +238,7 @@ class Notices:
     def find(self, numbers: Collection[int]) -> dict[int, Notice]:
         """Return these notices by number, after checking which of the unread ones have been read since."""
         found = self._select(f"id IN ({_placeholders(numbers)})", *numbers)
-        return {notice.id: self._check_read(notice) for notice in found}
+        return {notice.id: notice for notice in self._check_read(found)}
 
     def target_for(self, recipient: str) -> str:
         """Return where a notice for this recipient would be sent now. This does not block."""
@@ -287,6 +286,12 @@ class Notices:
         :param column: the qualified name of the column that holds the notice's number, such as ``jobs.notice``.
         """
         return f"EXISTS (SELECT 1 FROM notices WHERE notices.id = {column} AND notices.state = '{READ}')"
+
+    @staticmethod
+    def waits_condition(column: str) -> str:
+        """Do as :meth:`is_read_condition`, for a notice that is neither known to be read nor filed by another node."""
+        waits = f"notices.state NOT IN ('{READ}', '{SENT}')"
+        return f"EXISTS (SELECT 1 FROM notices WHERE notices.id = {column} AND {waits})"
 
     def address(self, notice: Notice) -> str:
         """Return the address to which a notice is sent. This does not block."""
@@ -400,7 +405,7 @@ class Notices:
                 where = "state = ? AND target = ? AND recipient = ? ORDER BY id"
                 for notice in self._select(where, state, target, recipient):
                     with Step(f"notice {notice.id}") as step:
-                        self._redirect(self._check_read(notice), current)
+                        self._redirect(self._check_read([notice])[0], current)
                     if step.has_crashed:
                         self._followed_at = None
 
@@ -417,18 +422,21 @@ class Notices:
             folder = self._receipts.index.clients[INSTANCE].folder
             shown_replies.add(folder, filed.mailbox, filed.message_id, filed.ts)
 
-    def _check_read(self, notice: Notice) -> Notice:
-        """Return a notice with its state brought up to date from its mailbox's cursor."""
-        if notice.state != UNREAD:
-            return notice
+    def _check_read(self, notices: Sequence[Notice]) -> list[Notice]:
+        """Return the notices with their states brought up to date from their mailboxes' cursors."""
+        read = {notice.message_id for notice in notices if notice.state == UNREAD and self._has_been_read(notice)}
+        sql = "UPDATE notices SET state = ?, why = '' WHERE message_id = ? AND state <> ?"
+        if read:
+            with suppress(SotbusError):  # on a full disk, the next check finds the same
+                self._store.commit_all([(sql, (READ, message_id, SENT)) for message_id in read])
+        return [notice._replace(state=READ, why="") if notice.message_id in read else notice for notice in notices]
+
+    def _has_been_read(self, notice: Notice) -> bool:
+        """Check whether a filed notice has been shown. One that is in no mailbox has been pruned."""
         filed = self._receipts.index.find(notice.message_id, [(INSTANCE, notice.target)])
-        if filed is not None and all(fact.state != SHOWN for fact in self._receipts.of(filed)):
-            return notice
-        if filed is None and not _is_own_session(notice.target) and time.time() - notice.at < VISIBLE_S:
-            return notice
-        with suppress(SotbusError):  # on a full disk, the next check finds the same
-            self._update(notice, state=READ, why="")  # a notice that is in no mailbox has been pruned
-        return notice._replace(state=READ, why="")
+        if filed is not None:
+            return self._receipts.was_shown(filed)
+        return _is_own_session(notice.target) or time.time() - notice.at >= VISIBLE_S
 
     def _select(self, where: str, *values: object) -> list[Notice]:
         return [Notice(*row) for row in self._store.read(f"SELECT {_COLUMNS} FROM notices WHERE {where}", values)]

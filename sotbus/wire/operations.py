@@ -547,9 +547,13 @@ class TrackRequest(Request[results.Job], op="track"):
 
 
 class JobsRequest(Request[results.Jobs], op="jobs"):
-    """A request to list the unfinished and recent jobs, oldest first, omitting the first ``skip`` of them."""
+    """A request to list the unfinished and recent jobs, oldest first, omitting the first ``skip`` of them.
+
+    :param latest: unless this is 0, list only so many of the jobs that are over and have no notice waiting.
+    """
 
     skip: int = 0
+    latest: int = 0
 
 
 class JobRequest(Request[results.FoundJob], op="job"):

@@ -731,8 +731,11 @@ class FoundLog(Result):
 
 
 class Jobs(Result):
+    """A page of jobs. ``omitted`` counts those that ``latest`` has left out of it; ``skip`` counts them too."""
+
     jobs: list[Job]
     more: bool
+    omitted: int = 0
 
 
 class Supervised(Result):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from bisect import bisect_left
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -164,13 +165,14 @@ class JobService:
 
         log_ages: dict[int, int | None] = {}
 
-        def work() -> tuple[list[TrackedJob], dict[int, Notice]]:
+        def work() -> tuple[list[int], list[TrackedJob], dict[int, Notice]]:
             self._auth.check_on_host(caller)
-            jobs = self._table.page(max(0, min(request.skip, 1 << 31)), PAGE + 1)
+            ids = sorted(self._table.ids())[max(0, request.skip) :]
+            jobs = self._table.page(ids[0] - 1, PAGE + 1, max(0, min(request.latest, 1 << 31))) if ids else []
             log_ages.update((job.id, self._local.log_age_s(job)) for job in jobs)
-            return jobs, self._notices.find([job.notice for job in jobs[:PAGE] if job.notice])
+            return ids, jobs, self._notices.find([job.notice for job in jobs[:PAGE] if job.notice])
 
-        jobs, notices = await in_thread(work, bound_s, self._threads)
+        ids, jobs, notices = await in_thread(work, bound_s, self._threads)
         unread = {self._notices.address(notice) for notice in notices.values() if notice.state == UNREAD}
         absent = {address for address in unread if await self._is_absent(address, deadline)}
         dismissed = self._stalls.dismissed()
@@ -186,7 +188,9 @@ class JobService:
                     entry["dismissed"] = True
         sizes = accumulate(len(encode_json(entry).encode()) for entry in entries)
         fitting = [entry for entry, size in zip(entries, sizes, strict=True) if size <= PAGE_BYTES]
-        return results.Jobs(jobs=fitting, more=len(jobs) > len(fitting))
+        more = len(jobs) > len(fitting)
+        covered = bisect_left(ids, jobs[len(fitting)].id) if more else len(ids)
+        return results.Jobs(jobs=fitting, more=more, omitted=max(0, covered - len(fitting)))
 
     async def find(self, request: ops.JobRequest, caller: Caller, bound_s: float) -> results.FoundJob:
         """Return a job with the facts that the caller needs to cancel it."""

@@ -205,13 +205,19 @@ class Receipts:
 
     def of(self, entry: Indexed) -> list[Fact]:
         """List the entries of a message's delivery receipt: filed, shown, acknowledged, replied to and so on."""
+        return self._list_facts(entry, self.responses(entry))
+
+    def was_shown(self, entry: Indexed) -> bool:
+        """Check whether a message's receipt has the entry ``shown``, without searching for its replies."""
+        return any(fact.state == SHOWN for fact in self._list_facts(entry, []))
+
+    def _list_facts(self, entry: Indexed, later: list[Fact]) -> list[Fact]:
         facts = [_fact(FILED, entry.ts, self._place(entry))]
         moved = self.index.moved_to(entry)
         is_moving = moved is None and bool(entry.moved) and self._store.intent_of(entry.moved) is not None
         if moved is not None or is_moving:
             place = self._place(moved) if moved is not None else "being moved to the parent session's mailbox"
             facts.append(_fact(HANDED_OVER, moved.ts if moved is not None else "", place))
-        later = self.responses(entry)
         seen = None if is_moving else self._seen(moved or entry, [fact.at for fact in later])
         if (last := moved or entry).kind == INSTANCE and (passing := self.passed.last(last.message_id)) is not None:
             facts.append(_fact(HANDED_OVER, message.stamp(passing.at), f"{passing.target}@{passing.node or self.node}"))

@@ -127,9 +127,16 @@ class JobTable:
                 return tracked
         return None
 
-    def page(self, skip: int, count: int) -> list[TrackedJob]:
-        """Return up to ``count`` jobs, oldest first, leaving out the first ``skip``. A count of -1 means all."""
-        return self._select("1 ORDER BY id LIMIT ? OFFSET ?", count, skip)
+    def page(self, after: int, count: int, latest: int = 0) -> list[TrackedJob]:
+        """Return up to ``count`` jobs whose ID is above ``after``, oldest first. A count of -1 means all.
+
+        :param latest: see :class:`JobsRequest`.
+        """
+        if not latest:
+            return self._select("id > ? ORDER BY id LIMIT ?", after, count)
+        newest = f"SELECT id FROM jobs WHERE NOT {_IS_OPEN} ORDER BY CAST(ended AS INTEGER) DESC, id DESC LIMIT ?"
+        is_wanted = f"{_IS_OPEN} OR {self._notices.waits_condition('jobs.notice')} OR id IN ({newest})"
+        return self._select(f"id > ? AND ({is_wanted}) ORDER BY id LIMIT ?", after, latest, count)
 
     def failed_since(self, since_s: float) -> list[TrackedJob]:
         """Return the jobs that have failed or were lost since this time, newest first, unless known to be read.
@@ -179,8 +186,8 @@ class JobTable:
 
     def awaiting(self) -> set[str]:
         """Return the recipients that are still due a notice."""
-        rows = self._store.read(f"SELECT DISTINCT recipient FROM jobs WHERE {_IS_OPEN}")
-        return {self._notices.target_for(recipient) for (recipient,) in rows} | self._notices.pending_targets()
+        recipients = {job.recipient for job in list(self._open.values())}
+        return set(map(self._notices.target_for, recipients)) | self._notices.pending_targets()
 
     def check_room(self) -> None:
         """Check that another job can be added. No I/O. *Errors*: Refused."""

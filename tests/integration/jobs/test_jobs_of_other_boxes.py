@@ -72,6 +72,13 @@ def test_a_long_list_comes_in_pages(federation, gated, count, detail):
     assert list_ids(laptop) == [(f"gpu:{number}", "ann.gpu") for number in range(1, count + 1)]
     assert f"({count - 20} older jobs are not shown" in laptop.command("jobs").stdout
 
+    with closing(sqlite3.connect(next(gpu.base.rglob("node.db")))) as database, database:
+        database.execute("UPDATE jobs SET notice = 1 WHERE id < 900 AND id % 3 = 0")  # more than a page is unread
+    table = laptop.command("jobs").stdout
+    listed = [line.split()[0] for line in table.splitlines() if line.startswith("gpu:")]
+    assert listed == [f"gpu:{number}" for number in (*range(3, 900, 3), *range(count - 19, count + 1))]
+    assert f"({count - len(listed)} older jobs are not shown" in table
+
 
 @pytest.mark.parametrize(("host", "prefix"), [("gpu", "gpu:"), ("slurm", "ann.slurm:")])
 def test_each_printed_id_works_where_it_is_typed(federation, tmp_path, gated, host, prefix):

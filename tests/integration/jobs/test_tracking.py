@@ -15,7 +15,7 @@ from support.world import WAIT_S
 from sotbus.bus.jobs.folder import JobFolder
 from sotbus.client.session.budget import MANUAL, SPENT, passes_pause
 from sotbus.errors import BadRequest
-from sotbus.folder.mailbox.reader import read_marks
+from sotbus.folder.mailbox.reader import advance, look_at, read_marks
 from sotbus.machine.box import Box
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.protocols import JobOutcome, JobStatus
@@ -211,6 +211,24 @@ def test_only_old_and_surplus_ended_jobs_expire(node, monkeypatch):
     assert node.jobs.page(0, MAX_JOBS) == [running, kept, last]
     node.jobs.expire(time.time() + 1)
     assert node.jobs.page(0, MAX_JOBS) == [running]
+
+
+def test_a_short_list_has_the_latest_jobs_and_those_that_still_matter(node):
+    running = node.jobs.add(job_for(JobStatus("0")))
+    (awaited,) = ended(node, JobStatus("1"))
+    *_, kept, last = (ended(node, JobStatus(str(number)), recipient="")[0] for number in range(2, 7))
+    assert node.jobs.page(0, MAX_JOBS, latest=2) == [running, awaited, kept, last]
+    assert node.jobs.page(awaited.id, 1, latest=2) == [kept]
+
+
+def test_notices_that_have_been_read_are_recorded_in_one_commit(node):
+    jobs = ended(node, *(JobStatus(str(number)) for number in range(5)))
+    assert {notice.state for notice in send_notices(node, jobs)} == {"unread"}
+    client = node.receipts.index.clients["instance"]
+    advance(client, U, look_at(client, U, print))
+    before = node.store.statistics().commits
+    assert {notice.state for notice in node.notices.find([job.notice for job in jobs]).values()} == {"read"}
+    assert node.store.statistics().commits == before + 1
 
 
 def test_newest_successor_wins_whatever_the_order_of_the_records(node):
