@@ -44,10 +44,10 @@ from sotbus.state.sessions.names import name_in_commands
 from sotbus.state.status_fields import add_status
 from sotbus.state.values import in_thread
 from sotbus.supervision.overview_jobs import JobsBySession
-from sotbus.wire.deadline import is_for_service
+from sotbus.wire.deadline import FOR_SERVICE, is_for_service
 from sotbus.wire.label import clean
 from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP, project_name
-from sotbus.wire.message import counts, parse, stamp, to_valid_unicode
+from sotbus.wire.message import parse_mail, stamp, to_valid_unicode
 from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire.results import Session
 
@@ -83,6 +83,9 @@ BUSY_HINTS = {
 
 MAX_REQUESTS = 1000
 """The most unread messages of a service that each listing checks for withdrawals. With more, all of them count."""
+
+FOR_SERVICE_KEY = f'"{FOR_SERVICE}":'.encode()
+"""The text that the line of each message with a deadline for a service has. Searching for it is faster than parsing."""
 
 ASK_S = 0.5
 """Seconds that one listing may spend asking the wakers about sessions. The next one continues with the others."""
@@ -125,7 +128,10 @@ class UnreadCounts:
         withdrawals = self._open_withdrawals(box.client.folder, box.key)
         try:
             with UnlockedMailbox(box.client.folder, box.key) as mailbox:
-                unread = [parse(line) or {} for line in mailbox.unread().new_lines() if counts(line, box.key)]
+                lines = list(mailbox.unread().new_lines())
+            if not any(FOR_SERVICE_KEY in line for line in lines):
+                return found
+            unread = filter(None, (parse_mail(line, box.key) for line in lines))
             waiting = [value for value in unread if not (is_for_service(value) and withdrawals.has_ended(value))]
         except OSError as error:
             raise SotbusError(f"cannot read the mailbox {box.path}: {error.strerror}") from error

@@ -91,6 +91,9 @@ OVERVIEW_PAGE_BYTES = 700_000
 A response is limited to 1 MiB, and the remainder is left for links and events.
 """
 
+PAGING_S = 30.0
+"""Seconds for which an overview's further pages are cut from it, instead of from a new one."""
+
 
 class Events:
     """The recent failures and user notifications that ``sotbus top`` shows.
@@ -218,6 +221,8 @@ class OverviewService:
         self._sessions = sessions
         self._receipts = receipts
         self._filed = 0
+        self._paged: Overview | None = None  # the latest overview, until its last page has been fetched
+        self._paged_until = 0.0
         self._reading = trio.CapacityLimiter(1)
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
@@ -236,6 +241,17 @@ class OverviewService:
         """
         if skip < 0:
             raise BadRequest("skip must be 0 or more")
+        whole = self._paged if skip and time.monotonic() < self._paged_until else None
+        if whole is None:
+            whole = await self._build(status, deadline)
+            self._paged_until = time.monotonic() + PAGING_S
+        page = _page(whole.sessions[skip:], OVERVIEW_PAGE_BYTES - len(json.dumps(whole.needs)))
+        is_last = skip + len(page) >= len(whole.sessions)
+        self._paged = None if is_last else whole
+        return Overview(**whole | {"sessions": page, "more": not is_last})
+
+    async def _build(self, status: NodeStatus, deadline: float) -> Overview:
+        """Build the overview with all of its sessions."""
         await self._sessions.ask_wakers()
         local, needs = await self._sessions.read(self._router, deadline), await self.needs.here(deadline)
         links, spokes = self._router.links, self._router.nodes.spokes
@@ -258,14 +274,13 @@ class OverviewService:
             for row in with_remote((), theirs, box_name):
                 row["colleague"] = True
                 rows.append(row)
-        page = _page(rows[skip:], OVERVIEW_PAGE_BYTES - len(json.dumps(needs)))
         events = [*_problems(status, listed, spokes.hub), *self.events.recent()]
-        escape_surrogates(*page, *events)
+        escape_surrogates(*rows, *events)
         return Overview(
             node=status.node,
             pid=status.pid,
-            sessions=page,
-            more=skip + len(page) < len(rows),
+            sessions=rows,
+            more=False,
             links=status.links,
             messages=self._filed + self._sessions.unread.handle_lines,
             events=events,

@@ -7,7 +7,9 @@ import pytest
 from support.agent_world import conversation, desk
 from support.world import until
 
+from sotbus.client.node import NodeClient
 from sotbus.node.handlers import overview as events
+from sotbus.wire.operations import OverviewRequest
 
 __all__ = ["desk"]
 
@@ -175,6 +177,13 @@ def test_sessions_that_do_not_fit_one_response_come_in_pages(nodes):
     agents = {f"other{number}": entry for number in range(800)}
     nodes.client("first").registry.update(lambda document: document["agents"].update(agents) or True, 10)
     assert {one["handle"] for one in overview(nodes)["sessions"] if one["kind"] != "service"} == {"first", *agents}
+
+    node = NodeClient({}, "vm", socket=str(nodes.socket))
+    pages = [node.call(OverviewRequest(0))]
+    nodes.client("first").registry.update(lambda document: document["agents"].clear() or True, 10)
+    while pages[-1].more:  # the later pages are not built anew
+        pages.append(node.call(OverviewRequest(sum(len(page.sessions) for page in pages))))
+    assert {row.handle for page in pages for row in page.sessions} >= agents.keys()
 
 
 @pytest.mark.never_rerun
