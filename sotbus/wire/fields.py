@@ -78,10 +78,11 @@ class Result(dict[str, "Any"]):
         result = cls(payload)
         result.pop("ok", None)
         for name, kind in cls.fields.items():
-            if name in result:
+            if name not in result:
+                if name not in cls.defaults:
+                    raise ValueError(f"{name} is missing")
+            elif type(result[name]) is not kind:  # this saves most calls, in lists of thousands of rows
                 result[name] = convert(kind, result[name])
-            elif name not in cls.defaults:
-                raise ValueError(f"{name} is missing")
         return result
 
 

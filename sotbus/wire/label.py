@@ -48,9 +48,12 @@ def clean(raw: object) -> str | None:
     """
     if not isinstance(raw, str) or not IMITATING.isdisjoint(raw):
         return None
-    kept = (character for character in raw if character not in REMOVED and not is_control(character))
-    text = "".join(character if character.isascii() else "_" for character in kept)
-    return " ".join(part for part in text.split(" ") if part)[:MAX_LABEL].rstrip() or None
+    text = raw
+    is_plain = raw.isascii() and raw.isprintable() and REMOVED.isdisjoint(raw)
+    if not is_plain:
+        kept = (character for character in raw if character not in REMOVED and not is_control(character))
+        text = "".join(character if character.isascii() else "_" for character in kept)
+    return " ".join(text.split())[:MAX_LABEL].rstrip() or None
 
 
 def clean_from(raw: str) -> str:

@@ -10,7 +10,7 @@ from sotbus.machine.text import quoted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
 MAX_TOPIC = 100
 """Maximum length of a topic, in characters."""
@@ -94,6 +94,8 @@ def read_topics(items: Iterable[str]) -> list[str]:
     return list(topics.values())
 
 
-def listed_topics(words: Iterable[str]) -> list[str]:
+def listed_topics(words: Collection[str]) -> list[str]:
     """Return the topics that a list of recipients shows, given the words in a registry entry or a peer's row."""
+    if not words:
+        return []
     return list(filter(is_topic, split_topics(words)))[:MAX_TOPICS]

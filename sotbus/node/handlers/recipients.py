@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.client.session.mail import Mailbox
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.folder.mailbox import reader
 from sotbus.folder.registry.entry import Entry
 from sotbus.links import public
 from sotbus.links.listing import OK, Listing, list_nodes
@@ -21,7 +21,6 @@ from sotbus.state.sessions.shortest import ShortestAddresses
 from sotbus.state.values import in_thread
 from sotbus.wire.address import Address, Name
 from sotbus.wire.listing import EVERYBODY, LIVE, Filter, live_first, service_state
-from sotbus.wire.message import counts, parse
 from sotbus.wire.resolve.local import HANDLE, claims_on, rank
 from sotbus.wire.results import Listed, NodeAnswer, Recipients
 
@@ -187,12 +186,12 @@ class Roster:
         A row is left unchanged if its mailbox cannot be read now.
         """
         for row in parked:
-            key = row.address.partition("@")[0]
             with suppress(SotbusError):
-                seen = reader.look_at(self._clients[row.kind], key, lambda _warning: None)
-                if count := reader.unread(seen, key):
-                    first = parse(next((line for line in seen.new_lines() if counts(line, key)), b"")) or {}
-                    row.update(unread=count, unread_since=str(first.get("ts", "")))
+                backlog = self._sessions.unread.summaries.get(
+                    Mailbox(self._clients[row.kind], row.address.partition("@")[0])
+                )
+                if backlog is not None and backlog.unread:
+                    row.update(unread=backlog.unread, unread_since=backlog.oldest)
 
 
 def _describe_claim(claim: Claim) -> Listed:

@@ -313,6 +313,8 @@ class LocalRecipients:
         """Set ``to`` in the row of each session or subagent that this node resolves its label to. This blocks."""
         directory = self.directory(agents, is_live)
         for row in rows:
+            if row.kind == INSTANCE and row.label not in directory.labels:  # it is listed under its handle
+                continue
             if row.live and row.label and is_typable(address := by_label(row)):
                 found = try_resolve(parse(address).recipient, directory)
                 if found is not None and (found.kind, found.mailbox) == (row.kind, row.address.partition("@")[0]):
