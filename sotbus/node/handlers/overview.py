@@ -248,7 +248,9 @@ class OverviewService:
         page = _page(whole.sessions[skip:], OVERVIEW_PAGE_BYTES - len(json.dumps(whole.needs)))
         is_last = skip + len(page) >= len(whole.sessions)
         self._paged = None if is_last else whole
-        return Overview(**whole | {"sessions": page, "more": not is_last})
+        result = Overview(**whole)
+        result.update(sessions=page, more=not is_last)
+        return result
 
     async def _build(self, status: NodeStatus, deadline: float) -> Overview:
         """Build the overview with all of its sessions."""
