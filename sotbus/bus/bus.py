@@ -463,6 +463,8 @@ class Bus(Replier):
     async def _send_and_wait(self, ask: Ask, request: SendRequest, hold: bool) -> Answer:
         sent = await self._submit_question(request, hold)
         self._asks.note_sent(ask, sent.id, request.id)
+        if sent.reply:
+            return Answer(sent.reply)
         note = no_reply_note(sent, is_anonymous=not self.handle)
         if note:
             self._reading.notify(note)

@@ -3,9 +3,10 @@
 read -> skip what is no request -> wait for a worker -> record as begun -> run the handler -> store its
 result -> reply -> record as done
 
-A mailbox has one cursor, which passes a request only when all before it are done too. The record covers the rest
-(docs/adr/0025-services.md). A request that it shows as running at the next start was running when the service died,
-unless its result is stored. A reply that cannot be filed at once is synced, and resent while the service goes on.
+A mailbox has one cursor, which passes a request only when all before it are done too. It moves at most once a
+second, and the record covers the rest (docs/adr/0025-services.md). A request that the record shows as running at the
+next start was running when the service died, unless its result is stored. A reply that cannot be filed at once is
+synced, and resent while the service goes on.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 import atexit
 import inspect
 import logging
+import math
 import os
 from contextlib import suppress
 from contextvars import ContextVar
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
     from sotbus.bus.service_sender import Submit
     from sotbus.bus.values import Message
     from sotbus.client.watch import MailWatch
+    from sotbus.folder.mailbox.reader import Snapshot
     from sotbus.folder.mailbox.results import Result
     from sotbus.machine.threads import Worker
 
@@ -63,6 +66,9 @@ FORGOTTEN = "error: the request's time has ended; it may have begun before the s
 
 DISK_RETRY_S = 1.0
 """Seconds between attempts to use a mailbox that is locked, or whose disk is full or does not respond."""
+
+CURSOR_S = 1.0
+"""Seconds between two moves of a cursor. A move replaces a file, which costs more than the rest of a save."""
 
 keep_late: ContextVar[Callable[[str | None], None]] = ContextVar("keep_late")
 """For a handler that runs in another thread, the blocking function that stores a result which comes after a stop."""
@@ -157,6 +163,7 @@ class Service:
         self._writing = trio.CapacityLimiter(workers)
         self._backlog: dict[Reply, Progress] = {}
         self._settled = trio.Event()
+        self._cursor_lags = trio.Event()
         self._saving = trio.Lock()
         self._intake = trio.CancelScope()
         self._grace = trio.CancelScope(shield=True)
@@ -202,6 +209,7 @@ class Service:
                 sending, self._submit, self._disk, self._settings.human_inbox, self._note_settled
             )
             sending.start_soon(self._remove_settled)
+            sending.start_soon(self._move_cursors)
             async with trio.open_nursery() as self._tasks:
                 try:
                     with self._intake:
@@ -363,6 +371,15 @@ class Service:
             self._settled = trio.Event()
             await _keep_trying(self._save)
 
+    async def _move_cursors(self) -> None:
+        """Move each cursor that a save has left behind, unless a later save does so in time."""
+        while True:
+            await self._cursor_lags.wait()
+            self._cursor_lags = trio.Event()
+            lagging = [progress.cursor_at for progress in self._progress.values() if progress.finished() is not None]
+            await trio.sleep_until(max(lagging, default=-math.inf))
+            await _keep_trying(self._save)
+
     async def _handle(self, begun: _Begun) -> None:
         """Run the handler unless the request is given up or has ended, and set the reply to send, if any."""
         request = begun.request
@@ -495,7 +512,7 @@ class Service:
             if check is None and not _is_unsaved(progress):  # another task has saved it meanwhile
                 return None
             version = progress.version
-            finished = progress.finished()
+            finished = _find_due_position(progress)
             steps = progress.steps(is_stopping=self._is_stopping) if version != progress.recorded else []
             replies = progress.due
             progress.due = set()
@@ -507,6 +524,9 @@ class Service:
             progress.recorded = version
             if finished is not None:
                 progress.trim(finished)
+                progress.cursor_at = trio.current_time() + CURSOR_S
+            if progress.finished() is not None:
+                self._cursor_lags.set()
             return ending
 
     def _note_stop(self) -> None:
@@ -520,6 +540,8 @@ class Service:
 
     async def _save_at_end(self) -> None:
         self._note_stop()
+        for progress in self._progress.values():
+            progress.cursor_at = -math.inf
         try:
             with trio.CancelScope(shield=True):
                 await self._save()
@@ -539,7 +561,12 @@ class Service:
 
 
 def _is_unsaved(progress: Progress) -> bool:
-    return progress.version != progress.recorded or progress.finished() is not None or bool(progress.due)
+    return progress.version != progress.recorded or bool(progress.due) or _find_due_position(progress) is not None
+
+
+def _find_due_position(progress: Progress) -> Snapshot | None:
+    """Return the position to which a mailbox's cursor must be moved now, if any."""
+    return progress.finished() if trio.current_time() >= progress.cursor_at else None
 
 
 def _first_error(error: BaseException) -> BaseException:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -39,6 +40,7 @@ class Progress:
 
     ``version`` rises with each change that belongs into the record, and ``recorded`` is its value at the last write.
     ``due`` has the replies to finished requests whose files the next write must sync or, once settled, remove.
+    ``cursor_at`` is the time on trio's clock from which the cursor may be moved again.
 
     :param answered: the names of the results that an earlier run has stored.
     """
@@ -46,6 +48,7 @@ class Progress:
     def __init__(self, stretches: Iterable[Stretch] = (), answered: Iterable[str] = ()) -> None:
         self.version = 0
         self.recorded = 0
+        self.cursor_at = -math.inf
         self.due: set[Reply] = set()
         self._answered = frozenset(answered)
         self._stretches = list(stretches)
@@ -65,8 +68,7 @@ class Progress:
 
     def skip(self, seen: Snapshot) -> None:
         """Add lines that need no work."""
-        if self.unfinished():  # otherwise the cursor passes them at once
-            self.version += 1
+        self.version += 1
         self._stretches.append(Stretch(_describe(seen), seen, request=None))
         self._join_finished()
 

@@ -55,7 +55,8 @@ class SendResult(Result):
     """The result of a send. ``no_reply`` says why no reply can return, if that is certain.
 
     ``notified`` tells another node of the same user that the filing node notifies the person. ``forwarded`` is
-    true if mail for an ``@handle`` was left to another box or daemon.
+    true if mail for an ``@handle`` was left to another box or daemon. ``reply`` is the stored line of a service's
+    reply that came at once, for a question without ``describe``.
     """
 
     outcome: str
@@ -67,6 +68,7 @@ class SendResult(Result):
     no_reply: str = ""
     notified: bool = False
     forwarded: bool = False
+    reply: str = ""
 
 
 class SendRequest(Request[SendResult], op="send", is_mail=True):

@@ -39,7 +39,7 @@ class Deadlines:
         if deadline is not None and sent.kind == HANDLE:
             deadline = await self._by_folder_clock(deadline)
             fields[UNTIL] = deadline.fields()
-        if self._is_service(sent) or await self._has_become_service(sent, new.deadline):
+        if self.is_service(sent) or await self._has_become_service(sent, new.deadline):
             fields[FOR_SERVICE] = True
         return replace(new, fields=fields)
 
@@ -69,9 +69,9 @@ class Deadlines:
             return False
         with suppress(SotbusError):
             await self._router.snapshot(min(deadline, trio.current_time() + FOLDER_S), since=trio.current_time())
-        return self._is_service(sent)
+        return self.is_service(sent)
 
-    def _is_service(self, sent: Dispatch) -> bool:
+    def is_service(self, sent: Dispatch) -> bool:
         """Check whether a recipient is a service. The person's inbox and an agent with a registered name are none."""
         snapshot = self._router.view.last
         agents = snapshot.agents if snapshot else {}

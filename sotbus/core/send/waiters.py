@@ -10,6 +10,7 @@ import trio
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from sotbus.core.send.questions import Question
     from sotbus.errors import SotbusError
     from sotbus.state.values import Dispatch, Outgoing
 
@@ -23,6 +24,9 @@ A topic is a (kind, name) pair: ``(REPLY, message ID)``, or a mailbox's kind and
 
 LONGEST_WAIT_S = 60.0
 """Maximum seconds that one long poll lasts. A client that waits longer makes several."""
+
+AT_ONCE_S = 0.05
+"""Seconds for which the result of a question waits for a service's reply, which saves its asker a request."""
 
 LOOK_EVERY_S = 5.0
 """Seconds between a long poll's checks for mail when nothing wakes it.
@@ -45,6 +49,7 @@ class Waiters:
         self._events: WeakValueDictionary[tuple[str, str], trio.Event] = WeakValueDictionary()
         self._final: WeakSet[trio.Event] = WeakSet()
         self._closed = False
+        self._brief: set[object] = set()  # the askers in reply_at_once()
         self.may_miss = False
         self.has_turn_ended: Callable[[str], Awaitable[bool]] | None = None
 
@@ -85,6 +90,22 @@ class Waiters:
         self._closed = True
         for event in self._events.values():
             event.set()
+
+    async def reply_at_once(self, message_id: str, question: Question, wait_s: float) -> bytes:
+        """Return the first reply to a question if it comes within ``AT_ONCE_S`` and ``wait_s``, or else ``b""``.
+
+        Only one of an asker's questions waits like this, since its connection carries only a few requests at a time.
+        """
+        asker = question.sender.recipient
+        if not question.is_open or asker in self._brief or self._closed:
+            return b""
+        self._brief.add(asker)
+        try:
+            with trio.move_on_after(min(wait_s, AT_ONCE_S)):
+                await self.next(REPLY, message_id).wait()
+        finally:
+            self._brief.remove(asker)
+        return question.reply
 
     async def long_poll(
         self,

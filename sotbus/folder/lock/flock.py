@@ -26,6 +26,9 @@ TRY_MAX_S = 0.025
 NAME_TRIES = 16
 """Minimum number of attempts if the lock file keeps being removed between opening and locking it."""
 
+NAPS_S = (0.0003, 0.0007)
+"""The sleeps of :func:`try_briefly`, in seconds."""
+
 HELD_ERRNOS = frozenset([errno.EAGAIN, errno.EACCES])
 """Errors of flock(2) with LOCK_NB for a held lock."""
 
@@ -149,6 +152,20 @@ def try_lock(fd: int, kind: int) -> bool:
             return False
         raise
     return True
+
+
+def try_briefly(fd: int, kind: int) -> bool:
+    """Retry the lock for about the time of an append to a fast disk, and return whether that succeeded.
+
+    A reader that inotify has woken finds the writer still syncing. A thread to wait in would cost more than its read.
+
+    *Errors*: OSError.
+    """
+    for nap_s in NAPS_S:
+        time.sleep(nap_s)
+        if try_lock(fd, kind):
+            return True
+    return False
 
 
 def poll(fd: int, kind: int, deadline: float) -> None:

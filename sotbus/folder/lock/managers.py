@@ -70,7 +70,7 @@ def acquire(
                 raise LockTimeoutError
             elif polling:
                 flock.poll(lock.fd, kind, deadline)
-            else:
+            elif exclusive or not flock.try_briefly(lock.fd, kind):
                 from sotbus.folder.lock.waiter import wait_for
 
                 waiting, lock = lock, FileLock(-1)

@@ -114,14 +114,17 @@ class AgentService:
                 if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
-            result = await self.submit(new, request.expect_s)
-            if request.wait_s:
+            result = await self.submit(new, request.expect_s, with_reply=bool(request.wait_s))
+            if request.wait_s and not result.reply:
                 self._asked.watch(new.sender, result.id, caller.process)
             return result
         raise hung(bound_s)
 
-    async def submit(self, new: Outgoing, expect_s: int) -> results.SendResult:
-        """Send a message that :meth:`outgoing` has built, and return the result. See :meth:`_send`."""
+    async def submit(self, new: Outgoing, expect_s: int, *, with_reply: bool = False) -> results.SendResult:
+        """Send a message that :meth:`outgoing` has built, and return the result. See :meth:`_send`.
+
+        :param with_reply: wait a moment for a service's reply, unless the result is to describe the recipient.
+        """
         new = self._expectations.unquiet_answer(new)
         try:
             sent = await self._send(new, expect_s)
@@ -137,6 +140,10 @@ class AgentService:
             result["no_reply"] = why
         if new.describe:
             await self._notes.add_to(result, new, sent)
+        elif with_reply and sent.is_local and self._pipeline.deadlines.is_service(sent):
+            question = self._pipeline.questions.find(new.sender, sent.message_id)
+            if line := await self._waiters.reply_at_once(sent.message_id, question, new.wait_s):
+                result["reply"] = decode_line(line)
         return result
 
     async def _advise(self, error: SotbusError, new: Outgoing) -> None:
