@@ -113,7 +113,8 @@ def test_the_protocol_page_names_every_operation_and_who_may_ask_for_it() -> Non
     named: dict[str, set[str]] = {}
     for way, section in re.findall(r"^#+ [\w ]*\b[Oo]n (\S+)\n(.*?)(?=^#)", page, re.MULTILINE | re.DOTALL):
         table = section.partition("| op |")[2].partition("\n\n")[0]
-        for name in re.findall(r"^\| `(.+?)` \|", table, re.MULTILINE):
+        first_cells = re.findall(r"^\| (`.+?`) \|", table, re.MULTILINE)
+        for name in re.findall(r"`(.+?)`", " ".join(first_cells)):
             named.setdefault(name, set()).add(way)
     assert named == {
         operation.name: {way for way, callers in ways.items() if operation.callers >= callers}
