@@ -54,6 +54,7 @@ GUIDES = {
     "send": "addressing.md#sending",
     "human": "inbox.md",
     "inbox": "addressing.md#subagents",
+    "log": "conversations.md#past-mail",
     "watch": "conversations.md#past-mail",
     "message": "conversations.md#receipts",
     "held": "conversations.md#held-mail",
