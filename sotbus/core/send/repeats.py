@@ -26,7 +26,7 @@ from sotbus.state.store.store import NOT_FILED, OPEN
 from sotbus.state.values import CLAIMED, Dispatch
 from sotbus.wire.address import parse_handle
 from sotbus.wire.message import check_message_id
-from sotbus.wire.resolve.local import HANDLE, HERE
+from sotbus.wire.resolve.local import HANDLE, HERE, INSTANCE
 
 if TYPE_CHECKING:
     import sqlite3
@@ -191,7 +191,8 @@ class Repeats:
     async def record(self, once: IdempotencyKey, sent: Dispatch) -> None:
         """Store where a message is being sent, so that a retry goes to the same place.
 
-        *Durability*: synced when this returns.
+        *Durability*: synced before the message can be filed. The mailbox of a session's ID always has the node's own
+        writer, whose intent brings that sync.
         """
 
         def work(database: sqlite3.Connection) -> None:
@@ -205,7 +206,9 @@ class Repeats:
             if once.key:
                 _note_key(once, sent.message_id, database)
 
-        await run_in_thread(partial(self._store.change, work), self._threads)
+        has_intent = sent.node == HERE and sent.kind == INSTANCE
+        change = self._store.change_before_intent if has_intent else self._store.change
+        await run_in_thread(partial(change, work), self._threads)
 
     async def forget(self, once: IdempotencyKey, sent: Dispatch) -> None:
         """Delete the record of a message that was not filed anywhere, so that its ID and key can be used again.

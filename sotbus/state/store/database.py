@@ -358,6 +358,18 @@ def transaction(database: sqlite3.Connection) -> Iterator[None]:
 
 
 @contextmanager
+def unsynced(database: sqlite3.Connection, path: str) -> Iterator[None]:
+    """Leave out the sync of the block's commits. A power loss may undo them. *Errors*: StoreError."""
+    try:
+        with sqlite_errors(path):
+            database.execute("PRAGMA synchronous = NORMAL")
+        yield
+    finally:
+        with sqlite_errors(path):
+            database.execute("PRAGMA synchronous = FULL")
+
+
+@contextmanager
 def sqlite_errors(path: str) -> Iterator[None]:
     """Convert SQLite's errors to StoreErrors that name the store."""
     try:

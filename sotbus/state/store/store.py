@@ -25,6 +25,7 @@ from sotbus.state.store.database import (
     open_database,
     sqlite_errors,
     transaction,
+    unsynced,
 )
 from sotbus.state.store.migrations import MIGRATIONS
 
@@ -300,6 +301,14 @@ class Store:
         """
         with self._writing, self._transaction():
             return work(self._writer)
+
+    def change_before_intent(self, work: Callable[[sqlite3.Connection], object]) -> None:
+        """Call ``work`` as :meth:`change` does, for a change that matters only once an intent has followed it.
+
+        *Durability*: it outlasts this process. The next commit syncs it, since all share one write-ahead log.
+        """
+        with self._writing, unsynced(self._writer, self.path), self._transaction():
+            work(self._writer)
 
     def change_with_deferred(self, work: Callable[[sqlite3.Connection], object]) -> None:
         """Call ``work`` as :meth:`change` does, in one transaction with the statements queued by :meth:`defer`."""

@@ -16,6 +16,7 @@ from support.paths import SUPPORT
 from support.world import WAIT_S, until
 
 from sotbus import aio, sync
+from sotbus.client.kept import ReplyWaits
 from sotbus.errors import NeedsNode
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.folder.registry.entry import Entry
@@ -124,6 +125,26 @@ def asking(site, *words):
             yield process
         finally:
             process.kill()
+
+
+def test_a_reply_comes_with_the_result_of_its_question_only_if_it_is_quick(sites, client, monkeypatch):
+    stage, waits, first = Stage(sites["desk"]), [], ReplyWaits.first
+
+    async def counted(self, *given):
+        waits.append(given)
+        stage.gate.set()
+        return await first(self, *given)
+
+    def is_answered_at_once():
+        waits.clear()
+        assert client.ask(stage.address, "now", WAIT_S).text == "did now"
+        return not waits
+
+    with stage.serving(client):
+        monkeypatch.setattr(ReplyWaits, "first", counted)
+        assert (client.ask(stage.address, "hold", WAIT_S).text, len(waits)) == ("did hold", 1)
+        until(is_answered_at_once)
+        assert not any(message.unread for message in client.messages(0))
 
 
 @pytest.mark.quick

@@ -96,6 +96,7 @@ def node(here, monkeypatch):
     node = Node(here)
     monkeypatch.setattr(KeptConnections, "call", node.call)
     monkeypatch.setattr(interrupts, "STOP_S", 0)
+    monkeypatch.setattr(service, "CURSOR_S", 0.02)
     monkeypatch.setattr(service_sender, "FIRST_PAUSE_S", 0.001)
     monkeypatch.setattr(service_sender, "LONGEST_PAUSE_S", 0.001)
     return node
@@ -509,6 +510,20 @@ async def test_the_record_of_an_earlier_mailbox_loses_no_request(node):
     inbox = node.world.inbox("stage")
     inbox.write_bytes(inbox.read_bytes().replace(b'"b"', b'"c"'))
     assert await serve_the_rest(node) == ["long", "a", "c"]
+
+
+async def test_the_record_covers_what_is_done_between_two_moves_of_the_cursor(node, monkeypatch):
+    monkeypatch.setattr(service, "CURSOR_S", 3600)
+    async with sotbus.open_bus("stage") as bus, trio.open_nursery() as tasks:
+        tasks.start_soon(bus.serve, shout)
+        node.put("first")
+        await until(lambda: node.cursor() == 1)
+        node.put("second")
+        node.put("no request", re="question")
+        await until(lambda: node.read_lines() == {1, 2, 3})
+        assert node.cursor() == 1
+        tasks.cancel_scope.cancel()
+    assert node.cursor() == 3
 
 
 async def test_a_cursor_that_is_older_than_the_record_loses_no_request(node):

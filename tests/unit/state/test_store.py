@@ -8,6 +8,7 @@ import sqlite3
 import stat
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -104,6 +105,20 @@ def test_commits_are_synced(store: Store) -> None:
 
 
 MORE = (("ALTER TABLE filings ADD COLUMN thread TEXT",), ("CREATE TABLE labels (label TEXT)",))
+
+
+@pytest.mark.parametrize("statement", ["PRAGMA application_id", "no such statement"])
+def test_only_the_change_before_an_intent_goes_without_its_sync(store, statement):
+    levels = []
+
+    def work(database):
+        levels.append(database.execute("PRAGMA synchronous").fetchone()[0])
+        database.execute(statement)
+
+    for change in (store.change_before_intent, store.change):
+        with suppress(StoreError):
+            change(work)
+    assert levels == [1, 2]
 
 
 def test_an_older_file_is_migrated_and_keeps_what_it_has(store: Store, path: Path) -> None:
