@@ -1829,6 +1829,7 @@ def _mcp(parser: Parser) -> None:
     parser.add("action", "print client settings instead of running the server", nargs="?", choices=("config",))
     parser.add("program", "the client to print settings for", nargs="?", choices=_Agents((*AGENT_PLUGINS, "json")))
     parser.flag("--reply-only", "omit the tools that start a conversation (send, ask and track), and topics")
+    parser.flag("--relayed", SUPPRESS)  # how sotbus.agents.mcp.relay runs the server
 
 
 @command(FOR_PROGRAMS, "bridge", "connect standard input and output to the node")

@@ -5,12 +5,16 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import sys
 from argparse import Namespace
 
+from sotbus.agents.mcp import relay
+from sotbus.cli import context
 from sotbus.cli.context import open_client
 from sotbus.errors import SotbusError
 from sotbus.machine.installation import install_hint
 from sotbus.machine.pinned_code import pin_code
+from sotbus.machine.processes import RELAY_OPTIONS
 from sotbus.terminal import output
 
 
@@ -18,6 +22,10 @@ def run_mcp(given: Namespace) -> int:
     if given.action == "config":
         output.out(snippet(given.program or "json", reply_only=given.reply_only))
         return 0
+    if not given.relayed:
+        os.umask(context.umask)
+        server = [sys.executable, *sys.orig_argv[1:]]
+        os.execv(sys.executable, [sys.executable, RELAY_OPTIONS, relay.__file__, str(relay.REST_S), *server])
     gc.disable()  # the SDK creates thousands of classes; collecting meanwhile would take a fifth of the import time
     try:
         import trio

@@ -30,6 +30,9 @@ does not change which permission rules match the command.
 SUPERVISOR_SCRIPT = "/sotbus/bus/jobs/supervisor.py"
 """The end of the path of the script that is the parent of a local job."""
 
+RELAY_OPTIONS, RELAY_SCRIPT = "-IS", "/sotbus/agents/mcp/relay.py"
+"""Python's options for the script that is the parent of the MCP server, and the end of its path."""
+
 ANCESTRY_ATTEMPTS = 3
 """How often to read a chain of ancestors, in case one of them exits meanwhile, as a background command's shell does."""
 
@@ -92,12 +95,13 @@ class Process:
     :param server: whether it is a private server that the agent program's terminal interface started.
     :param launcher: whether it is the agent program's daemon, which starts a process for each conversation.
     :param supervisor: whether it is the supervisor of a job.
+    :param relay: whether it is the relay between an MCP client and the server.
     :param node: whether it is a node that was started on demand.
     """
 
     __slots__ = (
-        "harness", "launcher", "node", "parent", "pid", "server", "session", "start", "supervisor", "terminal",
-        "wrapper",
+        "harness", "launcher", "node", "parent", "pid", "relay", "server", "session", "start", "supervisor",
+        "terminal", "wrapper",
     )  # fmt: skip
 
     def __init__(
@@ -113,6 +117,7 @@ class Process:
         server: bool = False,
         launcher: bool = False,
         supervisor: bool = False,
+        relay: bool = False,
         node: bool = False,
     ) -> None:
         self.pid = pid
@@ -125,6 +130,7 @@ class Process:
         self.server = server
         self.launcher = launcher
         self.supervisor = supervisor
+        self.relay = relay
         self.node = node
 
 
@@ -259,6 +265,7 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
         server=server,
         launcher=launcher,
         supervisor=supervisor,
+        relay=len(argv) > 2 and argv[1] == RELAY_OPTIONS and argv[2].endswith(RELAY_SCRIPT),
         node=argv[-3:-1] == ["serve", "--detached"],
     )
 

@@ -90,7 +90,8 @@ class MailResource:
         self, context: ServerRequestContext[Any, Any], params: types.SubscriptionsListenRequestParams
     ) -> types.SubscriptionsListenResult:
         """Subscribe to updates, in protocol version 2026-07-28 and later."""
-        self._watch()
+        if params.notifications.resource_subscriptions:
+            self._watch()
         return await self._listen(context, params)
 
     def _watch(self) -> None:

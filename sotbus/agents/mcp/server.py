@@ -1,22 +1,25 @@
-"""``sotbus mcp``: an MCP server on standard input and output, built on the official SDK and trio."""
+"""The MCP server, built on the official SDK and trio. :mod:`.relay` starts it, and stops it when it is not used.
+
+It must therefore keep nothing between calls that the relay does not restore.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import signal
 import sys
 from contextlib import closing, nullcontext
 from functools import partial
-from io import BufferedReader, TextIOWrapper
 from typing import TYPE_CHECKING, Any, TypeVar
 
-import anyio
 import mcp_types as types
 import trio
-from mcp.server.lowlevel.server import Server
+from mcp.server.lowlevel.server import NotificationOptions, Server
 from mcp.server.stdio import stdio_server
 
 from sotbus.agents.mcp.mail import escaped
+from sotbus.agents.mcp.relay import EXIT_S, RECEIPTS_FD, RESPONSES_FD
 from sotbus.agents.mcp.resource import MailResource
 from sotbus.agents.mcp.tools import TOOLS, Call, Tool, answered, unanswered
 from sotbus.client.kept import ReplyWaits
@@ -24,12 +27,12 @@ from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.record import load_own_record
 from sotbus.client.session.register import register_session, sync
 from sotbus.client.waiting import Awaited, no_reply_note
-from sotbus.errors import FILE_HINT, BadRequest, NotJoined, SotbusError, TooLarge
+from sotbus.errors import BadRequest, NotJoined, SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import ancestry, environ_at_start
 from sotbus.machine.text import quoted
 from sotbus.package import __version__
-from sotbus.wire.message import parse, shown
+from sotbus.wire.message import shown
 from sotbus.wire.results import SendResult
 
 if TYPE_CHECKING:
@@ -56,35 +59,21 @@ THREADS = 8
 WRITTEN_S = 5.0
 """Maximum seconds that a tool call waits for an earlier call's messages to be written out and marked as read."""
 
-MAX_REQUEST_CHARS = 8 << 20
-"""Maximum length of a line of input, in characters. The longest message fits, even if JSON escapes all of it."""
 
-
-class RequestInput:
-    """The lines of the server's input. They end at one that is too long, since such a line may never end."""
-
-    def __init__(self, file: BufferedReader) -> None:
-        self._file = TextIOWrapper(file, encoding="utf-8", errors="replace")
-        self.has_overflowed = False
-
-    async def __aiter__(self) -> AsyncIterator[str]:
-        while line := await trio.to_thread.run_sync(self._file.readline, MAX_REQUEST_CHARS):
-            self.has_overflowed = len(line) == MAX_REQUEST_CHARS and not line.endswith("\n")
-            if self.has_overflowed:
-                return
-            yield line
+async def read_requests() -> AsyncIterator[str]:
+    """Yield the lines of standard input. At their end, limit the time that this process may take to exit."""
+    # It stays open, because an abandoned thread may still be reading it.
+    file = open(0, encoding="utf-8", errors="replace", newline="\n", closefd=False)  # noqa: ASYNC230, SIM115
+    while line := await trio.to_thread.run_sync(file.readline, abandon_on_cancel=True):
+        yield line
+    signal.alarm(EXIT_S)  # the relay cannot enforce this if it was killed
 
 
 class ResponseOutput:
-    """A wrapper of standard output that runs callbacks once a given response has been flushed.
+    """The server's output, which runs callbacks once the relay has written a given response to the client."""
 
-    :param file: standard output, opened in text mode.
-    """
-
-    def __init__(self, file: anyio.AsyncFile[str]) -> None:
-        self._file = file
+    def __init__(self) -> None:
         self._waiting: dict[object, list[Callable[[], None]]] = {}
-        self._leaving: list[Callable[[], None]] = []
         self._thread = trio.CapacityLimiter(1)
 
     def expect(self, request_id: object, work: list[Callable[[], None]]) -> None:
@@ -92,19 +81,31 @@ class ResponseOutput:
         if work:
             self._waiting[request_id] = work
 
-    async def write(self, text: str) -> int:
-        if self._waiting:
-            self._leaving += self._waiting.pop(json.loads(text).get("id"), [])
-        return await self._file.write(text)
+    async def write(self, line: str) -> None:
+        work = self._waiting.pop(json.loads(line).get("id"), []) if self._waiting else []
+        await trio.to_thread.run_sync(self._deliver, line, work, limiter=self._thread)
 
     async def flush(self) -> None:
-        await self._file.flush()
-        work, self._leaving = self._leaving, []
+        """Do nothing, because :meth:`write` keeps nothing back."""
+
+    def _deliver(self, line: str, work: list[Callable[[], None]]) -> None:
+        if not (_write_to_relay(line) and os.read(RECEIPTS_FD, 1)):
+            return  # the relay or the client has gone, and the end of the input follows
         for callback in work:
             try:
-                await trio.to_thread.run_sync(callback, limiter=self._thread)
+                callback()
             except SotbusError as error:  # the messages stay unread
                 _warn(str(error))
+
+
+def _write_to_relay(line: str) -> bool:
+    """Write a line, and return whether the relay is still there."""
+    try:
+        with open(RESPONSES_FD, "wb", closefd=False) as file:
+            file.write(line.encode())
+    except BrokenPipeError:
+        return False
+    return True
 
 
 class McpServer:
@@ -196,17 +197,11 @@ class McpServer:
 
 
 async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
-    """Serve until standard input ends. ``open_client`` creates the client for a call's environment.
-
-    *Errors*: TooLarge for a request that is longer than ``MAX_REQUEST_CHARS``.
-    """
+    """Serve until standard input ends. ``open_client`` creates the client for a call's environment."""
     _restore_environment()
-    # Both stay open for as long as the process does.
-    stdout = TextIOWrapper(open(1, "wb", closefd=False), encoding="utf-8", newline="\n")  # noqa: SIM115
-    incoming = open(0, "rb", closefd=False)  # noqa: SIM115
-    await trio.to_thread.run_sync(_skip_abandoned_probe, incoming)
-    stdin = RequestInput(incoming)
-    out = ResponseOutput(anyio.wrap_file(stdout))
+    os.set_inheritable(RESPONSES_FD, False)
+    os.set_inheritable(RECEIPTS_FD, False)
+    out = ResponseOutput()
     async with trio.open_nursery() as nursery, trio.open_nursery() as watching:
         own = McpServer(open_client, out, nursery, reply_only=reply_only)
         resource = MailResource(watching, partial(open_client, os.environ))
@@ -223,23 +218,11 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
             on_unsubscribe_resource=resource.unsubscribe,
             on_subscriptions_listen=resource.listen,
         )
-        async with stdio_server(stdin, out) as (requests, responses):  # type: ignore[arg-type]  # it only iterates, writes and flushes
-            await server.run(requests, responses, server.create_initialization_options())
+        options = server.create_initialization_options(NotificationOptions(tools_changed=True))  # the relay sends it
+        _write_to_relay("\n")
+        async with stdio_server(read_requests(), out) as (requests, responses):  # type: ignore[arg-type]  # it only iterates, writes and flushes
+            await server.run(requests, responses, options)
         watching.cancel_scope.cancel()
-    if stdin.has_overflowed:
-        raise TooLarge(f"sotbus mcp: a request is longer than {MAX_REQUEST_CHARS} characters", hint=FILE_HINT)
-
-
-def _skip_abandoned_probe(stdin: BufferedReader) -> None:
-    """Wait for input, and drop a ``server/discover`` request if ``initialize`` already follows it.
-
-    A client gives up on ``server/discover`` and sends ``initialize`` if the server starts slowly; Codex does so after
-    10 s. The abandoned request would make the SDK refuse ``initialize``, and a late response to it makes Codex kill the
-    server.
-    """
-    methods = [(parse(line) or {}).get("method") for line in stdin.peek().splitlines()]
-    if methods[:1] == ["server/discover"] and "initialize" in methods:
-        stdin.readline()
 
 
 def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call]:
@@ -303,7 +286,7 @@ def _restore_environment() -> None:
 
     These variables say where the mail is, and some agent programs do not pass them on to an MCP server.
     """
-    ancestors = ancestry(os.getpid())
+    ancestors = ancestry(os.getppid())  # of the relay
     for harness in ancestors.layers()[:1]:
         if harness is ancestors.chain[0] or harnesses.is_shared(harness.harness):
             for name, value in environ_at_start(harness.pid).items():

@@ -118,6 +118,12 @@ class ProcessChain:
         return self.chain[0].pid
 
     @property
+    def starter(self) -> ProcessId | None:
+        """The caller's parent or, for the MCP server, the parent of its relay."""
+        ancestors = zip(self.chain[1:], self.ids[1:], strict=True)
+        return next((process_id for process, process_id in ancestors if not process.relay), None)
+
+    @property
     def session(self) -> tuple[ProcessId, ...]:
         """The processes of the caller's own session: the caller and its ancestors up to the nearest agent program.
 
@@ -307,12 +313,12 @@ class Callers:
         """Return the ID of the conversation that a call comes from, or ``""`` if it is unknown.
 
         The ID normally comes from a variable that the agent program put in the caller's environment. If there is no
-        such variable and the caller is a direct child of the agent program, the ID that the caller itself sent is used.
+        such variable and the agent program itself started the caller, the ID that the caller itself sent is used.
         Such a child might be a server that all conversations share, so its environment cannot name one. The ID that it
         sends is trusted because it can only have come from the agent program. The result is always valid Unicode.
         """
         named = named_above(harness, family.below(process), self.processes.proc)
-        if not named and family.ids[1:2] == (process,):
+        if not named and family.starter == process:
             named = family.said
         return named.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")
 

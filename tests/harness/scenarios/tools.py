@@ -2,6 +2,7 @@
 
 import re
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 from harness.agents import Claude, Codex
@@ -10,6 +11,9 @@ from harness.drivers.opencode import Opencode1, Opencode2
 from harness.drivers.pi import Pi
 from harness.scenario import scenario
 from harness.terminal import wait_until
+
+from sotbus.agents.mcp.relay import REST_S
+from sotbus.machine.processes import RELAY_SCRIPT, arguments_of, own_pids
 
 REAL = Path(sys.executable).with_name("sotbus")
 
@@ -51,6 +55,34 @@ def slow_server_is_added_later(box, kind):
     agent.expect_joined()
     assert box.send(agent.address) in agent.read_mail()
     assert "delivered" in agent.tool("send", to="person", text="hello")
+
+
+def processes_with(ending):
+    found = []
+    for pid in own_pids():
+        with suppress(OSError):
+            if any(word.endswith(ending) for word in arguments_of(pid)):
+                found.append(pid)
+    return found
+
+
+@scenario(Claude, Codex, background=True)
+def server_rests(box, kind):
+    """The agent keeps its tools and its identity through a rest, and through a crash."""
+    agent = begin_first_turn(box, kind)
+    agent.expect_joined()
+    assert "delivered" in agent.tool("send", to="person", text="before the rest")
+    relays = processes_with(RELAY_SCRIPT)
+    assert relays
+    agent.end_turn()
+    wait_until(lambda: not processes_with("--relayed"), "the server rests", bound_s=REST_S + 60, interval_s=3)
+    agent.begin_turn()
+    text = box.send(agent.address)
+    assert text in agent.tool("inbox")
+    assert "delivered" in agent.tool("send", to="person", text="after the rest")
+    box.run("kill", "-KILL", *map(str, processes_with("--relayed")))
+    assert "delivered" in agent.tool("send", to="person", text="after the crash")
+    assert processes_with(RELAY_SCRIPT) == relays
 
 
 @scenario(own_command=True)

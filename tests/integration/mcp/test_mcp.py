@@ -16,6 +16,7 @@ from support.subagents import Parent
 from support.world import ENTRY, until
 
 from sotbus.client.session.status import NO_WATCHER
+from sotbus.errors import FILE_HINT
 
 pytestmark = pytest.mark.slow  # each starts servers, whose SDK takes a second to import
 
@@ -317,4 +318,5 @@ def test_a_subscribed_client_is_notified_of_new_mail(one: Parent, two: Parent, m
 def test_an_endless_line_is_refused(one: Parent) -> None:
     status, output, errors = one.command("sh", "-c", 'ulimit -v 4000000; exec "$@" </dev/zero', "sh", *OWN, "mcp")
     assert (status, output) == (1, "")
-    assert "sotbus mcp: a request is longer than 8388608 characters" in errors
+    assert "sotbus mcp: a request is longer than 8388608 bytes" in errors
+    assert FILE_HINT in errors
