@@ -12,6 +12,7 @@ import os
 import socket
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 
 import trio
 
@@ -54,10 +55,23 @@ async def messages() -> None:
 
 
 async def poll() -> None:
+    """Keep the messages. Otherwise only the long backlog would pay for the first use of its memory."""
+    kept = []
     async with sotbus.open_bus(NAME) as bus:
         for count in backlogs():
             async with bus.poll() as found:
                 assert len(found) == count
+                kept.append(found)
+
+
+async def next_messages() -> None:
+    """Take messages from a new iterator, and leave the rest unread."""
+    async with sotbus.open_bus(NAME) as bus:
+        for count in backlogs():
+            with closing(bus.messages(0)) as mail:
+                for _ in range(count):
+                    await anext(mail)
+                await mail.confirm()
 
 
 def fetch_page(after: str) -> list[dict[str, str]]:
@@ -78,6 +92,15 @@ async def pages() -> None:
             taken += len(page)
             position = page[-1]["position"]
         assert taken == count
+
+
+async def next_pages() -> None:
+    """Take one page for each request, and so confirm the page before it."""
+    position = ""
+    for count in backlogs():
+        page = fetch_page(position)
+        assert len(page) == count
+        position = page[-1]["position"]
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ import trio
 from benchmarks.agent_place import SOTBUS, Home
 from benchmarks.crowd import crowd
 from benchmarks.harness import RegressionLimit, at_most, cpu_s, memory_mib, pss_mib, sized, skip, until, until_idle
-from benchmarks.mcp import started_server
+from benchmarks.mcp import mcp_command, started_server
 from benchmarks.node_place import NodePlace, free_address
 from sotbus.config.peers import Peer
 from sotbus.testing import FakeInbound
@@ -72,7 +72,7 @@ def node(base: Path) -> None:
 
 
 def agents(base: Path) -> None:
-    """Measure the processes that sotbus keeps for each of five idle Claude Codes: a watcher, and an MCP server.
+    """Measure the processes that sotbus keeps for each of five idle Claude Codes: a watcher, and an MCP relay.
 
     The limit is on PSS, because RSS counts the interpreter's shared pages again for each process.
     """
@@ -88,11 +88,15 @@ def agents(base: Path) -> None:
         if not find_spec("mcp"):
             skip("an idle agent with the MCP server", "the extra 'mcp'")
             return
-        for session in sessions:
-            server = stack.enter_context(started_server([SOTBUS, "mcp"], home.environ, session.project))
-            pids.append(server.pid)
-        until_idle(*pids)
-        _report("with the MCP server", pids)
+        command = [SOTBUS, "mcp"] if sized(True, False) else mcp_command(rest_s=0.5)
+        servers = [stack.enter_context(started_server(command, home.environ, session.project)) for session in sessions]
+        for server in servers:
+            server.call("inbox")
+        for server in servers:
+            server.wait_for_rest()
+        relays = [pid for server in servers for pid in server.pids()]
+        at_most("an idle agent's MCP processes", _report("only its MCP processes", relays), 10, "MiB PSS")
+        _report("with the MCP server", pids + relays)
 
 
 def _report(case: str, pids: list[int]) -> float:

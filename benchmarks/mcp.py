@@ -1,4 +1,4 @@
-"""The start of ``sotbus mcp``, beside an empty server of the same MCP library."""
+"""The start of ``sotbus mcp`` and its first call after a rest, beside an empty server of the same MCP library."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import IO, Any
 
-from benchmarks.harness import at_most, ms, sized, skip
+from benchmarks.agent_place import SOTBUS
+from benchmarks.harness import RegressionLimit, at_most, cpu_s, ms, ratio, sized, skip, timed, until
 from benchmarks.registry import environ_of
 from benchmarks.rival import Rival
 
@@ -46,12 +47,46 @@ def start(base: Path) -> None:
     rival = Rival("the SDK's empty server")
     ours, theirs = [], []
     for _ in range(ROUNDS):
-        ours.append(_handshake(base, [str(Path(sys.executable).with_name("sotbus")), "mcp"], has_tools=True))
+        ours.append(_handshake(base, [SOTBUS, "mcp"], has_tools=True))
         if times := rival.attempt(lambda: _handshake(base, [sys.executable, "-c", EMPTY_SERVER], has_tools=False)):
             theirs.append(times)
     ours_s = _report("sotbus mcp", ours)
     if not rival.has_failed:
         at_most("sotbus mcp / empty server, until tools/list", ours_s / _report("empty server", theirs), 1.25)
+
+
+def after_rest(base: Path) -> None:
+    """The first ``inbox`` after a rest, which starts the server, beside the start of the SDK's empty server."""
+    if not find_spec("mcp"):
+        skip("the first call after a rest", "the extra 'mcp'")
+        return
+    rival = Rival("the SDK's empty server")
+    first, later, first_cpu, theirs_cpu = [], [], [], []
+    with started_server(mcp_command(rest_s=1), environ_of(base), base) as server:
+        for _ in range(ROUNDS):
+            server.wait_for_rest()
+            before_s = server.cpu_s()
+            first.append(timed(lambda: server.call("inbox")))
+            first_cpu.append(server.cpu_s() - before_s)
+            later.append(timed(lambda: server.call("inbox")))
+            if used_s := rival.attempt(lambda: _empty_server_cpu_s(base)):
+                theirs_cpu.append(used_s)
+    print(f"first call after a rest: {ms(first)}; its CPU time: {ms(first_cpu)}; the next call: {ms(later)}")
+    at_most("first call after a rest", statistics.median(first), RegressionLimit(2), "s")
+    if not rival.has_failed:
+        at_most("first call after a rest / empty server's start, CPU time", ratio(first_cpu, theirs_cpu), 1.25)
+
+
+def mcp_command(rest_s: float) -> list[str]:
+    """Return a command like ``sotbus mcp`` whose server rests sooner."""
+    from sotbus.agents.mcp import relay
+
+    return [sys.executable, "-IS", relay.__file__, str(rest_s), sys.executable, SOTBUS, "mcp"]
+
+
+def _empty_server_cpu_s(base: Path) -> float:
+    with started_server([sys.executable, "-c", EMPTY_SERVER], environ_of(base), base, has_tools=False) as server:
+        return server.cpu_s()
 
 
 def _report(name: str, rounds: list[tuple[float, float]]) -> float:
@@ -66,12 +101,34 @@ def _handshake(base: Path, command: list[str], has_tools: bool) -> tuple[float, 
         return server.initialized_s, server.listed_s
 
 
-class StartedServer(NamedTuple):
-    """An MCP server, and the seconds from its start until each of its first two responses."""
+class StartedServer:
+    """A connection to an MCP server, and the seconds from its start until each of its first two responses."""
 
-    pid: int
-    initialized_s: float
-    listed_s: float
+    initialized_s = listed_s = 0.0
+
+    def __init__(self, pid: int, requests: IO[str], responses: IO[str]) -> None:
+        self._pid = pid
+        self._requests = requests
+        self._responses = responses
+
+    def send(self, method: str, **fields: object) -> Any:
+        print(json.dumps({"jsonrpc": "2.0", "method": method, **fields}), file=self._requests, flush=True)
+        return json.loads(self._responses.readline())["result"] if "id" in fields else None
+
+    def call(self, tool: str) -> Any:
+        result = self.send("tools/call", id=3, params={"name": tool})
+        return json.loads(result["content"][0]["text"])
+
+    def pids(self) -> list[int]:
+        """Return the process that was started, and its children."""
+        children = Path(f"/proc/{self._pid}/task/{self._pid}/children").read_text()
+        return [self._pid, *map(int, children.split())]
+
+    def cpu_s(self) -> float:
+        return sum(map(cpu_s, self.pids()))
+
+    def wait_for_rest(self) -> None:
+        until(lambda: len(self.pids()) == 1, "the MCP server's rest", wait_s=180)
 
 
 @contextmanager
@@ -80,20 +137,17 @@ def started_server(
 ) -> Iterator[StartedServer]:
     """Start a server and list its tools, as an agent does."""
     begun, pipe = time.perf_counter(), subprocess.PIPE
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environ, cwd=folder, text=True) as server:
-
-        def send(method: str, **fields: object) -> Any:
-            assert server.stdout
-            print(json.dumps({"jsonrpc": "2.0", "method": method, **fields}), file=server.stdin, flush=True)
-            return json.loads(server.stdout.readline())["result"] if "id" in fields else None
-
-        send("initialize", id=1, params=HELLO)
-        initialized = time.perf_counter() - begun
-        send("notifications/initialized")
-        tools = send("tools/list", id=2)["tools"]
-        listed = time.perf_counter() - begun
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environ, cwd=folder, text=True) as process:
+        assert process.stdin
+        assert process.stdout
+        server = StartedServer(process.pid, process.stdin, process.stdout)
+        server.send("initialize", id=1, params=HELLO)
+        server.initialized_s = time.perf_counter() - begun
+        server.send("notifications/initialized")
+        tools = server.send("tools/list", id=2)["tools"]
+        server.listed_s = time.perf_counter() - begun
         assert any(tool["name"] == "inbox" for tool in tools) == has_tools
-        yield StartedServer(server.pid, initialized, listed)
+        yield server
 
 
-BENCHMARKS = (start,)
+BENCHMARKS = (start, after_rest)

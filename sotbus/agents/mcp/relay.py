@@ -494,7 +494,7 @@ class Relay:
 
 
 def warn(text: str) -> None:
-    try:  # noqa: SIM105  # contextlib would cost memory
+    try:
         os.write(2, f"{text}\n".encode(errors="replace"))
     except OSError:
         pass

@@ -63,7 +63,7 @@ WRITTEN_S = 5.0
 async def read_requests() -> AsyncIterator[str]:
     """Yield the lines of standard input. At their end, limit the time that this process may take to exit."""
     # It stays open, because an abandoned thread may still be reading it.
-    file = open(0, encoding="utf-8", errors="replace", newline="\n", closefd=False)  # noqa: ASYNC230, SIM115
+    file = open(0, encoding="utf-8", errors="replace", newline="\n", closefd=False)  # noqa: SIM115
     while line := await trio.to_thread.run_sync(file.readline, abandon_on_cancel=True):
         yield line
     signal.alarm(EXIT_S)  # the relay cannot enforce this if it was killed
