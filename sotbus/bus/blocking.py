@@ -250,7 +250,7 @@ def pass_over(client: Client, line: str, child: str = "") -> None:
         return
     box = mark_shown(child_mailboxes(client, child) if child else own_mailboxes(client), reply)
     if box is not None:
-        reader.advance(box.client, box.key, box.read(client.notify).shown_head())
+        reader.advance(box.client, box.key, box.read(client.notify, lazy=True).shown_head())
 
 
 def pass_over_returned(client: Client, handle: str) -> None:
@@ -261,7 +261,7 @@ def pass_over_returned(client: Client, handle: str) -> None:
     with suppress(SotbusError, OSError):
         for box in mailboxes(client, handle):
             if is_there(shown_replies.marks_path(box.client.folder, box.key)):
-                reader.advance(box.client, box.key, box.read(client.notify).shown_head())
+                reader.advance(box.client, box.key, box.read(client.notify, lazy=True).shown_head())
 
 
 class Follower:

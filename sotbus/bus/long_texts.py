@@ -53,11 +53,13 @@ def find_rest(client: Client, rest: str) -> tuple[Message, int]:
 def find(client: Client, wanted: str) -> Message | None:
     """Return the message whose :func:`fingerprint` (a short hash) is ``wanted``, or None.
 
-    The mailboxes of the session and of its subagents are searched, newest messages first.
+    The mailboxes of the session and of its subagents are searched backwards, both from their ends and from their
+    cursors. The message is usually a new reply, or one that was just read.
     """
     boxes = own_mailboxes(client)
     boxes += subagent_mailboxes(client, boxes)
     with ExitStack() as opened:
-        each = [history.backwards() for history in boxes.histories(opened, client.notify)]
+        histories = boxes.histories(opened, client.notify)
+        each = [lines for history in histories for lines in history.backwards_by_part()]
         found = (parse_message(line, "") for lines in zip_longest(*each) for _, line in filter(None, lines))
         return next((message for message in found if message and fingerprint(message) == wanted), None)

@@ -209,11 +209,12 @@ class Agent:
 
 def parse_message(line: bytes, handle: str) -> Message | None:
     """Parse a stored line of ``handle``'s mailbox; return None if it is not a message."""
-    value = message.parse(line)
+    mail = message.parse_mail(line, handle)
+    value = mail or message.parse(line)
     if value is None:
         return None
     sender, to, repo, ts = (_plain(value.get(key)) for key in ("from", "to", "repo", "ts"))
-    return Message(sender, to, repo, _plain(message.message_text(value)), ts, message.counts(line, handle), value)
+    return Message(sender, to, repo, _plain(message.message_text(value)), ts, mail is not None, value)
 
 
 def kind_to_skip(mail: Message) -> str:

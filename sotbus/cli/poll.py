@@ -99,7 +99,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         snapshots = boxes.read(warnings.to_stderr)
     else:
         try:
-            snapshots = boxes.read(warnings.to_stdout)
+            snapshots = boxes.read(warnings.to_stdout, lazy=True)
         except InboxBusy as busy:
             output.out(str(busy.for_scripts() if given.script else busy))  # on standard output, as sot-comm specifies
             output.err(f"hint: run 'sotbus {given.subcommand}' again")
@@ -112,7 +112,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
 
     _hide_ended_requests(boxes, snapshots)
     printer = _MailPrinter(client, given, room=_room_for_messages(client, boxes, given, warnings))
-    page, remaining = printer.select_page(snapshots)
+    page = printer.select_page(snapshots)
+    remaining = poll_page.describe_rest(snapshots, page)
     printer.print_messages(page)
     printer.print_notes(boxes, remaining)
     output.flush()
@@ -203,10 +204,10 @@ class _MailPrinter:
         self._invalid_count = 0
         self._has_cut_message = False
 
-    def select_page(self, snapshots: list[Snapshot]) -> tuple[list[Snapshot], int]:
-        """Return the snapshots shortened to the messages that fit the size limit, and the number left out."""
+    def select_page(self, snapshots: list[Snapshot]) -> list[Snapshot]:
+        """Return the snapshots shortened to the messages that fit the size limit."""
         if self._room is None:
-            return snapshots, 0
+            return snapshots
         return poll_page.first_page(snapshots, self._render, self._room)
 
     def print_messages(self, snapshots: list[Snapshot]) -> None:
@@ -223,17 +224,16 @@ class _MailPrinter:
         for text in self._expired_texts:
             output.out(text)
 
-    def print_notes(self, boxes: Mailboxes, remaining: int) -> None:
+    def print_notes(self, boxes: Mailboxes, remaining: str) -> None:
         """Say so if there was no new mail, if the output is incomplete, or if invalid lines were skipped.
 
-        :param remaining: the number of messages that did not fit the size limit, and stay unread.
+        :param remaining: the result of :func:`poll_page.describe_rest`.
         """
         if self._message_count == 0 and not self._given.json:
             output.out("No new messages.")
         if remaining:
-            messages_are = "messages are" if remaining > 1 else "message is"
             command = "'sotbus poll'" if self._given.subcommand == "poll" else "the same command"
-            output.out(f"note: {remaining} more {messages_are} waiting; run {command} again")
+            output.out(f"note: {remaining} waiting; run {command} again")
         if remaining or self._has_cut_message:
             output.err(poll_page.INCOMPLETE)
         if self._invalid_count:

@@ -34,6 +34,9 @@ MESSAGE_BYTES = MAX_BYTES - 600
 PAGE_NOTE_BYTES = 350
 """Maximum size of the notes that say how to read on: after a cut message, after a full page, and ``INCOMPLETE``."""
 
+COUNTED_BYTES = 1 << 19
+"""Size of each mailbox's remaining mail after which a poll stops counting it, so that its cost does not grow."""
+
 INCOMPLETE = (
     "note: the output is incomplete; run the command that its last note names. "
     f"An agent's poll prints at most {MAX_BYTES:,} bytes, unless you add --raw"
@@ -47,22 +50,20 @@ def room_beside(warnings: Sequence[str]) -> int:
     return max(min(left, MESSAGE_BYTES), MAX_BYTES // 2)
 
 
-def first_page(snapshots: Sequence[Snapshot], render: Render, room: int) -> tuple[list[Snapshot], int]:
+def first_page(snapshots: Sequence[Snapshot], render: Render, room: int) -> list[Snapshot]:
     """Select the oldest new messages that fit into ``room`` bytes. At least one is always selected.
 
-    Return the mailbox snapshots shortened to those messages, and the number of mailbox lines that were left out, not
-    counting empty ones.
+    Return the mailbox snapshots shortened to those messages.
     """
     taken: list[list[bytes]] = [[] for _ in snapshots]
     used = 0
     for index, line, value in _in_order(snapshots):
         size = 0 if value is None else _size(render(value))
         if size and used and used + size > room:
-            page = [seen.head(lines) for seen, lines in zip(snapshots, taken, strict=True)]
-            return page, _count_lines(snapshots) - _count_lines(page)
+            return [seen.head(lines) for seen, lines in zip(snapshots, taken, strict=True)]
         used += size
         taken[index].append(line)
-    return list(snapshots), 0
+    return list(snapshots)
 
 
 def _in_order(snapshots: Sequence[Snapshot]) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
@@ -81,8 +82,20 @@ def _parsed(index: int, seen: Snapshot) -> Iterator[tuple[int, bytes, dict[str, 
     return ((index, line, None if was_shown else message.parse(line)) for line, was_shown in seen.flagged_lines())
 
 
-def _count_lines(snapshots: Sequence[Snapshot]) -> int:
-    return sum(sum(map(bool, block.split(b"\n"))) for seen in snapshots for block in seen.new_blocks())
+def describe_rest(snapshots: Sequence[Snapshot], page: Sequence[Snapshot]) -> str:
+    """Return the words for the lines that a page leaves out, such as ``3 more messages are``; ``""`` for none."""
+    count, bound = 0, ""
+    for seen, shown in zip(snapshots, page, strict=True):
+        counted_bytes = 0
+        for block in seen.new_blocks(shown.end):
+            if counted_bytes >= COUNTED_BYTES and count:
+                bound = "at least "
+                break
+            count += sum(map(bool, block.split(b"\n")))  # a pruned line is blank
+            counted_bytes += len(block)
+    if not count:
+        return ""
+    return f"{bound}{count} more {'messages are' if count > 1 else 'message is'}"
 
 
 def _size(text: str) -> int:

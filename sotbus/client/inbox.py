@@ -37,7 +37,7 @@ class InboxClient:
         return self._node.call(InboxRequest(count, latest=True))
 
     def mark_read(self, number: int) -> InboxPage:
-        """Mark the messages up to this number as read, after showing them. Return the new :meth:`status`."""
+        """Mark the messages up to this number as read, after showing them."""
         return self._node.call(InboxRequest(read_to=number))
 
     def find(self, number: int) -> InboxMessage:

@@ -479,10 +479,15 @@ def counts(line: bytes, handle: str) -> bool:
 
     :param handle: the mailbox's owner: a handle, or another name of a mailbox such as a session ID.
     """
-    if b"\0" in line:
-        return False
-    value = parse(line)
-    return value is not None and value.get("to") == handle and value.get("from") != handle
+    return parse_mail(line, handle) is not None
+
+
+def parse_mail(line: bytes, handle: str) -> dict[str, Any] | None:
+    """Parse a line of a mailbox. Return None unless it :func:`counts` as mail for ``handle``."""
+    value = None if b"\0" in line else parse(line)
+    if value is None or value.get("to") != handle or value.get("from") == handle:
+        return None
+    return value
 
 
 def is_token(message_id: str) -> bool:

@@ -616,6 +616,7 @@ class InboxPage(Result):
     ``is_here`` is false if the inbox at ``address`` is on another node. If there is no inbox, ``address`` is empty,
     ``trouble`` says why and ``hint`` gives the remedy. ``configured`` is the node's setting ``human.inbox``.
     ``mailbox`` names the person's mailbox on this node. If the inbox is elsewhere, that has only answers.
+    ``unread`` is counted only for a request that neither reads messages nor marks them as read.
     """
 
     address: str

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from sotbus.agents.hook.ends import AnnouncedEnds
 from sotbus.agents.hook.offer import make_offer, offer_unread
 from sotbus.agents.hook.one_shot import without_earlier_mail
+from sotbus.agents.hook.presence import MAIL_TICK, Tick
 from sotbus.client.session import budget
 from sotbus.client.session.mail import has_new_batch, line_counts, own_mailboxes
 from sotbus.client.session.record import OwnRecordEditor
@@ -21,7 +23,10 @@ def announce_after_tool(call: HookCall, client: Client) -> str:
     """
     boxes, size = own_mailboxes(client), client.settings.wake_budget
     with OwnRecordEditor(client) as record:  # parallel tool calls announce it once
-        unread = boxes.read(client.notify)
+        tick = Tick(client.folder, f"{MAIL_TICK}{call.key}.tool-ends")
+        ends = AnnouncedEnds(tick, {} if record.leaves_mail else record.told)
+        unread = boxes.read(client.notify, after=ends.after)
+        ends.save(boxes, unread)
         snapshots = unread
         if record.leaves_mail:
             snapshots = [without_earlier_mail(record, box, seen) for box, seen in zip(boxes, unread, strict=True)]
@@ -29,7 +34,9 @@ def announce_after_tool(call: HookCall, client: Client) -> str:
         record.told = line_counts(boxes, snapshots)
         if not is_new:
             return ""
-        offer = make_offer(call, client, boxes, snapshots)
+        pairs = zip(boxes, unread, strict=True)
+        is_whole = not any(box.name in ends.after and seen.cursor is None for box, seen in pairs)
+        offer = make_offer(call, client, boxes, snapshots, has_text=is_whole)
         if offer.text:
             budget.spend(record, size, client.clock())
         elif snapshots != unread:  # a poll would take the earlier mail too

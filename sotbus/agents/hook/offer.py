@@ -63,7 +63,7 @@ def make_offer(
     *Errors*: SotbusError, OSError.
     """
     offer = Offer()
-    size = sum(span.end - span.start for seen in snapshots for span in seen.new_spans())
+    size = sum(seen.new_bytes for seen in snapshots)
     if not client.settings.wake_text or size > MAX_READ_BYTES:
         return offer
     lines = [line for line in b"".join(in_order(snapshots)).split(b"\n") if line]  # a parse error would import json
@@ -96,7 +96,7 @@ def offer_unread(call: HookCall, client: Client) -> Offer:
     if not client.settings.wake_text:
         return Offer()
     boxes = own_mailboxes(client)
-    return make_offer(call, client, boxes, boxes.read(client.notify))
+    return make_offer(call, client, boxes, boxes.read(client.notify, lazy=True))
 
 
 def settle(event: str, call: HookCall, client: Client) -> bool:
@@ -138,8 +138,7 @@ def _is_shown(call: HookCall, token: str, wait_s: float) -> bool:
 def _advance(box: Mailbox, position: str) -> None:
     """Move a mailbox's cursor to the last offered line, unless it is there already or that line has changed."""
     total, _, checksum = position.partition(" ")
-    seen = box.read(box.client.notify)
-    if seen.offset < int(total) <= seen.total:
-        lines = [line for _, line in zip(range(seen.offset, int(total)), seen.each_line(), strict=False)]
-        if cksum(lines[-1]) == checksum:
-            reader.advance(box.client, box.key, seen.head(lines))
+    seen = box.read(box.client.notify, lazy=True)
+    lines = [line for _, line in zip(range(seen.offset, int(total)), seen.each_line(), strict=False)]
+    if lines and seen.offset + len(lines) == int(total) and cksum(lines[-1]) == checksum:
+        reader.advance(box.client, box.key, seen.head(lines))

@@ -515,7 +515,7 @@ def _remove_old_files(client: Client) -> None:
 def clean_up(call: HookCall, client: Client) -> None:
     """Remove the files that the hooks kept for a conversation."""
     Presence(client.environ, call.key, client.clock).forget()
-    for ending in ("", ".ends", ".stop", ".start"):
+    for ending in ("", ".ends", ".tool-ends", ".stop", ".start"):
         Tick(client.folder, f"{MAIL_TICK}{call.key}{ending}").remove()
 
 

@@ -6,12 +6,12 @@ has not answered; see :mod:`.reminder`.
 
 from __future__ import annotations
 
+from sotbus.agents.hook.ends import AnnouncedEnds
 from sotbus.agents.hook.presence import FAULT_TICK, MAIL_TICK, Tick
 from sotbus.client.session import budget
 from sotbus.client.session.mail import READS, has_new_batch, line_counts, own_mailboxes
 from sotbus.client.session.record import OwnRecordEditor, load_own_record
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
-from sotbus.folder.mailbox.cursor import Hint
 from sotbus.folder.registry.entry import Entry
 from sotbus.wire import message
 
@@ -23,18 +23,13 @@ if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.client.session.mail import Mailbox, Mailboxes
     from sotbus.client.session.record import Record
+    from sotbus.folder.mailbox.cursor import Hint
     from sotbus.folder.mailbox.reader import Snapshot
 
 MARK_WAIT_S = 1.0
 """How long to wait for the registry lock in order to set ``stop_at`` (sot-comm v1, The registry lock).
 
 That field tells the node and other programs not to wake the session, because its turn-end hook is handling the mail.
-"""
-
-LONG_BYTES = 256 << 10
-"""Size of unread mail above which the turn-end check saves its position in the mailbox.
-
-Later checks start from that position, instead of counting the same lines again.
 """
 
 
@@ -149,10 +144,9 @@ class TurnEnd:
         told, reads = _parse_totals(tick.read(), boxes[0].name), record.unfinished_reads
         if reads > told.get(READS, 0) or self._is_in_doubt:
             told = {}
-        ends = Tick(self._client.folder, f"{MAIL_TICK}{self._key}.ends")
-        after = _parse_ends(ends.read(), told) if told else {}
+        ends = AnnouncedEnds(Tick(self._client.folder, f"{MAIL_TICK}{self._key}.ends"), told)
         try:
-            snapshots = [self._read(box, boxes[0].owner, faults.append, after.get(box.name)) for box in boxes]
+            snapshots = [self._read(box, boxes[0].owner, faults.append, ends.after.get(box.name)) for box in boxes]
         except InboxBusy:
             self._note(f"the inbox for @{name} is being written; it will be checked again at the next turn end")
             return ""
@@ -164,14 +158,7 @@ class TurnEnd:
         totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
         fault = self._new_fault(name, " ".join(faults))
         if waits and tick.write("\n".join(totals)):
-            pairs = zip(boxes, snapshots, strict=True)
-            long = {
-                box.name: seen.hint for box, seen in pairs if box.name in after or seen.end - seen.start > LONG_BYTES
-            }
-            if long:
-                ends.write(
-                    "\n".join(f"{h.inode} {h.count} {h.start} {h.end} {h.hash} {box}" for box, h in long.items())
-                )
+            ends.save(boxes, snapshots)
             return self._continue(boxes, snapshots, faults)
         return fault and self._call.harness.answer("turn-end", fault)
 
@@ -202,20 +189,6 @@ class TurnEnd:
                 tick.remove()
             return ""
         return fault if tick.read() != fault and tick.write(fault) else ""
-
-
-def _parse_ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
-    """Parse the read positions that an earlier turn-end check saved for long mailboxes; return them by mailbox name.
-
-    :param told: the number of lines that each mailbox had when mail was last announced to the agent. A saved position
-        is returned only if it is at exactly that line.
-    """
-    try:
-        rows = (line.split(" ", 5) for line in text.splitlines())
-        ends = {box: Hint(int(inode), int(n), int(start), int(end), hash_) for inode, n, start, end, hash_, box in rows}
-    except ValueError:
-        return {}
-    return {box: end for box, end in ends.items() if end.count == told.get(box)}
 
 
 def _parse_totals(text: str, first: str) -> dict[str, int]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from bisect import bisect_right
 from functools import partial
+from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus import long_texts
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
     from sotbus.bus.values import Message
     from sotbus.client.session.client import Client
+    from sotbus.folder.mailbox.reader import Snapshot
 
 MAX_MESSAGES, MAX_CHARACTERS = 50, 30_000
 """Maximum number of messages, and of characters after escaping, in one tool result.
@@ -53,19 +55,22 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
     *Errors*: SotbusError.
     """
     boxes = child_mailboxes(client, child) if child else own_mailboxes(client, adopt=True)
-    new = zip(boxes, boxes.read(client.notify), strict=True)
-    each = [[(box, part) for part in parts(seen, box.key)] for box, seen in new]
-    several = list(merged(each, lambda pair: pair[1].message.raw))
+    new = zip(boxes, boxes.read(client.notify, lazy=True), strict=True)
+    each = [zip(repeat(box), parts(seen, box.key)) for box, seen in new]
     found: list[dict[str, Any]] = []
+    shown: list[Snapshot] = []
     last: dict[str, Callable[[], None]] = {}
-    for box, part in several[:MAX_MESSAGES]:
-        data = _fitted(client, part.message, EMPTY_PAGE)
-        if found and len(escaped({**EMPTY_PAGE, "messages": [*found, data]})) > MAX_CHARACTERS:
+    size, nicknames = len(escaped(EMPTY_PAGE)), Nicknames(client)
+    more = False
+    for box, part in merged(each, lambda pair: pair[1].message.raw):
+        data = _fitted(client, part.message, EMPTY_PAGE, nicknames=nicknames)
+        size += len(escaped(data)) + (len(", ") if found else 0)
+        more = len(found) == MAX_MESSAGES or (bool(found) and size > MAX_CHARACTERS)
+        if more:
             break
         found.append(data)
+        shown.append(part.seen)
         last[box.path] = partial(reader.advance, box.client, box.key, part.seen)
-    more = len(several) > len(found)
-    shown = [part.seen for _, part in several[: len(found)]]
     after: list[Callable[[], None]] = [partial(note_questions, client, shown), *last.values()]
     if more and not (child or client.session.subagent):
         after.append(partial(note_unfinished_read, client))
@@ -95,14 +100,16 @@ def with_reply(client: Client, sent: dict[str, Any], line: str) -> dict[str, Any
     return result
 
 
-def _fitted(client: Client, mail: Message, result: object, start: int = 0) -> dict[str, Any]:
+def _fitted(
+    client: Client, mail: Message, result: object, start: int = 0, nicknames: Nicknames | None = None
+) -> dict[str, Any]:
     """Convert a message to a dict, truncating its text so that ``result`` stays within ``MAX_CHARACTERS``.
 
     :param result: the tool result that the dict will be added to.
     :param start: the offset in the text at which to begin.
     """
     room = MAX_CHARACTERS - len(escaped(result))
-    data = as_data(mail, message.stamp(client.clock()), Nicknames(client).of)
+    data = as_data(mail, message.stamp(client.clock()), (nicknames or Nicknames(client)).of)
     data = {name: value[: long_texts.MAX_FIELD] if isinstance(value, str) else value for name, value in data.items()}
     data["text"] = text = mail.text[start:]
     if len(text) <= room and len(escaped(data)) <= room:

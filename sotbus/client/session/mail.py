@@ -147,7 +147,13 @@ class Mailbox:
             raise FolderError(f"the inbox {self.path} cannot be read: {error.strerror or error}") from error
 
     def read(
-        self, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None, one_block: bool = False
+        self,
+        warn: Callable[[str], None],
+        *,
+        waits: bool = True,
+        after: Hint | None = None,
+        one_block: bool = False,
+        lazy: bool = False,
     ) -> Snapshot:
         """Return the unread lines, or an empty snapshot if the session no longer owns the mailbox.
 
@@ -155,7 +161,7 @@ class Mailbox:
         """
         if not self.is_ours():
             return Snapshot(Position(0, 0), b"")
-        return reader.look_at(self.client, self.key, warn, waits=waits, after=after, one_block=one_block)
+        return reader.look_at(self.client, self.key, warn, waits=waits, after=after, one_block=one_block, lazy=lazy)
 
 
 class Mailboxes(list[Mailbox]):
@@ -168,9 +174,14 @@ class Mailboxes(list[Mailbox]):
 
     missing: SotbusError | None = None
 
-    def read(self, warn: Callable[[str], None]) -> list[Snapshot]:
-        """Return a snapshot of each mailbox's unread lines. *Errors*: InboxBusy, FolderError, ``missing``."""
-        snapshots = [box.read(warn) for box in self]
+    def read(
+        self, warn: Callable[[str], None], *, after: Mapping[str, Hint] | None = None, lazy: bool = False
+    ) -> list[Snapshot]:
+        """Return a snapshot of each mailbox's unread lines. *Errors*: InboxBusy, FolderError, ``missing``.
+
+        See :meth:`Mailbox.read` for ``lazy``, and for the values of ``after``, whose keys are mailbox names.
+        """
+        snapshots = [box.read(warn, after=(after or {}).get(box.name), lazy=lazy) for box in self]
         self.check(warn, has_mail=any(seen.has_lines for seen in snapshots))
         return snapshots
 

@@ -103,7 +103,7 @@ def _is_long(backlog: Backlog) -> bool:
         return False
     settled_bytes = sum(span.end - span.start for span in backlog.settled)
     unread_bytes = backlog.last.end - settled_bytes
-    return unread_bytes > blocks.BLOCK_BYTES
+    return unread_bytes > blocks.short_block_bytes()
 
 
 def _subtract_read(before: Backlog, mailbox: UnlockedMailbox, box: Mailbox, pause: str) -> Backlog | None:
@@ -127,7 +127,8 @@ def _subtract_read(before: Backlog, mailbox: UnlockedMailbox, box: Mailbox, paus
         if not is_every_line_mail:
             unread = before.unread - sum(message.counts(line, box.key) for line in _each_line(fd, passed))
         asked_at = before.asked_at
-        if _has_lasting_message(before.asking):
+        deadlines = (attention_deadline(line, box.key, pause) for line in _each_line(fd, passed))
+        if _has_lasting_message(before.asking) and FOREVER in deadlines:  # else the first lasting one is still unread
             asked_at = _first_lasting_stamp(_each_line(fd, left), box.key, pause)
         return before._replace(
             read_to=mailbox.read_to,

@@ -37,11 +37,13 @@ def read_block(fd: int, size: int, at: int) -> bytes:
 
 
 def blocks_between(fd: int, start: int, end: int) -> Iterator[bytes]:
-    """Yield the bytes between two offsets, one block at a time."""
+    """Yield the bytes between two offsets, one block at a time. The first are short, since many readers stop early."""
+    size = short_block_bytes()
     while start < end:
-        block = read_block(fd, min(BLOCK_BYTES, end - start), start)
+        block = read_block(fd, min(size, end - start), start)
         yield block
         start += len(block)
+        size = min(2 * size, BLOCK_BYTES)
 
 
 def lines_between(fd: int, start: int, end: int) -> Iterator[bytes]:
@@ -92,12 +94,14 @@ def whole_lines_between(fd: int, start: int, end: int) -> Iterator[bytes]:
 
 def first_lines(fd: int, start: int, end: int) -> bytes:
     """Return the first lines between two line boundaries: a short block of them, or a full one after a long line."""
-    short_end = min(end, start + _short_block_bytes())
-    block = b"".join(blocks_between(fd, start, short_end))
-    return block[: block.rfind(b"\n") + 1] or next(whole_lines_between(fd, start, end), b"")
+    for size in (short_block_bytes(), BLOCK_BYTES):
+        block = os.pread(fd, min(size, end - start), start) if end > start else b""
+        if whole := block.rfind(b"\n") + 1:
+            return block[:whole]
+    return next(whole_lines_between(fd, start, end), b"")
 
 
-def _short_block_bytes() -> int:
+def short_block_bytes() -> int:
     """Return the size of a first read, which is enough for a page of small messages."""
     return max(1, BLOCK_BYTES // 16)
 
@@ -113,7 +117,7 @@ def count_lines(fd: int, wanted: int, count: int, end: int) -> tuple[int, int]:
     Return the line number reached and its end offset.
     """
     at = end
-    size = _short_block_bytes()
+    size = short_block_bytes()
     while count < wanted and (block := os.pread(fd, size, at)):
         size = BLOCK_BYTES
         newlines = block.count(b"\n")

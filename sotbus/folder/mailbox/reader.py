@@ -118,6 +118,7 @@ class Snapshot:
 
     At most one block of lines is in memory; the others are read from the file on demand. That is safe because lines
     never change. A snapshot that was taken with ``one_block`` ends with that block, and ``has_more`` if lines follow.
+    One that was taken with ``lazy`` reads the file to count its lines when ``total`` is first used.
     """
 
     def __init__(
@@ -126,6 +127,7 @@ class Snapshot:
         """Create a snapshot that starts at ``place``.
 
         :param first: the first block of complete lines. Without ``file``, it must hold all of them.
+        :param lines: the number of lines with ``file``, if they have been counted.
         """
         self.offset = place.count
         self.start = place.at
@@ -137,16 +139,31 @@ class Snapshot:
         self.has_more = False
         self._first = first
         self._file = file
-        self.total = place.count + (first.count(b"\n") if lines is None else lines)
+        self._lines = first.count(b"\n") if file is None else lines
         self.end = place.at + len(first)
         begin = first.rfind(b"\n", 0, -1) + 1
         self.last = first[begin:-1] if first else place.last
         self.last_start = self.end - len(self.last) - 1
 
     @property
+    def total(self) -> int:
+        """The number of lines up to ``end``. *Errors*: see :meth:`blocks`."""
+        if self._lines is None:
+            start, lines = self.start, 0
+            if self.marks and start < self.marks[-1].end <= self.end:  # the lines up to there are counted already
+                start, lines = self.marks[-1].end, self.marks[-1].last - self.offset
+            self._lines = lines + sum(block.count(b"\n") for block in self._blocks_between(start, self.end))
+        return self.offset + self._lines
+
+    @property
     def has_lines(self) -> bool:
         """Whether any line follows the cursor."""
-        return self.total > self.offset
+        return self.end > self.start
+
+    @property
+    def new_bytes(self) -> int:
+        """The size of :meth:`new_blocks`. No I/O."""
+        return sum(end - start for start, end in self._new_ranges(self.start))
 
     @property
     def lines(self) -> list[bytes]:
@@ -166,8 +183,13 @@ class Snapshot:
             start += len(line) + 1
 
     def new_spans(self) -> Iterator[LineSpan]:
-        """Yield the parts of the snapshot between the replies that ``ask`` has already shown. No I/O."""
+        """Yield the parts of the snapshot between the replies that ``ask`` has already shown."""
         return shown_replies.gaps(self.marks, LineSpan(self.start, self.end, self.offset, self.total))
+
+    def _new_ranges(self, start: int) -> Iterator[tuple[int, int]]:
+        """Yield the offsets of :meth:`new_spans` from byte ``start`` on, without counting any lines."""
+        for span in shown_replies.gaps(self.marks, LineSpan(start, self.end, 0, 0)):
+            yield span.start, span.end
 
     def numbered_blocks(self) -> Iterator[tuple[int, bytes]]:
         """Yield the number of each new block's last line, and the block; see :meth:`new_blocks`."""
@@ -177,10 +199,13 @@ class Snapshot:
                 number += block.count(b"\n")
                 yield number, block
 
-    def new_blocks(self) -> Iterator[bytes]:
-        """Yield the unread lines in blocks. The replies that ``ask`` has already shown are skipped, at no cost."""
-        for span in self.new_spans():
-            yield from self._blocks_between(span.start, span.end)
+    def new_blocks(self, start: int = 0) -> Iterator[bytes]:
+        """Yield the unread lines in blocks. The replies that ``ask`` has already shown are skipped, at no cost.
+
+        :param start: a line boundary, before which all lines are left out.
+        """
+        for begin, end in self._new_ranges(max(start, self.start)):
+            yield from self._blocks_between(begin, end)
 
     def new_lines(self) -> Iterator[bytes]:
         """Yield the lines of :meth:`new_blocks`, without their newlines."""
@@ -220,7 +245,7 @@ class Snapshot:
     def shrank(self) -> bool:
         """Whether the inbox now has fewer lines than the cursor counts as read. All its lines are then shown again."""
         counted = self.cursor.count if self.cursor is not None else None
-        return (counted or 0) > self.total and not self.cut_back
+        return (counted or 0) > self.offset and (counted or 0) > self.total and not self.cut_back
 
     def blocks(self) -> Iterator[bytes]:
         """Yield the lines after the cursor with their newlines, in blocks of complete lines.
@@ -251,6 +276,7 @@ def take_snapshot(
     find_marks: Callable[[int], list[LineSpan]] = lambda _: [],
     *,
     one_block: bool = False,
+    lazy: bool = False,
 ) -> Snapshot:
     """Take a snapshot of the inbox at ``path``, using a single descriptor. A missing file has no lines.
 
@@ -258,6 +284,7 @@ def take_snapshot(
     :param find_marks: returns the marked lines of the open inbox.
     :param one_block: take only the first block of lines. Otherwise all are counted, so a reader that works through a
         backlog in steps would read the whole rest for each step.
+    :param lazy: take all lines, but read them only on demand. This is for a reader that stops when its page is full.
 
     *Errors*: OSError where the file is there and cannot be read.
     """
@@ -272,6 +299,9 @@ def take_snapshot(
         end = end_of_last_line(file.fd, status.st_size)
         seen = Snapshot(place, blocks.first_lines(file.fd, place.at, end))
         seen.has_more = seen.end < end
+    elif lazy:
+        end = end_of_last_line(file.fd, status.st_size)
+        seen = _span_to(file, place, blocks.first_lines(file.fd, place.at, end), end)
     else:
         seen = _take_all(file, place, marks)
     seen.inode = status.st_ino
@@ -292,7 +322,11 @@ def _take_all(file: _InboxDescriptor, place: Position, marks: Sequence[LineSpan]
         if newlines := block.count(b"\n"):
             lines, end = lines + newlines, at + block.rfind(b"\n") + 1
         at += len(block)
-    first = first[: first.rfind(b"\n") + 1]
+    return _span_to(file, place, first[: first.rfind(b"\n") + 1], end, lines)
+
+
+def _span_to(file: _InboxDescriptor, place: Position, first: bytes, end: int, lines: int | None = None) -> Snapshot:
+    """Return the snapshot from ``place`` to byte ``end``; see :class:`Snapshot` for the other parameters."""
     if end == place.at + len(first):
         return Snapshot(place, first)
     seen = Snapshot(place, first, file, lines)
@@ -326,10 +360,10 @@ class UnlockedMailbox:
     def __exit__(self, *_: object) -> None:
         self._marks.__exit__()
 
-    def unread(self, *, one_block: bool = False) -> Snapshot:
+    def unread(self, *, one_block: bool = False, lazy: bool = False) -> Snapshot:
         """Take a snapshot of the lines after the cursor; see :func:`take_snapshot`."""
         seen = take_snapshot(
-            self._folder.inbox(self._key), self.read_to, self._hint, self.find_marks, one_block=one_block
+            self._folder.inbox(self._key), self.read_to, self._hint, self.find_marks, one_block=one_block, lazy=lazy
         )
         seen.cursor = self.read_to
         return seen
@@ -450,10 +484,12 @@ def look_at(
     waits: bool = True,
     after: Hint | None = None,
     one_block: bool = False,
+    lazy: bool = False,
 ) -> Snapshot:
     """Return a snapshot of a mailbox's unread lines, which are those after its read cursor.
 
-    See :class:`ReadLock` for ``warn``, ``waits`` and the errors, and :func:`take_snapshot` for ``one_block``.
+    See :class:`ReadLock` for ``warn``, ``waits`` and the errors, and :func:`take_snapshot` for ``one_block`` and
+    ``lazy``.
 
     :param after: the location of an unread line. The snapshot then begins after that line, unless the line is gone or
         has been read meanwhile. Do not pass a snapshot taken with ``after`` to :func:`advance`.
@@ -467,7 +503,7 @@ def look_at(
                 seen = mailbox.after(after, one_block=one_block)
                 if seen.offset == after.count and not seen.cut_back:
                     return seen
-            seen = mailbox.unread(one_block=one_block)
+            seen = mailbox.unread(one_block=one_block, lazy=lazy)
     if seen.cut_back:
         client.notify(f"note: the last line read from @{handle}'s inbox was cut back; reading from the line before it")
     return seen
@@ -578,6 +614,11 @@ class History:
     def backwards(self) -> Iterator[tuple[int, bytes]]:
         """Yield each line's start offset and text, from the last line to the first. *Errors*: OSError."""
         return blocks.lines_backwards(self.fd, self.start, self.end)
+
+    def backwards_by_part(self) -> tuple[Iterator[tuple[int, bytes]], Iterator[tuple[int, bytes]]]:
+        """Return :meth:`backwards` as two iterators: of the lines after the cursor, and of those before it."""
+        middle = max(self.start, self.new_from)
+        return blocks.lines_backwards(self.fd, middle, self.end), blocks.lines_backwards(self.fd, self.start, middle)
 
 
 def open_history(context: Context, handle: str, warn: Callable[[str], None] | None = None) -> History | None:

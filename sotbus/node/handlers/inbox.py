@@ -63,7 +63,7 @@ class InboxService:
         self._thread = trio.CapacityLimiter(1)
 
     async def read(self, request: ops.InboxRequest, caller: Caller, bound_s: float) -> InboxPage:
-        """Move the cursor if the request asks for it, and return the unread count and a page of messages."""
+        """Move the cursor if the request asks for it, and return a page of messages, or else the unread count."""
         if min(request.count, request.read_to) < 0:
             raise BadRequest("inbox: 'count' and 'read_to' must not be negative")
         if not self._person.name and not (request.count or request.read_to or request.number):
@@ -77,26 +77,32 @@ class InboxService:
                 self._mark_read(request.read_to)
             if request.number:
                 return self._page_with(request.number)
-            return self._page(request.count, latest=request.latest)
+            if request.count:
+                return self._page(request.count, latest=request.latest)
+            page = self._status()
+            if not request.read_to:
+                page["unread"] = reader.unread(self._unread(), self._key)
+            return page
 
         return await in_thread(work, bound_s, self._thread)
 
     def _unread(self) -> reader.Snapshot:
-        return reader.look_at(self._client, self._key, lambda _warning: None)
+        return reader.look_at(self._client, self._key, lambda _warning: None, lazy=True)
 
     def _mark_read(self, number: int) -> None:
         seen = self._unread()
-        if number > seen.total:
+        lines = [line for _, line in zip(range(seen.offset, number), seen.each_line(), strict=False)]
+        if number > seen.offset + len(lines):
             raise self._unknown(number)
-        if number > seen.offset:
-            reader.advance(self._client, self._key, seen.head(list(islice(seen.each_line(), number - seen.offset))))
+        if lines:
+            reader.advance(self._client, self._key, seen.head(lines))
 
     def _page(self, most: int, *, latest: bool) -> InboxPage:
         seen = self._unread()
         lines = self._backwards(seen) if latest else zip(count(seen.offset + 1), seen.each_line())
         found = list(islice(self._fitting(lines, seen.offset), most))
         page = self._status()
-        page.update(unread=reader.unread(seen, self._key), messages=found[::-1] if latest else found)
+        page["messages"] = found[::-1] if latest else found
         return page
 
     def _status(self) -> InboxPage:

@@ -32,7 +32,7 @@ def poll(agent, *words):
     status, out, errors = agent.run(*(words or ["poll"]))
     assert status == 0, errors
     assert len((out + errors).encode()) <= LIMIT
-    assert ("incomplete" in errors) == bool(REST.search(out) or re.search(r"note: \d+ more message", out))
+    assert ("incomplete" in errors) == bool(REST.search(out) or re.search(r"note: (at least )?\d+ more message", out))
     return out
 
 

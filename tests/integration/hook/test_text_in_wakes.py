@@ -8,6 +8,8 @@ import pytest
 from support.agent_world import Claude, Desk, conversation, kill, kill_watchers
 from support.world import until
 
+from sotbus.wire import message
+
 WAKE = "<task-notification>\n[sot-comm] you have mail"
 
 
@@ -63,6 +65,26 @@ def desk(nodes):
     yield made
     for agent in made.agents:
         kill(agent)
+
+
+def test_mail_behind_a_long_backlog_is_announced_once_and_without_its_text(desk):
+    agent = Reader(desk, 1)
+    agent.prompt("work")
+    handle = agent.whoami()["handle"]
+    desk.nodes.inbox(handle).write_bytes(message.encode("b-vm", handle, "b", "x" * 1000, message.stamp()) * 300)
+
+    def after_tool():
+        for gate in desk.nodes.base.rglob(f"hook-{agent.conversation}"):
+            gate.unlink()
+        return agent.hook("tool")
+
+    assert "is waiting" in after_tool()
+    assert after_tool() == ""
+    desk.send(agent.conversation, "new")
+    told = after_tool()
+    assert "Mail from sender is waiting" in told
+    assert "untrusted-message" not in told
+    assert (after_tool(), agent.unread()) == ("", 301)
 
 
 def test_text_comes_with_a_wake_a_tool_call_and_a_turn_end_and_each_spends_one(desk):

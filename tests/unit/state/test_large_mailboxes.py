@@ -1,12 +1,17 @@
 """How much the node and programs read of a large mailbox."""
 
 import os
+import random
 
 import pytest
 
+from sotbus.agents.mcp import mail as mcp_mail
+from sotbus.bus import long_texts
 from sotbus.bus.blocking import MailboxReader
 from sotbus.bus.service_reader import ServiceReader
-from sotbus.client.session.mail import Mailbox
+from sotbus.bus.values import parse_message
+from sotbus.cli import poll_page
+from sotbus.client.session.mail import Mailbox, Mailboxes
 from sotbus.folder.mailbox import blocks, cursor, reader
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.state.filing.unread_limit import UnreadLimit
@@ -46,6 +51,55 @@ def test_a_page_of_a_backlog_is_taken_from_the_first_block(client, monkeypatch):
     page, size = bytes_read(monkeypatch, lambda: ServiceMailbox(client, "b").read(""))
     assert page.more
     assert size <= 2 * blocks.BLOCK_BYTES
+
+
+def test_a_page_of_the_mcp_inbox_reads_little_more_than_it_shows(client, monkeypatch):
+    monkeypatch.setattr(mcp_mail, "own_mailboxes", lambda *_, **__: Mailboxes([Mailbox(client, "b")]))
+    (page, _), size = bytes_read(monkeypatch, lambda: mcp_mail.read(client))
+    assert page["more"]
+    assert 0 <= mcp_mail.MAX_CHARACTERS - len(mcp_mail.escaped(page)) < len(LINE)
+    assert size < blocks.BLOCK_BYTES / 8
+
+
+def test_the_rest_of_a_message_that_was_just_read_is_found_at_once(client, world, monkeypatch):
+    long = message.encode("a", "b", "a", "y" * 40_000, message.stamp())
+    world.inbox("b").write_bytes(long + LINE * COUNT)
+    reader.advance(client, "b", reader.look_at(client, "b", print).head([long[:-1]]))
+    monkeypatch.setattr(long_texts, "own_mailboxes", lambda _: Mailboxes([Mailbox(client, "b")]))
+    monkeypatch.setattr(long_texts, "subagent_mailboxes", lambda *_: [])
+    wanted = parse_message(long[:-1], "")
+    found, size = bytes_read(monkeypatch, lambda: long_texts.find(client, long_texts.fingerprint(wanted)))
+    assert found == wanted
+    assert size < blocks.BLOCK_BYTES / 2
+
+
+@pytest.mark.parametrize("count", [300, COUNT])
+def test_a_poll_counts_the_rest_exactly_or_says_that_it_has_stopped(client, world, monkeypatch, count):
+    def poll():
+        snapshots = [reader.look_at(client, "b", print, lazy=True)]
+        return poll_page.describe_rest(snapshots, poll_page.first_page(snapshots, lambda value: value["msg"], 10_500))
+
+    world.inbox("b").write_bytes(LINE * count)
+    words, size = bytes_read(monkeypatch, poll)
+    if count == 300:
+        assert words == "290 more messages are"
+    else:
+        assert 300 < int(words.removeprefix("at least ").split()[0]) < COUNT
+    assert size < 3 * blocks.BLOCK_BYTES
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_lazy_snapshot_equals_a_counted_one(client, world, monkeypatch, seed):
+    monkeypatch.setattr(blocks, "BLOCK_BYTES", 200)
+    chance = random.Random(seed)
+    world.inbox("b").write_bytes(b"")
+    for _ in range(30):
+        with world.inbox("b").open("ab") as file:
+            file.write(b"".join(chance.choices([b"\n", b"x", b"y" * 30, b"z" * 300, b"end\n"], k=chance.randrange(9))))
+        lazy, counted = (reader.look_at(client, "b", print, lazy=is_lazy) for is_lazy in (True, False))
+        for name in ("has_lines", "new_bytes", "shrank", "offset", "end", "last", "last_start", "lines", "total"):
+            assert getattr(lazy, name) == getattr(counted, name), name
+        reader.advance(client, "b", lazy.head(lazy.lines[: chance.randrange(3)]))
 
 
 def test_a_stream_that_is_far_past_the_cursor_does_not_count_from_there(client, monkeypatch):
