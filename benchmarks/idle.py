@@ -91,7 +91,7 @@ def agents(base: Path) -> None:
         command = [SOTBUS, "mcp"] if sized(True, False) else mcp_command(rest_s=0.5)
         servers = [stack.enter_context(started_server(command, home.environ, session.project)) for session in sessions]
         for server in servers:
-            server.call("inbox")
+            server.call("node")
         for server in servers:
             server.wait_for_rest()
         relays = [pid for server in servers for pid in server.pids()]

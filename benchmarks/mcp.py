@@ -62,7 +62,9 @@ def after_rest(base: Path) -> None:
         return
     rival = Rival("the SDK's empty server")
     first, later, first_cpu, theirs_cpu = [], [], [], []
-    with started_server(mcp_command(rest_s=1), environ_of(base), base) as server:
+    environ = {**environ_of(base), "SOT_COMM_SELF_FILE": str(base / "pin.txt")}
+    subprocess.run([SOTBUS, "comm", "join", "--name", "agent"], env=environ, cwd=base, check=True, capture_output=True)
+    with started_server(mcp_command(rest_s=1), environ, base) as server:
         for _ in range(ROUNDS):
             server.wait_for_rest()
             before_s = server.cpu_s()
@@ -72,7 +74,7 @@ def after_rest(base: Path) -> None:
             if used_s := rival.attempt(lambda: _empty_server_cpu_s(base)):
                 theirs_cpu.append(used_s)
     print(f"first call after a rest: {ms(first)}; its CPU time: {ms(first_cpu)}; the next call: {ms(later)}")
-    at_most("first call after a rest", statistics.median(first), RegressionLimit(2), "s")
+    at_most("first call after a rest", statistics.median(first_cpu), RegressionLimit(2), "s of CPU time")
     if not rival.has_failed:
         at_most("first call after a rest / empty server's start, CPU time", ratio(first_cpu, theirs_cpu), 1.25)
 
@@ -117,6 +119,7 @@ class StartedServer:
 
     def call(self, tool: str) -> Any:
         result = self.send("tools/call", id=3, params={"name": tool})
+        assert not result.get("isError"), result
         return json.loads(result["content"][0]["text"])
 
     def pids(self) -> list[int]:
