@@ -301,7 +301,8 @@ def take_snapshot(
         seen.has_more = seen.end < end
     elif lazy:
         end = end_of_last_line(file.fd, status.st_size)
-        seen = _span_to(file, place, blocks.first_lines(file.fd, place.at, end), end)
+        first = b"" if marks else blocks.first_lines(file.fd, place.at, end)  # shown_head needs the open file
+        seen = _span_to(file, place, first, end)
     else:
         seen = _take_all(file, place, marks)
     seen.inode = status.st_ino

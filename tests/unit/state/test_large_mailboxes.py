@@ -12,7 +12,8 @@ from sotbus.bus.service_reader import ServiceReader
 from sotbus.bus.values import parse_message
 from sotbus.cli import poll_page
 from sotbus.client.session.mail import Mailbox, Mailboxes
-from sotbus.folder.mailbox import blocks, cursor, reader
+from sotbus.client.state_folder import StateMail
+from sotbus.folder.mailbox import blocks, cursor, reader, shown_replies
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.state.filing.unread_limit import UnreadLimit
 from sotbus.state.messages.service_mailbox import ServiceMailbox
@@ -100,6 +101,18 @@ def test_a_lazy_snapshot_equals_a_counted_one(client, world, monkeypatch, seed):
         for name in ("has_lines", "new_bytes", "shrank", "offset", "end", "last", "last_start", "lines", "total"):
             assert getattr(lazy, name) == getattr(counted, name), name
         reader.advance(client, "b", lazy.head(lazy.lines[: chance.randrange(3)]))
+
+
+@pytest.mark.parametrize("later", [0, 200])
+@pytest.mark.parametrize("lazy", [False, True])
+def test_a_snapshot_passes_a_shown_reply(client, tmp_path, lazy, later):
+    folder, stamp = StateMail(str(tmp_path), "instance"), message.stamp()
+    folder.ensure()
+    with open(folder.inbox("b"), "wb") as file:
+        file.write(message.encode("a", "b", "a", "x", stamp, "m", more={"re": "question"}) + LINE * later)
+    shown_replies.add(folder, "b", "m", stamp)
+    seen = reader.look_at(client.with_folder(folder), "b", print, lazy=lazy)
+    assert (seen.shown_head().total, seen.total, seen.new_bytes) == (1, 1 + later, later * len(LINE))
 
 
 def test_a_stream_that_is_far_past_the_cursor_does_not_count_from_there(client, monkeypatch):
