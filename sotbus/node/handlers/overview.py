@@ -22,6 +22,7 @@ from sotbus.links.spokes import ALSO_MISSING
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.needs import in_order
 from sotbus.state.messages.messages import PAGE_BYTES
+from sotbus.state.paging import Paging
 from sotbus.state.values import GRACE_S, in_thread
 from sotbus.supervision.overview_remote import with_remote, with_work
 from sotbus.wire import message
@@ -90,9 +91,6 @@ OVERVIEW_PAGE_BYTES = 700_000
 
 A response is limited to 1 MiB, and the remainder is left for links and events.
 """
-
-PAGING_S = 30.0
-"""Seconds for which an overview's further pages are cut from it, instead of from a new one."""
 
 
 class Events:
@@ -221,8 +219,7 @@ class OverviewService:
         self._sessions = sessions
         self._receipts = receipts
         self._filed = 0
-        self._paged: Overview | None = None  # the latest overview, until its last page has been fetched
-        self._paged_until = 0.0
+        self._paging: Paging[Overview] = Paging()
         self._reading = trio.CapacityLimiter(1)
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
@@ -241,13 +238,10 @@ class OverviewService:
         """
         if skip < 0:
             raise BadRequest("skip must be 0 or more")
-        whole = self._paged if skip and time.monotonic() < self._paged_until else None
-        if whole is None:
-            whole = await self._build(status, deadline)
-            self._paged_until = time.monotonic() + PAGING_S
+        whole = self._paging.find(None, skip) or await self._build(status, deadline)
         page = _page(whole.sessions[skip:], OVERVIEW_PAGE_BYTES - len(json.dumps(whole.needs)))
         is_last = skip + len(page) >= len(whole.sessions)
-        self._paged = None if is_last else whole
+        self._paging.note_page(None, whole, has_more=not is_last)
         result = Overview(**whole)
         result.update(sessions=page, more=not is_last)
         return result

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
@@ -17,6 +17,7 @@ from sotbus.errors import BadRequest, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links import public
 from sotbus.links.listing import OK, Listing, list_nodes
+from sotbus.state.paging import Paging
 from sotbus.state.sessions.shortest import ShortestAddresses
 from sotbus.state.values import in_thread
 from sotbus.wire.address import Address, Name
@@ -44,6 +45,16 @@ PAGE_BYTES = 700_000
 """Maximum size of the recipients in one response, which long summaries can reach before ``PAGE``."""
 
 
+class _WholeList(NamedTuple):
+    """The recipients of all pages, and what the details of a page are made from."""
+
+    rows: list[Listed]
+    omitted: int
+    agents: Mapping[str, Any]
+    shortest: ShortestAddresses
+    answers: list[NodeAnswer]
+
+
 class Roster:
     """The handler of requests that list recipients. Deadlines use trio's clock.
 
@@ -56,12 +67,33 @@ class Roster:
         self._clients = clients
         self._sessions = sessions
         self._threads = trio.CapacityLimiter(THREADS)
+        self._paging: Paging[_WholeList] = Paging()
 
     async def for_agent(self, selector: str, skip: int, deadline: float, wanted: Filter = EVERYBODY) -> Recipients:
         """Return a page of the recipients of all nodes, or of the nodes that match ``selector``.
 
         *Errors*: UnknownNode.
         """
+        key = (selector, wanted.status, wanted.name, wanted.down, wanted.topic)
+        whole = self._paging.find(key, skip) or await self._list_all(selector, deadline, wanted)
+        page = _page(whole.rows, skip, whole.omitted)
+
+        def add_details() -> None:
+            page["recipients"] = [Listed(**row) for row in page.recipients]  # others may page through the same list
+            own = [listed for listed in page.recipients if listed.address.partition("@")[2] == self._recipients.node]
+            self._add_unread([listed for listed in own if listed.parked])
+            self._sessions.with_states(own, whole.agents)
+            whole.shortest.add_to(page.recipients)
+            _fit(page)
+
+        await self._sessions.ask_wakers()
+        await in_thread(add_details, deadline - trio.current_time(), self._threads)
+        self._paging.note_page(key, whole, has_more=page.more)
+        if self._router.links.federated:
+            page["nodes"] = whole.answers
+        return page
+
+    async def _list_all(self, selector: str, deadline: float, wanted: Filter) -> _WholeList:
         here, links = self._recipients.node, self._router.links
         view = self._router.nodes
         direct = view.select(selector) if selector else [here, *sorted(links.federated)]
@@ -81,7 +113,7 @@ class Roster:
             rows = [listed for listed in rows if listed.kind != HANDLE]  # the folder's hub lists them
         own_rows = list(rows)
         rows += (row for node in nodes if node != here for row in found[node].rows)
-        page = _page(live_first(rows), skip, omitted + sum(listed.omitted for listed in found.values()))
+        omitted += sum(listed.omitted for listed in found.values())
         is_whole = here in nodes and not (wanted.name or wanted.topic) and wanted.status in ("", LIVE)
         is_whole &= all(node in found and found[node].answer.status == OK for node in links.in_view)
         selectors = {node: view.selector(node) for node in nodes}
@@ -89,24 +121,17 @@ class Roster:
         folder_nodes = (here, host, view.spokes.hub)
         colleagues = {node: listing.colleague for node, listing in found.items()}
 
-        def add_details() -> None:
-            own = [listed for listed in page.recipients if listed.address.partition("@")[2] == here]
-            self._add_unread([listed for listed in own if listed.parked])
-            self._sessions.with_states(own, snapshot.agents)
+        def name_rows() -> ShortestAddresses:
             self._recipients.confirm_labels(own_rows, snapshot.agents, self._router.is_live)
-            shortest = ShortestAddresses(
+            return ShortestAddresses(
                 rows, here, links.in_view, is_whole, folder_nodes, selectors.__getitem__, self._expand, host, colleagues
             )
-            shortest.add_to(page.recipients)
-            _fit(page)
 
-        await self._sessions.ask_wakers()
-        await in_thread(add_details, deadline - trio.current_time(), self._threads)
+        shortest = await in_thread(name_rows, deadline - trio.current_time(), self._threads)
         for listing in found.values():
             view.spokes.mark(listing)
-        if links.federated:
-            page["nodes"] = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
-        return page
+        answers = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
+        return _WholeList(live_first(rows), omitted, snapshot.agents, shortest, answers)
 
     async def for_peer(
         self, peer: Peer, skip: int, deadline: float, wanted: Filter = EVERYBODY, *, states: bool = False
