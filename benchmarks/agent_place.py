@@ -75,7 +75,11 @@ class Parent:
 
     def run(self, *words: str, given: str = "", expect: str = "") -> Ran:
         """Run a command. Raises RuntimeError unless it succeeds and prints ``expect``."""
-        return _checked(self._ask("run", words, given), 0, expect)
+        return _checked(self.attempt(*words, given=given), 0, expect)
+
+    def attempt(self, *words: str, given: str = "") -> Ran:
+        """Run a command that may fail."""
+        return self._ask("run", words, given)
 
     def start(self, *words: str, given: str = "") -> int:
         """Start a background command, and return its pid."""

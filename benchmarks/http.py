@@ -37,7 +37,7 @@ STREAMS_PERCENT = 2.0
 IDLE_S = sized(30.0, 0.1)
 
 
-class _Connection(http.client.HTTPConnection):
+class UnixConnection(http.client.HTTPConnection):
     """Connects to the node's socket, also after the server has ended a connection at its limit of requests."""
 
     def __init__(self, place: NodePlace) -> None:
@@ -58,7 +58,7 @@ def posts(base: Path) -> None:
     body = json.dumps({"to": "guard", "text": TEXT})
     with place.running() as pid:
         place.sotbus("service", "register", "guard", "--token")
-        connection = _Connection(place)
+        connection = UnixConnection(place)
 
         def post() -> None:
             connection.request("POST", "/v1/messages", body, {"Content-Type": "application/json"})

@@ -57,7 +57,7 @@ RIGHTS = 'same_user = true\nallow = ["send", "reply", "list", "oversee", "{}"]'
 PROGRAM = """\
 import sys
 from sotbus.sync import open_bus
-with open_bus(sys.argv[1]) as bus:
+with open_bus(sys.argv[1], expertise=["echoes"] if sys.argv[2:] else []) as bus:
     if sys.argv[2:]:
         bus.serve(lambda request: request.text)
 """
@@ -89,7 +89,7 @@ YEAR = Size(messages=200_000, past_sessions=500, live_sessions=100, unread=10_00
 class OldBox:
     """A running box. It also has these mailboxes, and the person's, each with much read mail:
 
-    - ``echo``, a Python program that serves, and ``sink``, one that does not run and has a backlog;
+    - ``echo``, a Python program that serves the topic ``echoes``, and ``sink``, a stopped one with a backlog;
     - ``guard`` and ``queue``, services with tokens for HTTP, of which ``queue`` has a backlog;
     - ``worker-0`` and so on, the live sessions, each with a little unread mail. Each spoke has a ``worker-0`` too.
     """

@@ -159,7 +159,7 @@ def set_cursor(mailbox: Mailbox, count: int) -> None:
             start += len(file.readline())
         last = file.readline().removesuffix(b"\n")
         inode = os.fstat(file.fileno()).st_ino
-    replace_file(folder.cursor(key), cursor.written_form(count, last))
+    replace_file(folder.cursor(key), cursor.written_form(count, last), sweeps=False, syncs=False)
     if start + len(last) >= cursor.HINT_WORTH_BYTES:
         cursor.write_hint(folder, key, cursor.Hint(inode, count, start, start + len(last) + 1, cursor.cksum(last)))
 
