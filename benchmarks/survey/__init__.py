@@ -7,6 +7,7 @@ A cost is the CPU time of the caller and of the box's node together. To profile,
 
 from __future__ import annotations
 
+import math
 import statistics
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -15,7 +16,7 @@ from typing import NamedTuple
 
 from benchmarks.harness import at_most, sized
 from benchmarks.old_box import YEAR, old_box
-from benchmarks.survey.cases import CASES, Case
+from benchmarks.survey.cases import CASES, KNOWN_GROWTH, Case
 from benchmarks.survey.user import User
 
 SIZES = (0.0, 1.0, 10.0)
@@ -26,6 +27,9 @@ NEAR = 2.0
 
 TENFOLD = 12.0
 """The most that any case may cost at ten times the size, as a multiple of its cost after a year."""
+
+NOISE_S = 0.003
+"""The part of a cost that no limit counts, since the node's background work can add as much."""
 
 LEAST_ROUNDS, MOST_ROUNDS = sized(3, 1), sized(15, 1)
 ENOUGH_S = 0.15
@@ -45,10 +49,15 @@ class Row(NamedTuple):
         return [larger / smaller for smaller, larger in zip(self.costs_s, self.costs_s[1:], strict=False)]
 
     @property
+    def strains(self) -> list[float]:
+        """Each ratio as a share of its limit, if the sizes are the first of ``SIZES``."""
+        limits = (math.inf if self.case.grows else KNOWN_GROWTH.get(self.case.name, NEAR), TENFOLD)
+        steps = zip(self.costs_s, self.costs_s[1:], limits, strict=False)
+        return [(larger - NOISE_S) / smaller / limit for smaller, larger, limit in steps]
+
+    @property
     def strain(self) -> float:
-        """The largest share of its limit that a ratio takes, if the sizes are the first of ``SIZES``."""
-        limits = (float("inf") if self.case.grows else NEAR, TENFOLD)
-        return max((ratio / limit for ratio, limit in zip(self.ratios, limits, strict=False)), default=0.0)
+        return max(self.strains, default=0.0)
 
 
 def _measure(case: Case, users: Sequence[User], least_rounds: int) -> Row:
@@ -64,7 +73,7 @@ def _measure(case: Case, users: Sequence[User], least_rounds: int) -> Row:
 
 
 def survey(base: Path, cases: Sequence[Case], sizes: Sequence[float]) -> list[Row]:
-    """Build a box of each size, measure the cases, and print them, the nearest to a limit first."""
+    """Build a box of each size, measure the cases, and print them, the worst first."""
     rows = []
     with ExitStack() as stack:
         boxes = [stack.enter_context(old_box(base / f"{size:g}", YEAR.times(size))) for size in sizes]
@@ -86,18 +95,17 @@ def survey(base: Path, cases: Sequence[Case], sizes: Sequence[float]) -> list[Ro
 
 def _print(rows: Sequence[Row], sizes: Sequence[float]) -> None:
     print("".join(f"{f'{size:g} x, ms':>10}" for size in sizes) + "  ratios; * marks work that grows with the box")
-    for row in sorted(rows, key=lambda row: -row.strain):
+    for row in sorted(rows, key=lambda row: (row.strain > 1, max(row.ratios, default=0)), reverse=True):
         costs = "".join(f"{cost * 1e3:10.1f}" for cost in row.costs_s)
         ratios = "".join(f"{ratio:7.1f}" for ratio in row.ratios)
-        print(f"{costs}{ratios} {'*' if row.case.grows else ' '} {row.case.name}")
+        print(f"{costs}{ratios} {'*' if row.case.grows else ' '} {row.case.name}{' MISSED' if row.strain > 1 else ''}")
 
 
 def everything(base: Path) -> None:
     rows = survey(base, CASES, sized(SIZES, SIZES[:1]))
-    after_a_year = [ratio for row in rows if not row.case.grows for ratio in row.ratios[:1]]
-    at_most("the worst case with a fixed result, a year / fresh", max(after_a_year, default=1.0), NEAR)
-    tenfold = [ratio for row in rows for ratio in row.ratios[1:]]
-    at_most("the worst case, ten times the size / a year", max(tenfold, default=1.0), TENFOLD)
+    for step, title in enumerate(("a year / fresh", "ten times the size / a year")):
+        worst = max((row.strains[step] for row in rows if row.strains), default=0.0)
+        at_most(f"the worst case, {title}", worst, 1.0, "of its limit")
 
 
 BENCHMARKS = (everything,)

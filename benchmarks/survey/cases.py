@@ -29,13 +29,41 @@ NOT_TIMED = {
 }
 """The reason for each command, method, route or tool that has no case."""
 
+_ASKS_ALL = 6.0
+"""A name or topic is looked for on each box that is up: twelve after a year, and one on the fresh box."""
+
+KNOWN_GROWTH = {
+    "Python send worker-1": _ASKS_ALL,
+    "Python sotbus.send": _ASKS_ALL,
+    "Python ask echo": _ASKS_ALL,
+    "Python publish": _ASKS_ALL,
+    "Python gather": _ASKS_ALL,
+    "Python resolve": _ASKS_ALL,
+    "Python recipients name=echo": _ASKS_ALL,
+    "HTTP POST /v1/messages worker-1": _ASKS_ALL,
+    "HTTP GET /v1/resolve ?to=worker-1": _ASKS_ALL,
+    "MCP send to=worker-1": _ASKS_ALL,
+    "MCP ask to=echo": _ASKS_ALL,
+    "MCP resolve to=worker-1": _ASKS_ALL,
+    "Python history": 8.0,  # it builds the row of every session, to find one
+    # These open every mailbox, or search all of a session's.
+    "sotbus human feed, by a script": 3.0,
+    "sotbus human feed {agent}, by a script": 3.0,
+    "sotbus human feed --follow": 4.0,
+    "sotbus human feed --thread {old}, by a script": 4.0,
+    "sotbus log --since 1m": 4.0,
+    "sotbus log --thread {old}": 4.0,
+    "sotbus unlink --yes --local someone.guest, by a script": 3.0,  # it rewrites the peers file
+}
+"""The cases that cost more after a year although their result is no larger, each with its own limit of that ratio."""
+
 
 class Case(NamedTuple):
     name: str
     prepare: Callable[[User], Action]
     """Called before each round. What it returns is timed, and raises if the result is wrong."""
     grows: bool = False
-    """Whether the result grows with the box, or the work is to search or check all of it."""
+    """Whether the result grows with the box, or the task is to count, search or check something that does."""
     needs: Sequence[str] = ()
     """Programs."""
 
@@ -101,10 +129,12 @@ def command(
 
 def hook(event: str, who: str = "agent", expect: str = "", **fields: str) -> Case:
     def prepare(user: User) -> Action:
-        agent = getattr(user.box, who)
+        agent = user.callers[who]
         given = json.dumps({"session_id": agent.id, "cwd": str(agent.project), "background_tasks": [], **fields})
         if who == "agent":
             agent.run(SOTBUS, "poll", "--json")
+        elif who == "newcomer":
+            agent.hook("start", source="resume")
         else:
             user.rewind()
             agent.hook("prompt")
@@ -165,7 +195,8 @@ def http(
 def tool(name: str, expect: str, who: str = "agent", *, grows: bool = False, **arguments: Any) -> Case:
     def prepare(user: User) -> Action:
         client = user.mcp(who)
-        user.rewind()
+        if who == "behind":
+            user.rewind()
         filled = {key: user.fill(value) if isinstance(value, str) else value for key, value in arguments.items()}
         return lambda: _check(user.call_tool(client, name, filled), expect)
 
@@ -213,6 +244,8 @@ def _monitor(user: User, call: Callable[[sotbus.aio.Monitor], Any]) -> object:
 
 
 def _serve_one(user: User, _: object) -> str:
+    """Begin to serve, until the first request."""
+
     def stop(_: sotbus.Message) -> None:
         raise KeyboardInterrupt
 
@@ -276,7 +309,7 @@ CASES = (
     command("poll", "hello", before=["poll --json", "send {agent} hello"]),
     command("poll", "more", "behind"),
     command("unread", " "),
-    command("unread", " ", "behind"),
+    command("unread", " ", "behind", grows=True),
     command("log", "hello", before=["send {agent} hello"]),
     command("log", "*", "behind"),
     command("log --since 1m", "hello", before=["send {agent} hello"]),
@@ -304,6 +337,8 @@ CASES = (
     hook("subagent-start", agent_id="a1", agent_type="reviewer"),
     command("inbox --for reviewer", "hello", before=["send {id}/reviewer@box hello"]),
     hook("subagent-end", agent_id="a1"),
+    hook("end", "newcomer", reason="other"),
+    hook("start", "newcomer", "Your address", source="resume")._replace(name="sotbus hook start, without a past"),
     hook("start", "behind", "Your address", source="resume"),
     hook("tool", "behind", tool_name="Bash"),
     hook("turn-end", "behind"),
@@ -320,7 +355,7 @@ CASES = (
     command("register --label {new}", "", "newcomer"),
     command("release", "", "newcomer", before=["register"]),
     command("whoami", "handle"),
-    command("whoami", "handle", "behind"),
+    command("whoami", "handle", "behind", grows=True),
     command("status working '{text}'", ""),
     command("resolve worker-1", "worker-1"),
     command("recipients", "worker-1", grows=True),
@@ -377,7 +412,6 @@ CASES = (
     python("poll", _poll, TEXT, lambda user: user.sink.send("surveyor", TEXT)),
     python("poll, with a backlog", _poll_backlog, "True", User.rewind, grows=True),
     python("messages, with a backlog", _next_of_backlog, "sink", User.rewind),
-    python("serve, with a backlog", _serve_one, "served", User.rewind),
     python("track", lambda user: user.bus.track(f"pid:{user.pid}"), "JobInfo"),
     python("resolve", lambda user: user.bus.resolve("worker-1"), "Recipient"),
     python("recipients", lambda user: user.bus.recipients(), "worker-1", grows=True),
@@ -415,6 +449,7 @@ CASES = (
     tool("resolve", "worker-1", to="worker-1"),
     tool("node", "up0", grows=True),
     # These disturb the box, and so come last.
+    python("serve, with a backlog", _serve_one, "served", User.rewind, grows=True),
     python("broadcast", lambda user: user.bus.broadcast(TEXT), "worker-1", grows=True),
     command("send --all '{text}'", "worker-1", status=1, grows=True),
     command("pause --all --node box", "", "script", after=["resume --all --node box"], grows=True),

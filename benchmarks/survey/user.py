@@ -18,7 +18,7 @@ from unittest.mock import patch
 import sotbus.sync
 from benchmarks.agent_place import SOTBUS, Parent, Ran
 from benchmarks.aging import Agent
-from benchmarks.harness import cpu_s
+from benchmarks.harness import cpu_s, sized
 from benchmarks.http import UnixConnection
 from benchmarks.mcp import HELLO
 from benchmarks.old_box import OldBox
@@ -30,6 +30,11 @@ TOPIC = "builds"
 SETTLE_S = 0.005
 """The time after a result in which the node's work still counts, such as a wake."""
 
+QUIET_S = 0.01
+QUIET_SHARE = 0.1
+QUIET_TRIES = sized(100, 0)
+"""Before an action, the node must use less than this share of a core for QUIET_S, in one of so many tries."""
+
 
 class McpClient:
     """The client of a server that an agent has started. They talk through named pipes."""
@@ -38,7 +43,7 @@ class McpClient:
         folder.mkdir()
         for name in ("in", "out"):
             os.mkfifo(folder / name)
-        self.pid = agent.start("sh", "-c", 'exec "$0" mcp <"$1/in" >"$1/out"', SOTBUS, str(folder))
+        self.pids = [agent.start("sh", "-c", 'exec "$0" mcp <"$1/in" >"$1/out"', SOTBUS, str(folder))]
         self._requests = (folder / "in").open("w")
         self._responses = (folder / "out").open()
         self.request("initialize", HELLO)
@@ -50,19 +55,25 @@ class McpClient:
         print(json.dumps(request), file=self._requests, flush=True)
         return json.loads(self._responses.readline())["result"]
 
+    def wake(self) -> None:
+        """Have the server run, and find its processes."""
+        self.request("tools/call", {"name": "resolve", "arguments": {"to": "guard@box"}})
+        self.pids = _family(self.pids[0])
+
     def close(self) -> None:
         self._requests.close()
         self._responses.read()
         self._responses.close()
 
 
-def _family_cpu_s(pid: int) -> float:
-    """Return the CPU time of a process and of its running descendants."""
-    children = []
+def _family(pid: int) -> list[int]:
+    """Return a process and its descendants."""
+    found = [pid]
     for path in Path(f"/proc/{pid}/task").glob("*/children"):
         with suppress(OSError):  # the thread has ended
-            children += map(int, path.read_text().split())
-    return cpu_s(pid) + sum(map(_family_cpu_s, children))
+            for child in path.read_text().split():
+                found += _family(int(child))
+    return found
 
 
 class User:
@@ -96,6 +107,7 @@ class User:
 
     def cost_s(self, action: Callable[[], object]) -> float:
         """Return the CPU time that an action takes in this process, in those that it uses, and in the node."""
+        self._until_quiet()
         node = self._node
         node_s = cpu_s(node)
         before_s = self._spent_s + time.process_time()
@@ -107,6 +119,13 @@ class User:
         while self._afterwards:
             self._afterwards.pop(0)()
         return cost_s
+
+    def _until_quiet(self) -> None:
+        for _ in range(QUIET_TRIES):
+            before_s = cpu_s(self._node)
+            time.sleep(QUIET_S)
+            if cpu_s(self._node) - before_s < QUIET_S * QUIET_SHARE:
+                return
 
     def later(self, action: Callable[[], object]) -> None:
         """Do something once the current action has been timed."""
@@ -184,7 +203,7 @@ class User:
 
     def open_bus(self, name: str) -> sotbus.sync.Bus:
         with self.inside():
-            return sotbus.sync.open_bus(name, project=str(self.home))
+            return sotbus.sync.open_bus(name, project=str(self.home), notify=lambda _: None)
 
     @cached_property
     def sink(self) -> sotbus.sync.Bus:
@@ -209,15 +228,13 @@ class User:
         if who not in self._mcp:
             client = McpClient(self.callers[who], self.home / f"mcp-{who}")
             self._mcp[who] = self._stack.enter_context(closing(client))
-        self._mcp[who].request("tools/call", {"name": "resolve", "arguments": {"to": "guard@box"}})
+        self._mcp[who].wake()
         return self._mcp[who]
 
     def call_tool(self, client: McpClient, name: str, arguments: object) -> str:
-        searching = time.process_time()
-        before = _family_cpu_s(client.pid)
-        self._spent_s -= 2 * (time.process_time() - searching)
+        before_s = sum(map(cpu_s, client.pids))
         result = client.request("tools/call", {"name": name, "arguments": arguments})
-        self._spent_s += _family_cpu_s(client.pid) - before
+        self._spent_s += sum(map(cpu_s, client.pids)) - before_s
         if result.get("isError"):
             raise RuntimeError(f"the tool has failed: {result}")
         return str(result["content"][0]["text"])

@@ -3,7 +3,7 @@
 import inspect
 
 import sotbus
-from benchmarks.survey.cases import CASES, NOT_TIMED
+from benchmarks.survey.cases import CASES, KNOWN_GROWTH, NOT_TIMED
 from sotbus.agents.mcp.tools import TOOLS
 from sotbus.cli.commands import COMMANDS
 from sotbus.node.http.routes import ROUTES
@@ -22,5 +22,7 @@ def test_each_command_method_route_and_tool_has_either_a_case_or_a_reason():
     assert missing == set(NOT_TIMED)
 
 
-def test_no_two_cases_have_one_name():
-    assert len({case.name for case in CASES}) == len(CASES)
+def test_a_name_selects_one_case():
+    names = {case.name for case in CASES}
+    assert len(names) == len(CASES)
+    assert KNOWN_GROWTH.keys() <= names
