@@ -353,10 +353,12 @@ class Session:
 
     def is_process_of(self, entry: Entry) -> bool:
         """Check whether a registry entry is this session's, or has the same process and pin in any project."""
-        if find_pin(entry.slot, entry.host, entry.harness) != self.pin:
-            return self.recorded_by(entry)
+        if self.recorded_by(entry):
+            return True
+        if not entry.belongs_to(process=self.process):
+            return False  # decided without self.pin, which may need a stat call
         is_here = entry.is_on(self.host) and (entry.pidns == self.pidns or not (entry.pidns and self.pidns))
-        return self.recorded_by(entry) or (is_here and bool(entry.belongs_to(process=self.process)))
+        return is_here and find_pin(entry.slot, entry.host, entry.harness) == self.pin
 
     def taken_by_another(self, entry: Entry | None) -> bool:
         """Check whether a registry entry belongs to another session that may still be running.
