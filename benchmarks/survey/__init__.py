@@ -7,6 +7,7 @@ A cost is the CPU time of the caller and of the box's node together. To profile,
 
 from __future__ import annotations
 
+import logging
 import math
 import statistics
 from collections.abc import Sequence
@@ -74,6 +75,7 @@ def _measure(case: Case, users: Sequence[User], least_rounds: int) -> Row:
 
 def survey(base: Path, cases: Sequence[Case], sizes: Sequence[float]) -> list[Row]:
     """Build a box of each size, measure the cases, and print them, the worst first."""
+    logging.getLogger("sotbus").addHandler(logging.NullHandler())  # serve reports each interrupted request
     rows = []
     with ExitStack() as stack:
         boxes = [stack.enter_context(old_box(base / f"{size:g}", YEAR.times(size))) for size in sizes]

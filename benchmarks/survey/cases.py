@@ -29,23 +29,21 @@ NOT_TIMED = {
 }
 """The reason for each command, method, route or tool that has no case."""
 
-_ASKS_ALL = 6.0
+_ASKS_ALL = 3.0
 """A name or topic is looked for on each box that is up: twelve after a year, and one on the fresh box."""
 
 KNOWN_GROWTH = {
     "Python send worker-1": _ASKS_ALL,
-    "Python sotbus.send": _ASKS_ALL,
-    "Python ask echo": _ASKS_ALL,
-    "Python publish": _ASKS_ALL,
     "Python gather": _ASKS_ALL,
     "Python resolve": _ASKS_ALL,
-    "Python recipients name=echo": _ASKS_ALL,
-    "HTTP POST /v1/messages worker-1": _ASKS_ALL,
     "HTTP GET /v1/resolve ?to=worker-1": _ASKS_ALL,
     "MCP send to=worker-1": _ASKS_ALL,
-    "MCP ask to=echo": _ASKS_ALL,
     "MCP resolve to=worker-1": _ASKS_ALL,
-    "Python history": 8.0,  # it builds the row of every session, to find one
+    # These list every session, and then filter.
+    "Python publish": 5.0,
+    "Python recipients name=echo": 5.0,
+    "sotbus recipients --name echo": 3.0,
+    "Python history": 6.0,
     # These open every mailbox, or search all of a session's.
     "sotbus human feed, by a script": 3.0,
     "sotbus human feed {agent}, by a script": 3.0,
@@ -280,7 +278,6 @@ _LINK = f"PATH={{with_ssh}} link --yes --address 127.0.0.1 --remote-command {shl
 _SSH = ("ssh", "sshd")
 
 CASES = (
-    Case("the idle node", lambda _: partial(time.sleep, IDLE_S), grows=True),
     # Sending
     command("send worker-1 '{text}'", "delivered"),
     command("send @worker-1 '{text}'", "filed"),
@@ -293,6 +290,7 @@ CASES = (
     command("send wroker-1 '{text}'", "worker-1", status=1),
     command("send worker-1 '{text}'", "delivered", "script"),
     command("send --topic {topic} '{text}'", "delivered", status=1),
+    command("send --all --node up0 '{text}'", "delivered"),  # all sessions of this box would exceed the rate limit
     command("comm send @worker-1 '{text}'", "filed"),
     command("ask --wait 1m echo '{text}'", TEXT),
     command("reply {question} '{text}'", "delivered"),
@@ -448,10 +446,11 @@ CASES = (
     tool("topics", "parsers", topics="parsers"),
     tool("resolve", "worker-1", to="worker-1"),
     tool("node", "up0", grows=True),
+    # By now the node has finished the work of its start.
+    Case("the idle node", lambda _: partial(time.sleep, IDLE_S), grows=True),
     # These disturb the box, and so come last.
     python("serve, with a backlog", _serve_one, "served", User.rewind, grows=True),
     python("broadcast", lambda user: user.bus.broadcast(TEXT), "worker-1", grows=True),
-    command("send --all '{text}'", "worker-1", status=1, grows=True),
     command("pause --all --node box", "", "script", after=["resume --all --node box"], grows=True),
     set_up(command("node restart", "", "script", grows=True), "sotbus node restart"),
     set_up(command("PATH={home} setup --yes --no-systemd", "", "script"), "sotbus setup, again"),
