@@ -468,11 +468,28 @@ def _peer(name: str, table: Any, reader: TableReader) -> Peer | None:
     return Peer(**values, states_view="view" in values) if len(reader.problems) == before else None
 
 
+def _list_claims(peer: Peer) -> list[tuple[str, object]]:
+    """List the values of a peer that may conflict with another's. Comparing all pairs of peers would be slow."""
+    claims = {
+        "name": peer.name.lower(),
+        "public_key": peer.public_key,
+        "nickname": (peer.nickname or "").lower(),
+        "default_route": peer.default_route,
+        "role": peer.role == HUB,
+    }
+    return [(key, value) for key, value in claims.items() if value]
+
+
 def _validate_together(peers: list[Peer], reader: TableReader) -> None:
     """Record conflicts between peers: a shared name, key or nickname, or a second default route or hub."""
+    holders: dict[tuple[str, object], list[int]] = {}
     for place, peer in enumerate(peers):
         at = (TABLE, peer.name)
-        for other in peers[:place]:
+        rivals: set[int] = set()
+        for claim in _list_claims(peer):
+            rivals.update(holders.setdefault(claim, []))
+            holders[claim].append(place)
+        for other in (peers[rival] for rival in sorted(rivals)):
             if peer.is_called(other.name):
                 reader.wrong(
                     at, f"{header(peer.name)} duplicates {header(other.name)}; host names are case-insensitive"
