@@ -10,7 +10,7 @@ from sotbus.bus.feed.reader import SessionReader
 from sotbus.bus.feed.scope import NODE_WAIT_S, ask_for_bearers
 from sotbus.cli import feed_hints, messages
 from sotbus.cli.context import open_caller
-from sotbus.cli.reading import MailView, choose_count
+from sotbus.cli.reading import MailView, choose_count, format_since
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.mailboxes import INSTANCE
 from sotbus.client.state_folder import StateMail, find_state_folder
@@ -35,7 +35,8 @@ def run_log(given: Namespace) -> int:
     scope = _find_scope(view, given)
     reader, most = SessionReader(scope, output.err), choose_count(given)
     number = 0
-    with reader.search(view.build_filter(given, reader), most) as found:
+    wanted = view.build_filter(given, reader)
+    with reader.search(wanted.is_wanted, most, format_since(given), wanted.sieve) as found:
         for entry in found:
             number += 1
             output.out(_format(view, entry, given))

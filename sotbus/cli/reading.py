@@ -10,6 +10,7 @@ from sotbus.bus.feed import scope as scopes
 from sotbus.bus.feed.entry import parse_stored
 from sotbus.bus.feed.filters import build_filter
 from sotbus.bus.feed.reader import BoxReader
+from sotbus.bus.feed.sieve import Sieve
 from sotbus.cli import context, messages
 from sotbus.client.nicknames import Nicknames
 from sotbus.client.session.autostart import make_node_client
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.bus.feed.entry import FeedEntry
+    from sotbus.bus.feed.filters import MailFilter
     from sotbus.bus.feed.naming import Naming
     from sotbus.bus.feed.reader import MailReader
     from sotbus.bus.feed.selection import NameMatcher
@@ -94,7 +96,7 @@ class MailView:
             folders |= {kind: self.client.with_folder(StateMail(state, kind)) for kind in FOLDERS}
         self._node = make_node_client(self.client, starts=starts)
         self._reads_store = True
-        return BoxReader(folders, self.ask, self._warn)
+        return BoxReader(folders, self.ask, self._warn, self.ask)
 
     def read_thread(self, typed: str) -> list[FeedEntry | None]:
         """Return a thread, oldest first, with None for each pruned message. *Errors*: SotbusError.
@@ -116,7 +118,7 @@ class MailView:
 
                 hint = f"to search all your boxes, {feed_hints.format_advice('--thread', typed)}"
                 raise NotFound(f"no message on this box has an ID that ends with {bounded(typed)}", hint=hint) from None
-            with reader.search(lambda entry: entry.thread == thread, None) as found:
+            with reader.search(lambda entry: entry.thread == thread, None, sieve=Sieve.of_ids([thread])) as found:
                 return list(found)
         states = pages[-1].states
         entries = (parse_stored(StoredLine(line=line, to="")) for page in pages for line in page.lines)
@@ -128,7 +130,7 @@ class MailView:
 
         return BoxSearch(query, reader, self.naming.here, self._find_name, self._find_bearers).run()
 
-    def build_filter(self, given: Namespace, reader: MailReader) -> Callable[[FeedEntry], bool]:
+    def build_filter(self, given: Namespace, reader: MailReader) -> MailFilter:
         """Return the test of the command's filters."""
         threads = [] if given.thread is None else [reader.find_thread(given.thread) or given.thread]
         sender = None if given.sender is None else self._build_matcher(given.sender)

@@ -169,7 +169,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
     targets = open_mailboxes(folder, store, client.settings, UnreadLimit(config.max_unread, config.max_unread_bytes))
     hand_over = HandOver(client, targets, children)
     hand_over.find()
-    index = _open_index(setup, store, instances, client, targets)
+    index = _open_index(setup, store, instances, client, targets, sessions.recipients.node)
     receipts = Receipts(index, store, mutes, time.time, sessions.recipients.node)
     reconciler = Reconciler(client, instances, children, hand_over, successors)
     endings = Endings(instances, reconciler, successors, store, time.time)
@@ -226,7 +226,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
 
 
 def _open_index(
-    setup: Setup, store: Store, instances: Instances, client: Client, targets: Mapping[str, WriteTarget]
+    setup: Setup, store: Store, instances: Instances, client: Client, targets: Mapping[str, WriteTarget], node: str
 ) -> MessageIndex:
     folders = {**{kind: target.folder for kind, target in targets.items()}, HANDLE: client.folder}
     clients = {kind: client.with_folder(folder) for kind, folder in folders.items()}
@@ -242,7 +242,7 @@ def _open_index(
 
     active = None if store.is_new else list_active
     kept_s = setup.config.receipts_days * DAY_S
-    return MessageIndex(os.path.dirname(setup.store), clients, kept_s, time.time, writes, active)
+    return MessageIndex(os.path.dirname(setup.store), clients, kept_s, time.time, writes, active, node)
 
 
 def _open_inbox(setup: Setup, sessions: Sessions, client: Client, log: EventLog) -> PersonInbox:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -22,6 +24,11 @@ if TYPE_CHECKING:
 
 SAVED_EVERY_S = 60.0
 """Seconds between saves of the sessions' last-call times, and between updates of the message index."""
+
+
+def _set_from_thread(token: trio.lowlevel.TrioToken, event: trio.Event) -> None:
+    with suppress(trio.RunFinishedError):
+        token.run_sync_soon(event.set)
 
 
 class Upkeep:
@@ -76,14 +83,18 @@ class Upkeep:
         """Periodically add new messages to the index that finds a message by its ID, until cancelled.
 
         The index is built from the mailboxes, so a message must be added before it is deleted from its mailbox as old
-        mail.
+        mail. A backlog is begun at once.
 
         *Errors*: StoreError.
         """
         thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
+        index = self._state.receipts.index
         while True:
-            await trio.sleep(SAVED_EVERY_S)
-            await run_in_thread(self._state.receipts.index.update, thread)
+            has_backlog = trio.Event()
+            index.backlog.on_added = partial(_set_from_thread, trio.lowlevel.current_trio_token(), has_backlog)
+            with trio.move_on_after(SAVED_EVERY_S):
+                await has_backlog.wait()
+            await run_in_thread(index.update, thread)
 
     def expire(self) -> None:
         """Delete expired records and mailboxes. Call this in a thread. *Errors*: StoreError, OSError."""

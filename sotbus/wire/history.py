@@ -43,11 +43,40 @@ class StoredPage(Result):
 
 
 class StoredMailRequest(Request[StoredPage], op="stored_mail"):
-    """A request for the stored mail of one ``kind`` that follows a position, or with ``backwards`` precedes it."""
+    """A request for the stored mail of one ``kind`` that follows a position, or with ``backwards`` precedes it.
+
+    :param words: going backwards, the node may leave out the messages that have none of these, in any case.
+    """
 
     kind: str
     position: float
     backwards: bool = False
+    words: list[str] = []
+
+
+class MailboxPart(Result):
+    """The lines of a mailbox that a search must read: those at ``offsets``, and all from the offset ``end`` on.
+
+    That holds only if the file still has this ``checksum`` before ``end``. Otherwise it must read all.
+    """
+
+    kind: str
+    stem: str
+    offsets: list[int] = []
+    end: int = 0
+    checksum: int = 0
+
+
+class MailboxParts(Result):
+    """The only mailboxes that can have the wanted messages, or None if the node cannot tell."""
+
+    parts: list[MailboxPart] | None
+
+
+class LocateRequest(Request[MailboxParts], op="locate"):
+    """A request for the places of the messages whose ID or thread has one of these ``endings``."""
+
+    endings: list[str]
 
 
 class Bearer(Result):

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from sotbus.bus.feed.sieve import Sieve
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -14,6 +15,18 @@ if TYPE_CHECKING:
     from sotbus.bus.feed.selection import NameMatcher
 
 
+class MailFilter(NamedTuple):
+    """The test of a parsed message, and a sieve that passes at least the lines that it accepts."""
+
+    is_wanted: Callable[[FeedEntry], bool]
+    sieve: Sieve
+
+
+def sift_ending(typed: str) -> Sieve:
+    """Return the sieve for :func:`sotbus.wire.id_endings.has_ending` on a message's ID or thread."""
+    return Sieve.of_ids([typed, typed.upper()])
+
+
 def build_filter(
     *,
     since: str,
@@ -21,7 +34,7 @@ def build_filter(
     threads: Collection[str],
     sender: NameMatcher | None,
     party: NameMatcher | None = None,
-) -> Callable[[FeedEntry], bool]:
+) -> MailFilter:
     """Return the test of all filters that are given. ``party`` matches a sender or a recipient."""
     tests: list[Callable[[FeedEntry], object]] = []
     if since:
@@ -41,4 +54,13 @@ def build_filter(
                 return False
         return True
 
-    return is_wanted
+    sieve = Sieve.of_ids(threads)
+    if grep is not None:
+        from sotbus.bus.feed.pattern_words import find_clue
+
+        sieve = sieve.adding([find_clue(grep)])
+    if sender is not None:
+        sieve = sieve.adding([sender.find_clue(may_receive=False)])
+    if party is not None:
+        sieve = sieve.adding([party.find_clue(may_receive=True)])
+    return MailFilter(is_wanted, sieve)

@@ -3,18 +3,26 @@
 from __future__ import annotations
 
 import os
+import zlib
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import FolderError
 from sotbus.folder.folder import fresh_stat, open_regular, refresh_folder
-from sotbus.folder.mailbox.blocks import BACKWARD_BLOCK_BYTES, end_of_last_line, lines_backwards, read_block
+from sotbus.folder.mailbox.blocks import (
+    BACKWARD_BLOCK_BYTES,
+    blocks_between,
+    end_of_last_line,
+    lines_backwards,
+    read_block,
+)
 from sotbus.folder.mailbox.reader import locked_for_reading
 from sotbus.machine import mounts
 from sotbus.machine.files import error_reason
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from contextlib import AbstractContextManager
 
     from sotbus.client.session.client import Client
 
@@ -22,6 +30,12 @@ SUFFIX = ".jsonl"
 
 OTHER_CLOCK_S = 600
 """Seconds by which a file server's clock may be behind that of a box which writes to it."""
+
+SIFTED_BYTES = 1 << 18
+"""Size of a block for a sieve, which passes over it several times. It fits the processor's cache."""
+
+CHECKED_BYTES = 1024
+"""Number of bytes in a checksum. In a line from a node, they have the ID and the time stamp."""
 
 
 class OpenMailbox(NamedTuple):
@@ -42,6 +56,20 @@ def messages_backwards(fd: int, end: int, start: int = 0) -> Iterator[tuple[int,
             yield offset, line
         else:
             return
+
+
+def blocks_backwards(fd: int, end: int, start: int = 0) -> Iterator[tuple[int, bytes]]:
+    """Yield the offset and text of blocks of complete lines between two line boundaries, from the last to the first."""
+    while end > start:
+        begin = max(start, end_of_last_line(fd, max(start, end - SIFTED_BYTES)))
+        yield begin, b"".join(blocks_between(fd, begin, end))
+        end = begin
+
+
+def checksum_before(fd: int, end: int) -> int:
+    """Return a number that shows whether a mailbox has only grown since it ended at an offset. *Errors*: OSError."""
+    start = max(0, end - CHECKED_BYTES)
+    return zlib.crc32(os.pread(fd, end - start, start), os.fstat(fd).st_ino & 0xFFFFFFFF)
 
 
 def _skip_blanks(fd: int, end: int) -> int:
@@ -84,25 +112,37 @@ class MailFolder:
             return entry.stat()
         return None
 
+    def stat(self, stem: str) -> os.stat_result | None:
+        """Return the status of one mailbox, or None if it is gone."""
+        path = self.client.folder.inbox(stem)
+        with suppress(OSError):
+            return fresh_stat(path) or os.stat(path)
+        return None
+
     def latest_s(self, status: os.stat_result) -> float:
         """Return the latest time at which a line of a file can have been written, whatever its time stamp says."""
         return status.st_mtime + (1 if self._is_coherent else OTHER_CLOCK_S)
 
-    @contextmanager
-    def open(self, stem: str) -> Iterator[OpenMailbox | None]:
-        """Open a mailbox, or give None if it is gone. Its lock is held only until its end is known.
+    def open(self, stem: str) -> AbstractContextManager[OpenMailbox | None]:
+        """See :func:`open_mailbox`."""
+        return open_mailbox(self.client, stem)
 
-        *Errors*: InboxBusy; FolderError, also for an OSError in the ``with`` block.
-        """
-        path = self.client.folder.inbox(stem)
-        with ExitStack() as opened:
-            found = None
-            with locked_for_reading(self.client, stem, lambda _warning: None), suppress(FileNotFoundError):
-                fd = open_regular(path)
-                opened.callback(os.close, fd)
-                status = os.fstat(fd)
-                found = OpenMailbox(fd, end_of_last_line(fd, status.st_size), status)
-            try:
-                yield found
-            except OSError as error:
-                raise FolderError(f"cannot read {path}: {error_reason(error)}") from error
+
+@contextmanager
+def open_mailbox(client: Client, stem: str) -> Iterator[OpenMailbox | None]:
+    """Open a mailbox, or give None if it is gone. Its lock is held only until its end is known.
+
+    *Errors*: InboxBusy; FolderError, also for an OSError in the ``with`` block.
+    """
+    path = client.folder.inbox(stem)
+    with ExitStack() as opened:
+        found = None
+        with locked_for_reading(client, stem, lambda _warning: None), suppress(FileNotFoundError):
+            fd = open_regular(path)
+            opened.callback(os.close, fd)
+            status = os.fstat(fd)
+            found = OpenMailbox(fd, end_of_last_line(fd, status.st_size), status)
+        try:
+            yield found
+        except OSError as error:
+            raise FolderError(f"cannot read {path}: {error_reason(error)}") from error

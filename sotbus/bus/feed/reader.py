@@ -11,16 +11,19 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from itertools import accumulate, groupby, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.bus.feed.entry import SUBAGENT, parse_filed, parse_stored
-from sotbus.bus.feed.mailbox_files import MailFolder, messages_backwards
+from sotbus.bus.feed.entry import MOVED_ID_LENGTH, SUBAGENT, parse_filed, parse_stored
+from sotbus.bus.feed.filters import sift_ending
+from sotbus.bus.feed.mailbox_files import MailFolder, blocks_backwards, checksum_before, messages_backwards
+from sotbus.bus.feed.sieve import ALL_LINES, Clue, Sieve, find_since
 from sotbus.client.session.mailboxes import HANDLE, INSTANCE, SERVICE
 from sotbus.errors import SotbusError
-from sotbus.folder.mailbox.blocks import newlines_between
+from sotbus.folder.mailbox.blocks import newlines_between, whole_lines_between
 from sotbus.folder.mailbox.reader import open_history, open_own_history
+from sotbus.folder.mailbox.search import line_at
 from sotbus.wire import message
-from sotbus.wire.history import AWAY, KEPT, NO_END, StoredMailRequest
+from sotbus.wire.history import AWAY, KEPT, NO_END, LocateRequest, MailboxPart, StoredMailRequest
 from sotbus.wire.id_endings import choose_id, has_ending
 
 if TYPE_CHECKING:
@@ -28,12 +31,13 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from sotbus.bus.feed.entry import FeedEntry
+    from sotbus.bus.feed.mailbox_files import OpenMailbox
     from sotbus.bus.feed.scope import Scope
     from sotbus.bus.feed.sorter import Sorter
     from sotbus.client.session.client import Client
     from sotbus.client.session.mail import Mailbox
     from sotbus.folder.mailbox.reader import History
-    from sotbus.wire.history import StoredPage
+    from sotbus.wire.history import MailboxParts, StoredPage
 
     Wanted = Callable[[FeedEntry], bool]
 
@@ -52,11 +56,12 @@ class MailReader(ABC):
 
     @abstractmethod
     def search(
-        self, is_wanted: Wanted, most: int | None, since: str = ""
+        self, is_wanted: Wanted, most: int | None, since: str = "", sieve: Sieve = ALL_LINES
     ) -> AbstractContextManager[Iterable[FeedEntry]]:
         """Give the last ``most`` wanted messages, or all of them, oldest first. Iterate over them only once.
 
         :param since: a time stamp before which ``is_wanted`` accepts nothing.
+        :param sieve: passes at least the lines that ``is_wanted`` accepts. No others are parsed.
         """
 
     def find_thread(self, typed: str) -> str:
@@ -66,7 +71,7 @@ class MailReader(ABC):
             return has_ending(entry.id, typed) or has_ending(entry.thread, typed)
 
         threads = {}
-        with self.search(is_wanted, None) as found:
+        with self.search(is_wanted, None, sieve=sift_ending(typed)) as found:
             for entry in found:
                 threads[entry.id] = threads[entry.thread] = entry.thread
         return threads.get(choose_id(typed, threads), "")
@@ -85,17 +90,19 @@ class SessionReader(MailReader):
         self._warn = warn
 
     @contextmanager
-    def search(self, is_wanted: Wanted, most: int | None, since: str = "") -> Iterator[Iterable[FeedEntry]]:
-        del since
+    def search(
+        self, is_wanted: Wanted, most: int | None, since: str = "", sieve: Sieve = ALL_LINES
+    ) -> Iterator[Iterable[FeedEntry]]:
+        sieve = sieve.adding(find_since(since))
         with ExitStack() as opened:
             polled = list(self._open(self._scope.polled, opened, is_polled=True))
             self._scope.polled.check(self._warn, has_mail=any(box.history.end for box in polled))
-            streams = [box.read(is_wanted, most) for box in polled]
+            streams = [box.read(is_wanted, most, sieve) for box in polled]
             copied: set[str] = set()
             later = polled
             for box in self._open(self._scope.related, opened, is_polled=False):
-                copied = copied | {entry.key for each in later for entry in each.read(_is_copy, most)}
-                streams.append(box.read(partial(_is_wanted_original, is_wanted, copied), most))
+                copied = copied | {entry.key for each in later for entry in each.read(_is_copy, most, _sift_copies())}
+                streams.append(box.read(partial(_is_wanted_original, is_wanted, copied), most, sieve))
                 later = [box]
             found = heapq.merge(*streams, key=attrgetter("sort_key"))
             yield list(found)[-most:] if most else found
@@ -131,6 +138,11 @@ def _is_copy(entry: FeedEntry) -> bool:
     return entry.is_copy
 
 
+def _sift_copies() -> Sieve:
+    long_id = rb'"id"\s*:\s*"(?:[^"\n]{%d}|[^"\n]*\\)' % MOVED_ID_LENGTH
+    return Sieve([Clue([f'"{message.PASSED}"'], [long_id])])
+
+
 def _is_wanted_original(is_wanted: Wanted, copied: set[str], entry: FeedEntry) -> bool:
     return is_wanted(entry) and entry.key not in copied
 
@@ -143,15 +155,27 @@ class _OpenHistory:
         self._is_polled = is_polled
         self._kind = kind
 
-    def read(self, is_wanted: Wanted, most: int | None) -> Iterable[FeedEntry]:
+    def read(self, is_wanted: Wanted, most: int | None, sieve: Sieve = ALL_LINES) -> Iterable[FeedEntry]:
         """Return the last ``most`` wanted messages, or all of them, in the mailbox's order."""
+        sieve = sieve.in_mailbox(self.history.handle)
         if most is None:
-            return filter(is_wanted, self._parse(self._forwards()))
-        newest_first = self._parse(messages_backwards(self.history.fd, self.history.end, self.history.start))
+            return filter(is_wanted, self._parse(self._forwards(sieve)))
+        newest_first = self._parse(self._backwards(sieve))
         return list(islice(filter(is_wanted, newest_first), most))[::-1]
 
-    def _forwards(self) -> Iterator[tuple[int, bytes]]:
+    def _backwards(self, sieve: Sieve) -> Iterator[tuple[int, bytes]]:
+        span = (self.history.fd, self.history.end, self.history.start)
+        if not sieve.clues:
+            return messages_backwards(*span)
+        return (line for offset, block in blocks_backwards(*span) for line in reversed(sieve.sift(block, offset)))
+
+    def _forwards(self, sieve: Sieve) -> Iterator[tuple[int, bytes]]:
         offset = self.history.start
+        if sieve.clues:
+            for block in whole_lines_between(self.history.fd, offset, self.history.end):
+                yield from sieve.sift(block, offset)
+                offset += len(block)
+            return
         for line in self.history.forwards(offset, self.history.end):
             yield offset, line
             offset += len(line) + 1
@@ -177,6 +201,35 @@ def with_places(entries: Iterable[FeedEntry], *, backwards: bool = False) -> Ite
             yield from zip(keys[::step], burst, strict=True)
 
 
+class _Source(NamedTuple):
+    """A mailbox to search, with the latest time stamp that it can have."""
+
+    folder: MailFolder
+    part: MailboxPart
+    latest: str
+    sieve: Sieve
+
+
+def _sift_backwards(mailbox: OpenMailbox, source: _Source, floor: Callable[[], str]) -> Iterator[tuple[int, bytes]]:
+    """Yield the offset and text of a mailbox's lines that may be wanted, from the last to the first."""
+    part = source.part
+    is_indexed = 0 < part.end <= mailbox.end and checksum_before(mailbox.fd, part.end) == part.checksum
+    for offset, block in blocks_backwards(mailbox.fd, mailbox.end, part.end if is_indexed else 0):
+        yield from reversed(source.sieve.sift(block, offset))
+        if floor() and _is_all_older(messages_backwards(mailbox.fd, offset), floor()):
+            return
+    if is_indexed:
+        for offset in sorted(set(part.offsets), reverse=True):
+            yield offset, line_at(mailbox.fd, offset, part.end).removesuffix(b"\n")
+
+
+def _is_all_older(lines: Iterable[tuple[int, bytes]], floor: str) -> bool:
+    """Check whether the first ``OUT_OF_ORDER`` time stamps of some lines are all before the second of a sort key."""
+    entries = (parse_filed(line, "", "", offset) for offset, line in lines)
+    stamps = (entry.ts for entry in entries if entry is not None and entry.ts)
+    return all(ts < floor[: len(ts)] for ts in islice(stamps, OUT_OF_ORDER))
+
+
 class BoxReader(MailReader):
     """The reader of all mail that a box has filed or sent away. Of a message's copies it gives the original.
 
@@ -185,6 +238,7 @@ class BoxReader(MailReader):
     :param clients: a client of the folder of each kind of mailbox.
     :param read_store: answers a request for the node's stored mail, or returns None if the node cannot be asked.
     :param warn: gets the error of each mailbox that is left out, because it is locked or unreadable.
+    :param locate: answers a request for the places of messages, like ``read_store``.
     """
 
     def __init__(
@@ -192,19 +246,26 @@ class BoxReader(MailReader):
         clients: Mapping[str, Client],
         read_store: Callable[[StoredMailRequest], StoredPage | None],
         warn: Callable[[SotbusError], None],
+        locate: Callable[[LocateRequest], MailboxParts | None] = lambda _: None,
     ) -> None:
         self.folders = [MailFolder(kind, client) for kind, client in clients.items()]
         self.read_store = read_store
         self.warn = warn
+        self._locate = locate
 
     @contextmanager
-    def search(self, is_wanted: Wanted, most: int | None, since: str = "") -> Iterator[Sorter]:
+    def search(
+        self, is_wanted: Wanted, most: int | None, since: str = "", sieve: Sieve = ALL_LINES
+    ) -> Iterator[Sorter]:
         """See :meth:`MailReader.search`. No mailbox is opened that can only have older messages."""
         from sotbus.bus.feed.sorter import Sorter  # slow to import, and a session's mail does not need it
 
         with closing(Sorter(most)) as found:
 
-            def collect(newest_first: Iterable[FeedEntry], latest: str = "~") -> None:
+            def floor() -> str:
+                return max(found.floor, since)
+
+            def collect(newest_first: Iterable[FeedEntry], latest: str = "~", *, has_gaps: bool = False) -> None:
                 too_old = 0
                 for place, entry in with_places(newest_first, backwards=True):
                     at = min(place, latest)
@@ -212,26 +273,42 @@ class BoxReader(MailReader):
                         too_old = 0
                         if is_wanted(entry):
                             found.add(at, entry)
-                    elif entry.ts:
+                    elif entry.ts and not has_gaps:
                         too_old += 1
                     if too_old == OUT_OF_ORDER:
                         return
 
             for kind in (KEPT, AWAY):
-                collect(self.stored_backwards(kind))
-            for latest, folder, stem in self._list_mailboxes(lambda: max(found.floor, since)):
-                with closing(self._filed_backwards(folder, stem)) as entries:
-                    collect(entries, latest)
+                collect(self.stored_backwards(kind, sieve))
+            for mailbox in self._list_sources(sieve, floor):
+                with closing(self._filed_backwards(mailbox, floor)) as entries:
+                    collect(entries, mailbox.latest, has_gaps=bool(mailbox.sieve.clues))
             yield found
 
-    def stored_backwards(self, kind: str) -> Iterator[FeedEntry]:
+    def stored_backwards(self, kind: str, sieve: Sieve = ALL_LINES) -> Iterator[FeedEntry]:
         """Yield the mail of one kind in the node's store, newest first."""
+        words = sieve.clues[0].words if sieve.clues else []
         position = NO_END
-        while (page := self.read_store(StoredMailRequest(kind, position, backwards=True))) is not None:
+        while (page := self.read_store(StoredMailRequest(kind, position, backwards=True, words=words))) is not None:
             yield from filter(None, map(parse_stored, page.lines))
             if not page.more:
                 return
             position = page.next
+
+    def _list_sources(self, sieve: Sieve, floor: Callable[[], str]) -> Iterator[_Source]:
+        """Yield the mailboxes to search. The node's index knows which of them can have an ID."""
+        located = self._locate(LocateRequest(list(sieve.endings))) if sieve.endings else None
+        if located is None or located.parts is None:
+            for latest, folder, stem in self._list_mailboxes(floor):
+                yield _Source(folder, MailboxPart(kind=folder.kind, stem=stem), latest, sieve.in_mailbox(stem))
+            return
+        sources = [
+            _Source(folder, part, message.stamp(folder.latest_s(status)), sieve.in_mailbox(part.stem))
+            for folder in self.folders
+            for part in located.parts
+            if part.kind == folder.kind and (status := folder.stat(part.stem)) is not None
+        ]
+        yield from sorted(sources, key=attrgetter("latest"), reverse=True)
 
     def _list_mailboxes(self, floor: Callable[[], str]) -> Iterator[tuple[str, MailFolder, str]]:
         """Yield each mailbox that can have a line from ``floor()`` on, with the latest time stamp that it can have.
@@ -255,12 +332,17 @@ class BoxReader(MailReader):
             for stem, status in folder.scan():
                 yield folder.latest_s(status), folder, stem
 
-    def _filed_backwards(self, folder: MailFolder, stem: str) -> Generator[FeedEntry]:
+    def _filed_backwards(self, source: _Source, floor: Callable[[], str]) -> Generator[FeedEntry]:
+        folder, stem = source.folder, source.part.stem
         try:
             with folder.open(stem) as mailbox:
                 if mailbox is None:
                     return
-                for offset, line in messages_backwards(mailbox.fd, mailbox.end):
+                if source.sieve.clues:
+                    lines = _sift_backwards(mailbox, source, floor)
+                else:
+                    lines = messages_backwards(mailbox.fd, mailbox.end)
+                for offset, line in lines:
                     if (entry := parse_filed(line, folder.kind, stem, offset)) is not None:
                         yield entry
         except SotbusError as error:

@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.feed.entry import STORE, read_text
-from sotbus.bus.feed.filters import build_filter
+from sotbus.bus.feed.filters import build_filter, sift_ending
 from sotbus.bus.feed.naming import Naming, cut_text
 from sotbus.bus.feed.runs import find_part, is_from_program, is_program_id
 from sotbus.bus.feed.selection import NameMatcher, split_name
@@ -81,13 +81,14 @@ class BoxSearch:
         self._budget = budget
         self._numbers = count()
         self._naming = Naming(here, find_name, self._find_nickname, reader=query.reader, locate=self._locate)
-        self._passes_filters = build_filter(
+        self._filter = build_filter(
             since=query.since,
             grep=None if query.grep is None else re.compile(query.grep),
             threads=query.threads,
             sender=self._build_matcher(query.sender),
             party=self._build_matcher(query.party),
         )
+        self._sieve = self._filter.sieve if query.ending is None else sift_ending(query.ending)
 
     def run(self) -> Generator[FeedEvent]:
         """Yield the past mail, oldest first, and a mark. If the query follows, go on with new mail and marks.
@@ -116,7 +117,9 @@ class BoxSearch:
             if query.folds and query.most:
                 entries = yield from self._search_beside_runs(query.most, opened)
             else:
-                entries = opened.enter_context(self._reader.search(self._is_wanted, query.most, query.since))
+                entries = opened.enter_context(
+                    self._reader.search(self._is_wanted, query.most, query.since, self._sieve)
+                )
             yield from map(self._make_event, filter(is_first_copy, entries))
 
     def _search_beside_runs(self, most: int, opened: ExitStack) -> Generator[FeedEvent, None, Iterable[FeedEntry]]:
@@ -131,7 +134,7 @@ class BoxSearch:
             parts_seen += is_part
             return not is_part
 
-        ordinary = opened.enter_context(self._reader.search(is_ordinary, most, self._query.since))
+        ordinary = opened.enter_context(self._reader.search(is_ordinary, most, self._query.since, self._sieve))
         if not parts_seen:
             return ordinary
         since = max(self._query.since, ordinary.floor[: len(message.stamp())])
@@ -144,7 +147,7 @@ class BoxSearch:
             counts[pair] += 1
             return counts[pair] <= MAX_FOLDED
 
-        parts = opened.enter_context(self._reader.search(is_counted_part, None, since))
+        parts = opened.enter_context(self._reader.search(is_counted_part, None, since, self._sieve))
         if max(counts.values(), default=0) > MAX_FOLDED:
             yield FeedEvent(note=f"only the last {MAX_FOLDED} requests of a run are counted; --since counts all")
         return heapq.merge(ordinary, parts, key=attrgetter("place"))
@@ -157,7 +160,7 @@ class BoxSearch:
         ending = self._query.ending
         if ending is not None:
             return any(has_ending(known, ending) for known in (entry.id, entry.thread, entry.link_id))
-        return self._passes_filters(entry)
+        return self._filter.is_wanted(entry)
 
     def _build_matcher(self, typed: str | None) -> NameMatcher | None:
         if typed is None:

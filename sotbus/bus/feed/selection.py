@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
 
+from sotbus.bus.feed.sieve import ODD_LABEL, Clue, choose_word
 from sotbus.machine.text import SEPARATOR
 from sotbus.wire import message
 from sotbus.wire.address import UUID, without_label
@@ -16,6 +18,9 @@ if TYPE_CHECKING:
     from sotbus.bus.feed.entry import FeedEntry
     from sotbus.bus.feed.naming import Naming, Party
     from sotbus.wire.history import Bearer
+
+_NO_STRING = r"none|true|false|-?inf|[-+.e\d]+|[\[{].*"
+"""The ways in which a sender that is not a string may be printed, in lower case."""
 
 
 def split_name(typed: str) -> tuple[str, str]:
@@ -52,6 +57,17 @@ class NameMatcher:
 
     def has_sent_or_received(self, entry: FeedEntry) -> bool:
         return self.has_sent(entry) or self._matches(self._naming.recipient(entry), entry.ts)
+
+    def find_clue(self, *, may_receive: bool) -> Clue:
+        """Return the clue of a line for :meth:`has_sent`, or with ``may_receive`` for :meth:`has_sent_or_received`."""
+        names = [self._name, *self._ids, *(handle for handle, _, _ in self._periods)]
+        if self._may_be_pasted:
+            whole = self._typed.removeprefix("@")
+            for form in (whole, whole.removeprefix("["), self._name):
+                head = re.split("[@:/]", form)[0]
+                names.append("" if re.fullmatch(_NO_STRING, head.lower(), re.DOTALL) else head)
+        words = [choose_word(name, ignores_case=True, begins_string=True) for name in names]
+        return Clue(words, [ODD_LABEL], ignores_case=True, in_mailbox=may_receive)
 
     def _matches(self, party: Party, ts: str) -> bool:
         if self._selector and not (party.is_placed and self._is_selected(party.node or self._naming.here)):

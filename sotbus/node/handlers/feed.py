@@ -21,6 +21,7 @@ from sotbus.bus.feed.search import BoxSearch, TooLongError, encode_event
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.machine.threads import run_in_thread
 from sotbus.node.handlers.feed_workers import PAGE_BYTES
+from sotbus.state.messages.locating import locate
 from sotbus.state.messages.stored_mail import read_page
 from sotbus.state.values import in_thread
 from sotbus.wire.feed import FeedPage, FeedQuery
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.values import Caller
     from sotbus.wire.feed import FeedRequest
-    from sotbus.wire.history import SessionNameRequest, StoredMailRequest, StoredPage
+    from sotbus.wire.history import LocateRequest, MailboxParts, SessionNameRequest, StoredMailRequest, StoredPage
 
 T = TypeVar("T")
 
@@ -79,6 +80,11 @@ class FeedService:
     async def stored(self, request: StoredMailRequest, caller: Caller, bound_s: float) -> StoredPage:
         """Return a page of the mail in the store. The caller reads the mailboxes itself, and so delays no send."""
         return await self._serve(partial(read_page, self._receipts, request), caller, bound_s)
+
+    async def locate(self, request: LocateRequest, caller: Caller, bound_s: float) -> MailboxParts:
+        """Return the places of messages in the mailboxes. It lists the comm folder, which may hang."""
+        await self._serve(lambda: None, caller, bound_s)
+        return await in_thread(partial(locate, self._receipts.index, request.endings), bound_s, self._search_threads)
 
     async def name(self, request: SessionNameRequest, caller: Caller, bound_s: float) -> SessionName:
         """Return the name for an ID."""

@@ -200,7 +200,7 @@ def _received(box: Mailbox) -> Iterator[tuple[bytes, dict[str, Any]]]:
 
 def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, Any]]]:
     index, crossings = receipts.index, receipts.crossings
-    index.update()
+    index.refresh()
     for entry in index.sent_by(sender, receipts.node, LATEST):
         to = f"@{entry.mailbox}" if entry.kind == HANDLE else f"{entry.mailbox}@{receipts.node}"
         yield index.line_of(entry) or b"", {"to": to}

@@ -456,6 +456,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(history.WholeIdRequest, AGENTS, AgentService.whole_id),
         _of_feed(FeedRequest, FeedService.search, OVERSEERS),
         _of_feed(history.StoredMailRequest, FeedService.stored),
+        _of_feed(history.LocateRequest, FeedService.locate),
         _of_feed(history.SessionNameRequest, FeedService.name),
         _own(history.BearersRequest, AGENTS, lambda service, *arguments: service.handlers.hints.bearers(*arguments)),
         _advising(NameHints.add_local, "address", _of_agents(ops.MuteRequest, AGENTS, AgentService.mute)),

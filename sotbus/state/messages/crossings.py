@@ -170,6 +170,12 @@ class Crossings:
         rows = self._read(f"SELECT rowid, {_COLUMNS} FROM crossings WHERE via = '' AND {order} LIMIT ?", number, most)
         return [(rowid, Crossing(*fields)) for rowid, *fields in rows]
 
+    def texts_before(self, number: float, most: int) -> list[tuple[float, bytes]]:
+        """Return the numbers of :meth:`numbered_from` going backwards, each with its line, recipient and link ID."""
+        text = "CAST(line || ' ' || recipient || ' ' || name || ' ' || link_id AS BLOB)"
+        query = f"SELECT rowid, {text} FROM crossings WHERE via = '' AND rowid < ? ORDER BY rowid DESC LIMIT ?"
+        return self._read(query, number, most)
+
     def line_of(self, crossing: Crossing) -> bytes:
         """Return the sender's copy of a message as a mailbox line, or ``b""`` if none was kept."""
         found = self._store.read("SELECT line FROM crossings WHERE link_id = ?", (crossing.link_id,))

@@ -2,6 +2,9 @@
 
 The mailboxes are the source of truth. The index is a cache in a separate database, which is rebuilt if it is lost. A
 message is indexed only after its line is on disk, so the index adds no cost to sending.
+
+A request indexes only a little. More goes to a backlog, which the node indexes in the background. Until then, a lookup
+searches the backlog's raw lines for its ID, and indexes those that have it.
 """
 
 from __future__ import annotations
@@ -11,27 +14,32 @@ import os
 import sqlite3
 import threading
 import time
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from sotbus.bus.feed.mailbox_files import blocks_backwards, checksum_before, open_mailbox
+from sotbus.bus.feed.sieve import ALL_LINES, Clue, choose_word
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import open_regular
-from sotbus.folder.mailbox import reader
-from sotbus.folder.mailbox.blocks import end_of_last_line, whole_lines_between
-from sotbus.state.messages.lines import ID_ENDS_WITH, index_rows
+from sotbus.folder.mailbox.blocks import end_of_last_line, newlines_between, whole_lines_between
+from sotbus.state.messages.backlog import Backlog, IndexProgress, Postponed
+from sotbus.state.messages.lines import Unlisted, giving_way, index_lines, number_lines
 from sotbus.state.messages.migrations import MIGRATIONS
 from sotbus.state.store.cleaners import mark_database
 from sotbus.state.store.database import StoreError, transaction
 from sotbus.state.tasks import Step
 from sotbus.state.values import Indexed
 from sotbus.wire import message
+from sotbus.wire.id_endings import MIN_ENDING
 from sotbus.wire.resolve.local import HANDLE, INSTANCE, SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
+    from sotbus.bus.feed.mailbox_files import OpenMailbox
+    from sotbus.bus.feed.sieve import Sieve
     from sotbus.client.session.client import Client
     from sotbus.folder.protocols import LockManager
 
@@ -45,12 +53,24 @@ A scan skips files that are older than the previous scan's newest file by more t
 NFS reports changes late.
 """
 
+PROMPT_BYTES = 1 << 20
+"""Size of the mail in one mailbox or one scan that a request indexes itself, in about 50 ms."""
+
+OPENING_BYTES = 8 << 10
+"""Size of the mail that takes as long to index as opening a mailbox and saving its progress."""
+
 _COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved, via, label"
 
 BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
 """WHERE clauses. SQLite needs the ``<> ''`` term to use the partial indexes (SQLite, Partial Indexes, 2)."""
 
-_SELECT_PROGRESS = "SELECT inode, end, lines FROM mailboxes WHERE path = ?"
+_INSERT = f"INSERT OR IGNORE INTO messages ({_COLUMNS}) VALUES ({', '.join('?' * len(Indexed._fields))})"
+
+_PROGRESS = ", ".join(IndexProgress._fields)
+
+_SELECT_PROGRESS = f"SELECT {_PROGRESS} FROM mailboxes WHERE path = ?"
+
+_SAVE_PROGRESS = f"REPLACE INTO mailboxes (path, {_PROGRESS}) VALUES (?, ?, ?, ?, ?, ?)"
 
 _OWNED = f"(mailbox = ? AND kind = ?) OR (mailbox > ? AND mailbox < ? AND kind = '{SUBAGENT}')"
 
@@ -103,13 +123,10 @@ class Writes:
                 del self._pending[stem]
 
 
-@dataclass(frozen=True)
-class _IndexProgress:
-    """The indexing progress in a mailbox file: ``lines`` lines have been read, up to byte offset ``end``."""
-
-    inode: int
-    end: int
-    lines: int
+class _Change(NamedTuple):
+    mailbox: Postponed
+    written_s: float
+    new_bytes: int
 
 
 class MessageIndex:
@@ -121,6 +138,7 @@ class MessageIndex:
     :param clock: returns seconds since the epoch.
     :param writes: write trackers for the kinds that only this node writes. Other folders are scanned at each update.
     :param active: returns the IDs of the mailboxes that a previous node may have written but not indexed.
+    :param node: this node's name.
 
     *Errors* of all methods: StoreError if the state folder cannot be used.
     """
@@ -133,8 +151,10 @@ class MessageIndex:
         clock: Callable[[], float] = time.time,
         writes: Mapping[str, Writes] | None = None,
         active: Callable[[], Iterable[str]] | None = None,
+        node: str = "",
     ) -> None:
         self.clients = clients
+        self.backlog = Backlog(node)
         self._keep_s = keep_s
         self._clock = clock
         self._path = f"{state}/{FILE}"
@@ -144,34 +164,54 @@ class MessageIndex:
         self._active = active
         self._scanned_to: dict[str, float] = {}  # the latest change that a complete scan has seen, by kind
         self._caught_up: set[str] = set()  # kinds whose write tracker lists every mailbox with unindexed lines
+        self._unrecorded: set[str] = set()  # kinds whose complete scan has left a backlog
 
     def __repr__(self) -> str:
         return f"<MessageIndex {self._path}>"
 
     def find(self, message_id: str, likely: Collection[tuple[str, str]] = ()) -> Indexed | None:
-        """Find a message by ID, updating the index if needed. Return None if no mailbox has it.
+        """Find a message by ID, refreshing the index if needed. Return None if no mailbox has it.
 
         The handles' mailboxes are searched last, because their folder may be on a network mount that hangs.
 
         :param likely: the mailboxes that probably hold the message, as (kind, key) pairs. Each is read before the other
             mailboxes of its kind.
         """
-        found = self.known(message_id)
+        found = self._look_up(message_id, [])
         for kind in self.clients:
             for key in (key for of, key in likely if of == kind and "/" not in key):
                 if found is None and self.update_mailbox(kind, key):
-                    found = self.known(message_id)
+                    found = self._look_up(message_id, [])
             if found is None:
-                self.update(kind)
-                found = self.known(message_id)
+                self.refresh(kind)
+                found = self._look_up(message_id, [kind])
         return found
 
     def known(self, message_id: str) -> Indexed | None:
-        """Look up a message by ID, without updating the index."""
-        return next(iter(self._select("message_id = ?", message_id)), None)
+        """Look up a message by ID, without refreshing the index."""
+        return self._look_up(message_id, self.clients)
+
+    def _look_up(self, message_id: str, kinds: Iterable[str]) -> Indexed | None:
+        """Look up a message in the index, and then in the backlog of these kinds in turn."""
+        found = self._select("message_id = ?", message_id)
+        for kind in kinds:
+            if not found and self.backlog:
+                self._search_backlog(message_id, [kind])
+                found = self._select("message_id = ?", message_id)
+        return next(iter(found), None)
 
     def update(self, *kinds: str) -> None:
-        """Index the messages filed since the last update. An unreadable mailbox is retried at the next update.
+        """Refresh the index, and index its backlog too. That may take minutes, so no request should wait for it."""
+        self.refresh(*kinds)
+        for kind in kinds or self.clients:
+            for postponed in self.backlog.list_kind(kind):
+                with Step(f"mailbox {postponed.stem}"), suppress(SotbusError):
+                    self._index_mailbox(kind, postponed.stem, postpones=False)
+                    self.backlog.remove(postponed)
+            self._record_scan(kind)
+
+    def refresh(self, *kinds: str) -> None:
+        """Let lookups find the messages filed since the last refresh. An unreadable mailbox is retried at the next.
 
         :param kinds: the kinds of mailboxes to index; all by default.
         """
@@ -189,19 +229,22 @@ class MessageIndex:
                     writes.done(stem, serial)
 
     def update_mailbox(self, kind: str, key: str) -> bool:
-        """Index one mailbox, and return False if it cannot be read.
+        """Refresh one mailbox, and return False if it cannot be read.
 
         It is read even if it looks unchanged, because on NFS only opening a file reveals what other boxes appended.
         """
         with self._mutex:
             self._opened()
         with Step(f"mailbox {key}"), suppress(SotbusError):
-            self._index_mailbox(kind, self.clients[kind], key)
+            self._index_mailbox(kind, key, postpones=kind != SUBAGENT)
             return True
         return False
 
     def lines_in(self, path: str) -> int:
-        """Return the number of lines that a mailbox file had at the last :meth:`update`."""
+        """Return the number of lines that a mailbox file is known to have. :meth:`update_mailbox` counts all."""
+        postponed = self.backlog.get(path)
+        if postponed is not None and postponed.tail is not None:
+            return postponed.tail.lines
         return self._progress(path).lines
 
     def moved_to(self, entry: Indexed) -> Indexed | None:
@@ -209,7 +252,7 @@ class MessageIndex:
 
         A subagent's unread mail is moved there when its turn ends.
         """
-        return next(iter(self._select("message_id = ?", entry.moved)), None) if entry.moved else None
+        return self._look_up(entry.moved, [INSTANCE]) if entry.moved else None
 
     def first_of(self, entry: Indexed) -> Indexed:
         """Return the original of a message that was moved from a subagent's mailbox to its parent session's.
@@ -223,23 +266,49 @@ class MessageIndex:
 
         Messages in the mailboxes of handles are left out, because their ``re`` (in reply to) field is not verified.
         """
+        for message_id in message_ids:
+            self._search_backlog(message_id, [kind for kind in self.clients if kind != HANDLE])
         found = [entry for message_id in message_ids for entry in self._select(BY_RE, message_id)]
         return _without_copies([entry for entry in found if entry.kind != HANDLE])
 
     def thread(self, thread: str) -> list[Indexed]:
         """Return the messages of a thread, oldest first."""
+        self._search_backlog(thread, self.clients)
         return _without_copies(self._select("thread = ?", thread))
 
     def sent_by(self, sender: str, node: str, most: int) -> list[Indexed]:
-        """Return a sender's last ``most`` messages, newest first. This scans the whole index."""
+        """Return a sender's last ``most`` messages, newest first. Those in the backlog may be missing."""
         query = (
             f"SELECT {_COLUMNS} FROM messages WHERE sender = ? AND node = ? ORDER BY ts DESC, message_id DESC LIMIT ?"
         )
         return [Indexed(*row) for row in self._query(query, sender, node, most)]
 
     def ending_with(self, ending: str) -> list[Indexed]:
-        """Return the messages whose ID has this ending, in any case. This scans the whole index."""
-        return self._select(ID_ENDS_WITH, ending)
+        """Return the messages whose ID has this ending, in any case. It has at least ``MIN_ENDING`` characters."""
+        self._search_backlog(ending, self.clients)
+        return self._select(_ends_with("message_id"), ending)
+
+    def find_offsets(self, endings: Sequence[str], most: int) -> tuple[dict[str, IndexProgress], dict[str, list[int]]]:
+        """Return the progress in each file, and the offsets up to there of all lines with an ID or thread that fits.
+
+        Both are by path, and from one moment. Some offsets may be those of other lines, or of none.
+
+        :param endings: whole IDs, or endings of at least ``MIN_ENDING`` characters.
+        :param most: the number of offsets after which a query stops.
+        """
+        by_id, by_thread = _ends_with("message_id"), _ends_with("thread")
+        offsets: dict[str, list[int]] = {}
+        with self._transaction() as database:
+            files = database.execute(f"SELECT path, {_PROGRESS} FROM mailboxes").fetchall()
+            for ending in endings:
+                for where in (by_id, f"{by_thread} AND thread <> message_id"):
+                    query = f"SELECT kind, mailbox, offset FROM messages WHERE {where} LIMIT ?2"
+                    for kind, mailbox, offset in database.execute(query, (ending, most)):
+                        offsets.setdefault(self.clients[kind].folder.inbox(mailbox), []).append(offset)
+                query = f"SELECT path, offset FROM unlisted WHERE {by_id} OR {by_thread} LIMIT ?2"
+                for path, offset in database.execute(query, (ending, most)):
+                    offsets.setdefault(path, []).append(offset)
+        return {path: IndexProgress(*read) for path, *read in files}, offsets
 
     def line_of(self, entry: Indexed) -> bytes | None:
         """Read a message's line, without its newline. Return None if it was pruned. *Errors*: SotbusError."""
@@ -261,8 +330,11 @@ class MessageIndex:
         if (line := self._line_at_offset(entry)) is not None:
             return line
         path = self.clients[entry.kind].folder.inbox(entry.mailbox)
-        if self._has_changed(path):  # a prune moves the lines that it keeps
-            self.update_mailbox(entry.kind, os.path.basename(path).removesuffix(".jsonl"))
+        stem = os.path.basename(path).removesuffix(".jsonl")
+        if self._find_change(entry.kind, stem):  # a prune moves the lines that it keeps
+            self.update_mailbox(entry.kind, stem)
+        if self.backlog.get(path):
+            self._search_backlog(entry.message_id, [entry.kind])
         now = self.known(entry.message_id)
         return self._line_at_offset(now) if now is not None and now.offset != entry.offset else None
 
@@ -303,13 +375,14 @@ class MessageIndex:
         with self._transaction() as database:
             for key in keys:
                 database.execute(f"DELETE FROM messages WHERE {_OWNED}", _owned(kind, key))
-                database.execute("DELETE FROM mailboxes WHERE path = ?", (self.clients[kind].folder.inbox(key),))
+                _forget_file(database, self.clients[kind].folder.inbox(key))
 
     def drop_missing(self, kind: str) -> None:
         """Forget the indexing progress of deleted mailboxes. Their messages stay in the index."""
         for path in map(self.clients[kind].folder.inbox, self.mailboxes(kind)):
             if not os.path.lexists(path):
-                self._query("DELETE FROM mailboxes WHERE path = ?", path)
+                with self._transaction() as database:
+                    _forget_file(database, path)
 
     def close(self) -> None:
         """Close the database. A second call does nothing."""
@@ -330,39 +403,60 @@ class MessageIndex:
             except sqlite3.Error as error:
                 raise self._failed(error) from error
 
-    def _progress(self, path: str) -> _IndexProgress:
-        return _IndexProgress(*next(iter(self._query(_SELECT_PROGRESS, path)), (0, 0, 0)))
+    def _progress(self, path: str) -> IndexProgress:
+        return IndexProgress(*next(iter(self._query(_SELECT_PROGRESS, path)), ()))
 
-    def _has_changed(self, path: str) -> bool:
+    def _find_change(self, kind: str, stem: str) -> _Change | None:
+        """Return what has been written to a mailbox since it was last indexed or postponed, or None."""
+        path = self.clients[kind].folder.inbox(stem)
         try:
             now = os.stat(path)
         except OSError:
-            return False
-        if not now.st_size:
-            return False
-        before = self._progress(path)
-        return (before.inode, before.end) != (now.st_ino, now.st_size)
+            return None
+        if (postponed := self.backlog.get(path)) is not None:
+            inode, end = postponed.inode, postponed.tail.end if postponed.tail else postponed.size
+        else:
+            inode, end, *_ = self._progress(path)
+        if not now.st_size or (inode, end) == (now.st_ino, now.st_size):
+            return None
+        has_grown = inode == now.st_ino and end < now.st_size
+        new_bytes = now.st_size - end if has_grown else now.st_size
+        return _Change(Postponed(kind, stem, path, now.st_ino, now.st_size), now.st_mtime, new_bytes)
 
     def _scan(self, kind: str) -> list[str]:
-        """Index every changed mailbox of one kind. Return the names of the mailboxes that could not be read."""
+        """Refresh every changed mailbox of one kind. Return the names of the mailboxes that could not be read."""
         folder = self.clients[kind].folder.inboxes
-        changed, newest = [], self._scanned_to.get(kind, 0.0)
+        recent, newest = [], self._scanned_to.get(kind, 0.0)
         settled = min(newest, time.time()) - SETTLED_S
         try:
             with os.scandir(folder) as found:
                 for entry in found:
                     if entry.name.endswith(".jsonl") and entry.name.isascii() and (at := _mtime(entry)) >= settled:
                         newest = max(newest, at)
-                        if self._has_changed(entry.path):
-                            changed.append(entry.name.removesuffix(".jsonl"))
+                        recent.append(entry.name.removesuffix(".jsonl"))
         except FileNotFoundError:
             return []
         except OSError as error:
             raise StoreError(f"cannot read {folder}: {error.strerror or error}") from error
-        left = [stem for stem in changed if not self.update_mailbox(kind, stem)]
+        left = self._refresh_changed(kind, recent)
         if not left:
             self._scanned_to[kind] = newest
         return left
+
+    def _refresh_changed(self, kind: str, stems: Iterable[str]) -> list[str]:
+        """Index the latest changes to these mailboxes, and postpone the others. Return those that could not be read."""
+        changes = filter(None, (self._find_change(kind, stem) for stem in stems))
+        prompt, postponed = [], []
+        work = 0
+        for change in sorted(changes, key=attrgetter("written_s"), reverse=True):
+            work += change.new_bytes + OPENING_BYTES
+            if work <= PROMPT_BYTES or kind == SUBAGENT:  # no search of the backlog could find their ``moved``
+                prompt.append(change.mailbox.stem)
+            else:
+                postponed.append(change.mailbox)
+        if postponed:
+            self.backlog.add(*postponed)
+        return [stem for stem in prompt if not self.update_mailbox(kind, stem)]
 
     def _catch_up(self, kind: str, writes: Writes) -> None:
         """Find the mail that earlier runs of the node wrote but did not index.
@@ -370,44 +464,106 @@ class MessageIndex:
         This normally scans every mailbox of the given kind. For sessions' mailboxes, one complete scan is recorded in
         the index. Later runs then check only the mailboxes that the ``active`` callback returns.
         """
-        folder = self.clients[kind].folder
-        if kind == INSTANCE and self._active and self._query("SELECT 1 FROM scanned WHERE folder = ?", folder.root):
-            left = [key for key in self._active() if self._has_changed(folder.inbox(key))]
+        root = self.clients[kind].folder.root
+        if kind == INSTANCE and self._active and self._query("SELECT 1 FROM scanned WHERE folder = ?", root):
+            left = self._refresh_changed(kind, set(self._active()))
         elif not (left := self._scan(kind)):
-            self._query("INSERT OR IGNORE INTO scanned VALUES (?)", folder.root)
+            self._unrecorded.add(kind)
+            self._record_scan(kind)
         for stem in left:
             writes.add(stem)
         self._caught_up.add(kind)
 
-    def _index_mailbox(self, kind: str, client: Client, stem: str) -> None:
+    def _record_scan(self, kind: str) -> None:
+        """Record a complete scan, once all that it has found is indexed."""
+        if kind in self._unrecorded and not self.backlog.list_kind(kind):
+            self._query("INSERT OR IGNORE INTO scanned VALUES (?)", self.clients[kind].folder.root)
+            self._unrecorded.discard(kind)
+
+    def _index_mailbox(self, kind: str, stem: str, *, postpones: bool) -> None:
         """Index a mailbox's new lines, or all of its lines if the file was replaced.
+
+        :param postpones: leave them to the backlog if they are many, or already there.
 
         *Errors*: SotbusError; lines that were already indexed are kept.
         """
-        path = client.folder.inbox(stem)
-        with ExitStack() as opened:
-            # Lock only to find the end of the file: the lines before it are complete and do not change.
-            with reader.locked_for_reading(client, stem, None):
-                try:
-                    fd = open_regular(path)
-                except FileNotFoundError:
-                    return
-                opened.callback(os.close, fd)
-                info = os.fstat(fd)
-                end = end_of_last_line(fd, info.st_size)
-            read = self._progress(path)
-            try:
-                # A replaced file can get an inode number back, hence the check for a line end.
-                if read.inode != info.st_ino or read.end > end or os.pread(fd, 1, read.end - 1) != b"\n":
-                    if read.end:
-                        self._restart(kind, stem, path)
-                    read = _IndexProgress(info.st_ino, 0, 0)
-                for block in whole_lines_between(fd, read.end, end):
-                    rows = index_rows(kind, stem, block, read.lines, read.end)
-                    read = _IndexProgress(read.inode, read.end + len(block), read.lines + block.count(b"\n"))
-                    self._save(path, read, rows)
-            except OSError as error:
-                raise SotbusError(f"cannot read {path}: {error.strerror or error}") from error
+        path = self.clients[kind].folder.inbox(stem)
+        with open_mailbox(self.clients[kind], stem) as mailbox:
+            if mailbox is None:
+                return
+            read = self._resume(kind, stem, mailbox)
+            postponed = self.backlog.get(path)
+            if postpones and (postponed is not None or mailbox.end - read.end > PROMPT_BYTES):
+                self._index_tail(Postponed(kind, stem, path, read.inode, mailbox.end), mailbox, read)
+                return
+            for progress, lines in _read_blocks(mailbox, read):
+                rows = index_lines(kind, stem, lines if postpones else giving_way(lines))
+                self._save(path, *rows, progress)
+
+    def _resume(self, kind: str, stem: str, mailbox: OpenMailbox) -> IndexProgress:
+        """Return the saved progress in an open mailbox, after discarding it if the file was replaced."""
+        path = self.clients[kind].folder.inbox(stem)
+        read = self._progress(path)
+        if _is_continued(mailbox, read):
+            return read
+        if read.end:
+            self._restart(kind, stem, path)
+        return IndexProgress(mailbox.status.st_ino)
+
+    def _index_tail(self, whole: Postponed, mailbox: OpenMailbox, read: IndexProgress) -> None:
+        """Index the lines after the postponed ones. Postpone the ``whole`` if they are many, or it is new."""
+        postponed = self.backlog.get(whole.path) or whole
+        if postponed.tail is not None:
+            is_valid = _is_continued(mailbox, postponed.tail)
+            start = postponed.tail.end
+        else:
+            is_valid = postponed.inode == whole.inode and postponed.size <= mailbox.status.st_size
+            start = postponed.size
+        if postponed is whole or not is_valid or mailbox.end - start > PROMPT_BYTES:
+            postponed = whole
+            self.backlog.add(whole)
+        if postponed.tail is None:
+            end = max(read.end, end_of_last_line(mailbox.fd, min(postponed.size, mailbox.end)))
+            postponed.tail = _advance(mailbox, end, read.lines + newlines_between(mailbox.fd, read.end, end))
+        for progress, lines in _read_blocks(mailbox, postponed.tail):
+            self._save(whole.path, *index_lines(whole.kind, whole.stem, lines))
+            postponed.tail = progress
+
+    def _search_backlog(self, ending: str, kinds: Collection[str]) -> None:
+        """Index the postponed lines that mention an ID or its ending."""
+        if not self.backlog:
+            return
+        spellings = (ending, ending.upper())
+        sieve = ALL_LINES.adding([Clue(map(choose_word, spellings), is_plain=True)])
+
+        def search(postponed: Postponed) -> bool:
+            with suppress(SotbusError):
+                self._index_matches(postponed, sieve)
+                return True
+            return False
+
+        self.backlog.search_once(ending, kinds, search)
+
+    def _index_matches(self, postponed: Postponed, sieve: Sieve) -> None:
+        """Index the lines of a postponed mailbox that pass a sieve. *Errors*: SotbusError."""
+        kind, stem = postponed.kind, postponed.stem
+        if not sieve.clues:
+            self._index_mailbox(kind, stem, postpones=False)
+            return
+        with open_mailbox(self.clients[kind], stem) as mailbox:
+            if mailbox is None:
+                return
+            read = self._resume(kind, stem, mailbox)
+            blocks = blocks_backwards(mailbox.fd, mailbox.end, read.end)
+            matches = sorted(match for offset, block in blocks for match in sieve.sift(block, offset))
+            lines = []
+            number, counted_to = read.lines + 1, read.end
+            for offset, line in matches:
+                number += newlines_between(mailbox.fd, counted_to, offset)
+                counted_to = offset
+                lines.append((number, offset, line))
+        if lines:
+            self._save(postponed.path, *index_lines(kind, stem, lines))
 
     def _restart(self, kind: str, mailbox: str, path: str) -> None:
         """Prepare to index a mailbox from the start, because its file was replaced.
@@ -415,25 +571,24 @@ class MessageIndex:
         Its index entries that are older than ``keep_s`` are deleted.
         """
         with self._transaction() as database:
-            database.execute("DELETE FROM mailboxes WHERE path = ?", (path,))
+            _forget_file(database, path)
             if self._keep_s < math.inf:
                 values = (kind, mailbox, message.stamp(self._clock() - self._keep_s))
                 database.execute("DELETE FROM messages WHERE kind = ? AND mailbox = ? AND ts < ?", values)
 
-    def _save(self, path: str, read: _IndexProgress, rows: list[Sequence[object]]) -> None:
-        """Save the index rows for one block of a mailbox file, and how far the file has been read."""
+    def _save(
+        self, path: str, rows: list[Indexed], unlisted: list[Unlisted], read: IndexProgress | None = None
+    ) -> None:
+        """Save the rows for some lines of a mailbox file, and how far all of the file has been read."""
         with self._transaction() as database:
-            before = _IndexProgress(*(database.execute(_SELECT_PROGRESS, (path,)).fetchone() or (0, 0, 0)))
-            if before.inode == read.inode and before.end >= read.end:
-                return  # another thread has read further meanwhile
-            database.executemany(
-                f"INSERT INTO messages ({_COLUMNS}) VALUES ({', '.join('?' * 14)}) ON CONFLICT (message_id) DO "
-                "UPDATE SET offset = excluded.offset, number = excluded.number "
-                "WHERE (kind, mailbox, sender, ts) = (excluded.kind, excluded.mailbox, excluded.sender, excluded.ts)",
-                rows,
-            )
-            how_far = (path, read.inode, read.end, read.lines)
-            database.execute("INSERT OR REPLACE INTO mailboxes (path, inode, end, lines) VALUES (?, ?, ?, ?)", how_far)
+            if read is not None:
+                before = IndexProgress(*(database.execute(_SELECT_PROGRESS, (path,)).fetchone() or ()))
+                if before.inode == read.inode and before.end >= read.end:
+                    return  # another thread has read further meanwhile
+                database.execute(_SAVE_PROGRESS, (path, *read))
+            if database.executemany(_INSERT, rows).rowcount < len(rows):
+                unlisted = [*unlisted, *(line for row in rows for line in _reconcile(database, row))]
+            database.executemany("REPLACE INTO unlisted VALUES (?, ?, ?, ?)", [(path, *line) for line in unlisted])
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
@@ -462,6 +617,8 @@ class MessageIndex:
                     self._database = self._connect()
                 self._caught_up.clear()
                 self._scanned_to.clear()
+                self._unrecorded.clear()
+                self.backlog.clear()
             except (sqlite3.Error, OSError) as error:
                 raise self._failed(error) from error
         return self._database
@@ -502,6 +659,51 @@ class MessageIndex:
         if isinstance(error, sqlite3.DatabaseError) and not isinstance(error, sqlite3.OperationalError):
             self._remove()
         return StoreError(f"cannot use the message index {self._path}: {error}", hint="try again")
+
+
+def _is_continued(mailbox: OpenMailbox, read: IndexProgress) -> bool:
+    """Check whether a file has only grown since it was read. A replaced one can get its inode number back."""
+    return 0 < read.end <= mailbox.end and checksum_before(mailbox.fd, read.end) == read.checksum
+
+
+def _advance(mailbox: OpenMailbox, end: int, lines: int) -> IndexProgress:
+    status = mailbox.status
+    return IndexProgress(status.st_ino, end, lines, checksum_before(mailbox.fd, end), status.st_mtime_ns)
+
+
+def _read_blocks(
+    mailbox: OpenMailbox, read: IndexProgress
+) -> Iterator[tuple[IndexProgress, Iterable[tuple[int, int, bytes]]]]:
+    """Yield the progress after each further block of a mailbox, and the block's numbered lines."""
+    for block in whole_lines_between(mailbox.fd, read.end, mailbox.end):
+        lines = number_lines(block, read.lines, read.end)
+        read = _advance(mailbox, read.end + len(block), read.lines + block.count(b"\n"))
+        yield read, lines
+
+
+def _reconcile(database: sqlite3.Connection, row: Indexed) -> Iterator[Unlisted]:
+    """Move an ID's row to a line if that is the same message. Yield the lines that the row then does not describe."""
+    query = f"SELECT {_COLUMNS} FROM messages WHERE message_id = ?"
+    known = Indexed(*database.execute(query, (row.message_id,)).fetchone())
+    is_same = (known.kind, known.mailbox, known.sender, known.ts) == (row.kind, row.mailbox, row.sender, row.ts)
+    if not is_same or known.thread != row.thread:
+        yield Unlisted(row.offset, row.message_id, row.thread)
+    if is_same and known.offset < row.offset:  # a prune only moves lines back, so the file has both
+        yield Unlisted(known.offset, known.message_id, known.thread)
+    if is_same and (known.offset, known.number) != (row.offset, row.number):
+        place = (row.offset, row.number, row.message_id)
+        database.execute("UPDATE messages SET offset = ?, number = ? WHERE message_id = ?", place)
+
+
+def _forget_file(database: sqlite3.Connection, path: str) -> None:
+    for table in ("mailboxes", "unlisted"):
+        database.execute(f"DELETE FROM {table} WHERE path = ?", (path,))
+
+
+def _ends_with(column: str) -> str:
+    """Return the condition that a column ends with the first parameter, in the form that its index serves."""
+    ends_with = f"substr({column}, -length(?1)) = ?1 COLLATE NOCASE"
+    return f"lower(substr({column}, -{MIN_ENDING})) = lower(substr(?1, -{MIN_ENDING})) AND {ends_with}"
 
 
 def _mtime(entry: os.DirEntry[str]) -> float:

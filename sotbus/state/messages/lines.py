@@ -9,17 +9,21 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from hashlib import blake2s
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+from sotbus.bus.feed.entry import parse_filed
 from sotbus.client.state_folder import moved_id
+from sotbus.state.values import Indexed
 from sotbus.wire import message
 from sotbus.wire.label import clean
 from sotbus.wire.resolve.local import SUBAGENT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator
 
+T = TypeVar("T")
 
 ULID = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{25}", re.ASCII | re.IGNORECASE)
 
@@ -35,6 +39,11 @@ MARK = b'"origin":{'
 They begin the ``origin`` field, in which a node names the sender. Only such messages can be replied to.
 """
 
+_MAY_HAVE_ID = re.compile(rb'"origin"|"thread"|\\u|\0')
+
+LINES_IN_TURN = 16
+"""Number of lines that background work parses before other threads get the GIL. A send needs it dozens of times."""
+
 ID_ENDS_WITH = "substr(message_id, -length(?1)) = ?1 COLLATE NOCASE"
 """The SQL condition that a row's message ID ends with the first parameter."""
 
@@ -47,6 +56,14 @@ def new_ulid(now_s: float, node: str) -> str:
 def is_made_by(message_id: str, node: str) -> bool:
     """Return whether an ID is a ULID whose checksum matches the given node."""
     return ULID.fullmatch(message_id) is not None and message_id[-4:] == _check(message_id[:-4], node)
+
+
+def is_made_after(message_id: str, at_s: float, node: str) -> bool:
+    """Return whether a node has generated this ID after a time, in seconds since the epoch."""
+    if not (message_id.isupper() and is_made_by(message_id, node)):
+        return False
+    made_ms = sum(ALPHABET.index(digit) << 5 * place for place, digit in enumerate(reversed(message_id[:10])))
+    return made_ms > at_s * 1000
 
 
 def id_on_links(message_id: str, node: str) -> str:
@@ -81,42 +98,69 @@ def canonical_id(typed: str, exists: Callable[[str], bool]) -> str:
     return upper if typed != upper and ULID.fullmatch(typed) and not exists(typed) and exists(upper) else typed
 
 
-def index_rows(kind: str, stem: str, block: bytes, number: int, at: int) -> list[Sequence[object]]:
-    """Parse a block of complete mailbox lines into index rows, with the fields of :class:`Indexed`.
+class Unlisted(NamedTuple):
+    """A line that has an ID or a thread, but no row of its own: a copy, a reused ID, or mail without an origin."""
+
+    offset: int
+    message_id: str
+    thread: str
+
+
+def index_lines(kind: str, stem: str, lines: Iterable[tuple[int, int, bytes]]) -> tuple[list[Indexed], list[Unlisted]]:
+    """Parse mailbox lines, each given with its number and offset, into the rows of the index.
 
     :param stem: the mailbox's file name without its extension.
-    :param number: the number of lines before the block.
-    :param at: the block's byte offset in the file.
     """
-    rows: list[Sequence[object]] = []
-    for line in block[:-1].split(b"\n") if MARK in block else ():
+    rows, unlisted = [], []
+    for number, offset, line in lines:
+        if MARK in line and (row := _row(kind, stem, line, number, offset)) is not None:
+            rows.append(row)
+        elif _MAY_HAVE_ID.search(line) and (entry := parse_filed(line, kind, stem, offset)) and entry.thread:
+            unlisted.append(Unlisted(offset, entry.id, entry.thread))
+    return rows, unlisted
+
+
+def number_lines(block: bytes, number: int, offset: int) -> Iterator[tuple[int, int, bytes]]:
+    """Yield the number, offset and text of a block's lines that are not blank.
+
+    :param number: the number of lines before the block.
+    :param offset: the block's byte offset in the file.
+    """
+    for line in block[:-1].split(b"\n") if block.lstrip(b"\n") else ():
         number += 1
-        if MARK in line:
-            rows.extend(_row(kind, stem, line, number, at))
-        at += len(line) + 1
-    return rows
+        if line:
+            yield number, offset, line
+        offset += len(line) + 1
 
 
-def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterator[Sequence[object]]:
-    """Yield the index row for a mailbox line.
+def giving_way(lines: Iterable[T]) -> Iterator[T]:
+    """Yield lines, and let other threads run in between. Python itself would make each of them wait for 5 ms."""
+    for count, line in enumerate(lines, 1):
+        if count % LINES_IN_TURN == 0:
+            time.sleep(0)
+        yield line
 
-    Yield nothing unless the line is a message with an ID and an ``origin`` field (the sender's ID and node), and
+
+def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Indexed | None:
+    """Return the index row for a mailbox line.
+
+    Return None unless the line is a message with an ID and an ``origin`` field (the sender's ID and node), and
     is not a copy that was passed on.
     """
     value: dict[str, Any] = message.parse(line) or {}
     more = value.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None
     if not isinstance(more, dict) or not isinstance(origin, dict) or message.PASSED in more:
-        return
+        return None
     keys = ("id", "thread", "re", "exp", "via")
     text = {key: found if isinstance(found := more.get(key), str) else "" for key in keys}
     sender, node, to, ts = origin.get("id"), origin.get("node"), value.get("to"), value.get("ts")
     if not (text["id"] and isinstance(sender, str) and isinstance(node, str) and isinstance(to, str)):
-        return
+        return None
     mailbox = to if kind == SUBAGENT else stem  # a subagent's file name is only a hash of its address
     moved = moved_id(mailbox, line) if kind == SUBAGENT else ""
     thread = text["thread"] or text["id"]
-    yield (
+    return Indexed(
         text["id"], kind, mailbox, number, offset, thread, text["re"], sender, node, text["exp"],
         ts if isinstance(ts, str) else "", moved, text["via"], clean(origin.get("label")) or "",
     )  # fmt: skip

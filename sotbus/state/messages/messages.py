@@ -161,7 +161,7 @@ class MessageQueries:
             return Receipt(id=message_id, state=FILED, address=address, facts=[])
         if entry is None:
             return self._kept(sender, message_id)
-        self._index.update(*FOLDERS)  # replies are in no handle's mailbox
+        self._index.refresh(*FOLDERS)  # replies are in no handle's mailbox
         if entry.kind == HANDLE:
             self._index.update_mailbox(HANDLE, entry.mailbox)
         if not self._may_see(sender, entry):
@@ -222,7 +222,7 @@ class MessageQueries:
             raise unknown(message_id)
         if not sender.has_sent(entry):
             raise Refused(f"only the sender of {bounded(message_id)} can read its replies", "not_recipient")
-        self._index.update(*FOLDERS)
+        self._index.refresh(*FOLDERS)
         names = [name for name in (entry.message_id, entry.moved) if name]
         lines = [self._index.line_of(reply) or b"" for reply in self._index.replies_to(*names)]
         return lines + self.receipts.kept_for(entry.thread, names)
@@ -241,7 +241,7 @@ class MessageQueries:
         if self._crossings.own(thread) is None:
             self._index.find(thread)  # the first message may be in a handle's inbox that is not indexed yet
         kinds = [found.kind for found in self._index.thread(thread)]
-        self._index.update(*dict.fromkeys((*FOLDERS, *kinds)))
+        self._index.refresh(*dict.fromkeys((*FOLDERS, *kinds)))
         entries = self._index.thread(thread)
         away = {entry.message_id: entry for entry in self._crossings.thread(thread)}
         if away:

@@ -22,5 +22,17 @@ MIGRATIONS = (
         "CREATE TABLE scanned (folder TEXT PRIMARY KEY) WITHOUT ROWID",
     ),
     ("ALTER TABLE messages ADD COLUMN label TEXT NOT NULL DEFAULT ''",),
+    (
+        "CREATE INDEX messages_ending ON messages (lower(substr(message_id, -4)))",
+        "CREATE INDEX messages_thread_ending ON messages (lower(substr(thread, -4))) WHERE thread <> message_id",
+        "CREATE INDEX messages_sender ON messages (sender, ts)",
+        "CREATE TABLE unlisted ("
+        " path TEXT NOT NULL, offset INTEGER NOT NULL, message_id TEXT NOT NULL, thread TEXT NOT NULL,"
+        " PRIMARY KEY (path, offset, message_id, thread)) WITHOUT ROWID",
+        "ALTER TABLE mailboxes ADD COLUMN checksum INTEGER NOT NULL DEFAULT 0",
+        "ALTER TABLE mailboxes ADD COLUMN written_ns INTEGER NOT NULL DEFAULT 0",
+        "UPDATE mailboxes SET inode = 0, end = 0, lines = 0",  # they are read again, to fill the new table
+        "DELETE FROM scanned",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

@@ -101,7 +101,7 @@ class Receipts:
         """
         if message_id in self.recent or self.crossings.own(message_id) is not None:
             return True
-        self.index.update(*FOLDERS)
+        self.index.refresh(*FOLDERS)
         if self.index.known(message_id) is not None:
             return True
         return any(find(message_id) for find in (self.index.thread, self.crossings.thread, self.kept))
@@ -171,10 +171,10 @@ class Receipts:
         sql = f"SELECT line FROM kept_replies WHERE thread = ? AND re IN ({marks}) ORDER BY at"
         return [line for (line,) in self._store.read(sql, [thread, *message_ids])]
 
-    def kept_from(self, at: float, most: int, *, backwards: bool) -> list[tuple[float, str]]:
-        """Return the time and ID of the next replies that were kept in the store after this time, or before it."""
+    def kept_from(self, at: float, most: int, *, backwards: bool) -> list[tuple[float, bytes]]:
+        """Return the time and line of the next replies that were kept in the store after this time, or before it."""
         order = "at < ? ORDER BY at DESC" if backwards else "at > ? ORDER BY at"
-        return self._store.read(f"SELECT at, message_id FROM kept_replies WHERE {order} LIMIT ?", (at, most))
+        return self._store.read(f"SELECT at, line FROM kept_replies WHERE {order} LIMIT ?", (at, most))
 
     def kept_ending_with(self, ending: str) -> list[str]:
         """Return the IDs with this ending of the replies that are kept in the store."""
@@ -229,7 +229,7 @@ class Receipts:
     def responses(self, entry: Indexed, *, fresh: bool = False) -> list[Fact]:
         """List the receipt entries for a message's acknowledgement and replies. ``fresh`` updates the index first."""
         if fresh:
-            self.index.update(*FOLDERS)
+            self.index.refresh(*FOLDERS)
         names = [name for name in (entry.message_id, entry.moved) if name]
         marks = ", ".join("?" * len(names))
         acks = self._store.read(f"SELECT at, note FROM acks WHERE message_id IN ({marks})", names)

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import json
 import time
+from functools import partial
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
+from sotbus.bus.feed.sieve import ALL_LINES, ODD_LABEL, ODD_TEXT, Clue, choose_word
 from sotbus.errors import BadRequest
 from sotbus.state.messages.messages import PAGE_BYTES, decode_line, find_state
 from sotbus.wire import message
 from sotbus.wire.history import AWAY, KEPT, UNCONFIRMED, StoredLine, StoredPage
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
+    from sotbus.bus.feed.sieve import Sieve
+    from sotbus.state.messages.crossings import Crossing
     from sotbus.state.messages.receipts import Receipts
     from sotbus.wire.history import StoredMailRequest
 
@@ -22,6 +27,8 @@ PAGE = 100
 
 SENDING_S = 30.0
 """Seconds after which a send to another node has certainly ended."""
+
+Texts = list[tuple[float, bytes]]
 
 Positioned = tuple[float, StoredLine | None]
 """A position in the store, and its message. That is None while it is being sent, since it may yet fail."""
@@ -49,9 +56,34 @@ def read_page(receipts: Receipts, request: StoredMailRequest) -> StoredPage:
     return page
 
 
+def _make_sieve(request: StoredMailRequest) -> Sieve | None:
+    """Return a sieve that passes at least as much as any clue with the request's words, or None to read all."""
+    if not (request.words and request.backwards):
+        return None
+    sieve = ALL_LINES.adding([Clue(map(choose_word, request.words), [ODD_TEXT, ODD_LABEL], ignores_case=True)])
+    return sieve if sieve.clues else None
+
+
+def _sift(read: Callable[[float, int], Texts], position: float, sieve: Sieve) -> Iterator[tuple[float, bytes]]:
+    """Yield the rows that pass, and the last of each batch. That one shows the caller when the mail gets too old."""
+    while rows := read(position, PAGE):
+        lines = [text.replace(b"\n", b" ") + b"\n" for _, text in rows]
+        passed = {offset for offset, _ in sieve.sift(b"".join(lines), 0)}
+        offsets = accumulate(map(len, lines), initial=0)
+        yield from (row for row, offset in zip(rows[:-1], offsets, strict=False) if offset in passed)
+        yield rows[-1]
+        position = rows[-1][0]
+
+
 def _read_away(receipts: Receipts, request: StoredMailRequest) -> Iterator[Positioned]:
     crossings = receipts.crossings
-    for number, crossing in crossings.numbered_from(request.position, PAGE + 1, backwards=request.backwards):
+    rows: Iterable[tuple[int, Crossing]]
+    if sieve := _make_sieve(request):
+        numbers = (number for number, _ in _sift(crossings.texts_before, request.position, sieve))
+        rows = (row for number in numbers for row in crossings.numbered_from(number + 1, 1, backwards=True))
+    else:
+        rows = crossings.numbered_from(request.position, PAGE + 1, backwards=request.backwards)
+    for number, crossing in rows:
         state = find_state(receipts, crossing)
         if state == UNCONFIRMED and abs(time.time() - crossing.at) < SENDING_S:
             yield number, None
@@ -64,7 +96,8 @@ def _read_away(receipts: Receipts, request: StoredMailRequest) -> Iterator[Posit
 
 
 def _read_kept(receipts: Receipts, request: StoredMailRequest) -> Iterator[Positioned]:
-    for at, message_id in receipts.kept_from(request.position, PAGE + 1, backwards=request.backwards):
-        _, line = receipts.kept_reply(message_id) or ("", b"")
+    read = partial(receipts.kept_from, backwards=request.backwards)
+    sieve = _make_sieve(request)
+    for at, line in _sift(read, request.position, sieve) if sieve else read(request.position, PAGE + 1):
         to = (message.parse(line) or {}).get("to", "")
         yield at, StoredLine(line=decode_line(line), to=f"{to}@{receipts.node}")

@@ -486,7 +486,7 @@ class Expectations:
         indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
         if indexed is None:
             return None
-        self._receipts.index.update(INSTANCE, SERVICE, SUBAGENT)  # for the replies, and a subagent's moved mail
+        self._receipts.index.refresh(INSTANCE, SERVICE, SUBAGENT)  # for the replies, and a subagent's moved mail
         facts = self._receipts.of(indexed)
         return Receipt(id=filed.message_id, state=message_state(facts), address="", facts=facts, recipient=recipient)
 

@@ -82,7 +82,7 @@ class OpenQuestions:
         if not record.questions:
             return
         mailboxes = self._mail.keys(session, None)
-        self._index.update(INSTANCE, SERVICE, SUBAGENT)  # for the replies
+        self._index.refresh(INSTANCE, SERVICE, SUBAGENT)  # for the replies
         for shown_id in record.questions:
             entry = self._index.find(shown_id, mailboxes)
             if entry is None or not self._is_for(session, mailboxes, entry):  # a container can write any record

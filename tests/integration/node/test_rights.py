@@ -41,6 +41,7 @@ ONLY_ON_THE_HOST = [
     ("sotbus.own_boxes", {}),
     ("oversee", {"node": "ann.gpu", "operation": "sotbus.words", "arguments": {}}),
     ("stored_mail", {"kind": "kept", "position": 0}),
+    ("locate", {"endings": ["abcd"]}),
     ("session_name", {"id": U}),
     ("first_reply", {"id": "question", "sender": "cron"}),
     ("message", {"id": "question", "sender": "cron"}),

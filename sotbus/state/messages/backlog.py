@@ -1,0 +1,98 @@
+"""The old mail that the message index has put off, because indexing it would keep a request waiting."""
+
+from __future__ import annotations
+
+import threading
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.state.messages.lines import is_made_after
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+
+class IndexProgress(NamedTuple):
+    """The indexing progress in a mailbox file: ``lines`` lines have been read, up to byte offset ``end``.
+
+    ``checksum`` is that of the bytes before ``end``, and ``written_ns`` the file's modification time.
+    """
+
+    inode: int = 0
+    end: int = 0
+    lines: int = 0
+    checksum: int = 0
+    written_ns: int = 0
+
+
+@dataclass
+class Postponed:
+    """A mailbox file whose lines before byte ``size`` are not all indexed. ``tail`` is the progress beyond them."""
+
+    kind: str
+    stem: str
+    path: str
+    inode: int
+    size: int
+    tail: IndexProgress | None = None
+
+
+class Backlog:
+    """The postponed mailboxes, and the IDs for which they have been searched. It is kept in memory. Thread-safe.
+
+    ``on_added`` is called, in any thread, after a mailbox was added.
+
+    :param node: the name of this node.
+    """
+
+    def __init__(self, node: str) -> None:
+        self.on_added: Callable[[], object] = lambda: None
+        self._node = node
+        self._mutex = threading.Lock()
+        self._mailboxes: dict[str, Postponed] = {}
+        self._searched: set[tuple[str, str]] = set()
+        self._added_s = 0.0
+
+    def __bool__(self) -> bool:
+        return bool(self._mailboxes)
+
+    def get(self, path: str) -> Postponed | None:
+        return self._mailboxes.get(path)
+
+    def add(self, *mailboxes: Postponed) -> None:
+        with self._mutex:
+            self._mailboxes |= {mailbox.path: mailbox for mailbox in mailboxes}
+            self._searched = set()
+            self._added_s = time.time()
+        self.on_added()
+
+    def remove(self, mailbox: Postponed) -> None:
+        """Remove a mailbox, unless it has been added again."""
+        with self._mutex:
+            if self._mailboxes.get(mailbox.path) is mailbox:
+                del self._mailboxes[mailbox.path]
+            if not self._mailboxes:
+                self._searched = set()
+
+    def clear(self) -> None:
+        with self._mutex:
+            self._mailboxes = {}
+
+    def list_kind(self, kind: str) -> list[Postponed]:
+        with self._mutex:
+            return [mailbox for mailbox in self._mailboxes.values() if mailbox.kind == kind]
+
+    def search_once(self, ending: str, kinds: Collection[str], search: Callable[[Postponed], bool]) -> None:
+        """Call ``search`` for each mailbox of these kinds, unless an ID or its ending needs no further search.
+
+        :param search: returns False if the mailbox cannot be read.
+        """
+        if is_made_after(ending, self._added_s, self._node):
+            return
+        for kind in kinds:
+            searched = self._searched  # an addition meanwhile replaces the set, and so undoes this search
+            if (kind, ending) not in searched:
+                results = [search(mailbox) for mailbox in self.list_kind(kind)]
+                if all(results):
+                    searched.add((kind, ending))
