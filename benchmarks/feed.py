@@ -1,4 +1,4 @@
-"""``sotbus human feed`` on a node with 7,000 mailboxes and with ten times as many, and over five boxes."""
+"""``sotbus human feed`` with 7,000 mailboxes and ten times as many, with filters, and over five boxes."""
 
 from __future__ import annotations
 
@@ -27,6 +27,8 @@ from benchmarks.harness import (
     until_idle,
 )
 from benchmarks.node_place import NodePlace, free_address
+from benchmarks.old_box import FRESH, YEAR, OldBox, old_box
+from sotbus.wire.id_endings import shorten
 
 MAILBOXES = sized(7000, 12)
 GROWTH = sized(10, 2)
@@ -41,6 +43,18 @@ SEND_EVERY_S = 0.01
 SAMPLE_S = 0.01
 
 SEARCHES = {"a search that finds nothing": ("--all", "--grep", "no such text"), "printing everything": ("--all",)}
+
+SEARCHED = sized(FRESH._replace(messages=YEAR.messages, past_sessions=YEAR.past_sessions), FRESH)
+
+FILTERS = {
+    "a name": ("nobody",),
+    "a word": ("--grep", "segfault"),
+    "a pattern that ignores case": ("--grep", "(?i)kernel.*panic|out of memory"),
+}
+"""Filters that match nothing, so that each search covers all mail."""
+
+WITHOUT_WORDS = r"^\d{40}"
+"""A pattern that is quick to test, but has no word for a sieve."""
 
 
 class Cost(NamedTuple):
@@ -175,4 +189,29 @@ def _fill(stack: ExitStack, places: list[NodePlace]) -> None:
         sender.send(sender.id)
 
 
-BENCHMARKS = (year, five_boxes)
+def filters(base: Path) -> None:
+    """Searches of a year's mail, beside a fresh box and beside a search that has to parse every line."""
+    for folder in ("old", "new"):
+        (base / folder).mkdir()
+    with old_box(base / "old", SEARCHED) as old, old_box(base / "new", FRESH) as fresh:
+        until_idle(old.pid, fresh.pid)
+        print(f"CPU time of the command and the node, among {SEARCHED.messages:,} messages:")
+        aged_s, fresh_s = (_time_feed(box, "--thread", shorten(box.thread)) for box in (old, fresh))
+        at_most("a thread, aged / fresh", aged_s / fresh_s, 3.0)
+        parsing_s = _time_feed(old, "--grep", WITHOUT_WORDS, rounds=1)
+        for name, words in FILTERS.items():
+            at_most(f"{name} / parsing every line", _time_feed(old, *words) / parsing_s, 1 / 3)
+
+
+def _time_feed(box: OldBox, *words: str, rounds: int = sized(3, 1)) -> float:
+    """Return the median CPU time of a feed, with that of its node."""
+    times = []
+    for _ in range(rounds):
+        node_s = cpu_s(box.pid)
+        command_s = box.run("human", "feed", "--node", box.place.host, *words).cpu_s
+        times.append(command_s + cpu_s(box.pid) - node_s)
+    print(f"  {box.size.messages:,} messages, {' '.join(words)}: {statistics.median(times) * 1e3:.0f} ms")
+    return statistics.median(times)
+
+
+BENCHMARKS = (year, filters, five_boxes)
