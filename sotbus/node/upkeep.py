@@ -26,9 +26,9 @@ SAVED_EVERY_S = 60.0
 """Seconds between saves of the sessions' last-call times, and between updates of the message index."""
 
 
-def _set_from_thread(token: trio.lowlevel.TrioToken, event: trio.Event) -> None:
+def _unpark_from_thread(token: trio.lowlevel.TrioToken, waiting: trio.lowlevel.ParkingLot) -> None:
     with suppress(trio.RunFinishedError):
-        token.run_sync_soon(event.set)
+        token.run_sync_soon(waiting.unpark_all)
 
 
 class Upkeep:
@@ -89,11 +89,12 @@ class Upkeep:
         """
         thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
         index = self._state.receipts.index
+        token = trio.lowlevel.current_trio_token()
+        waiting = trio.lowlevel.ParkingLot()
+        index.backlog.on_added = partial(_unpark_from_thread, token, waiting)
         while True:
-            has_backlog = trio.Event()
-            index.backlog.on_added = partial(_set_from_thread, trio.lowlevel.current_trio_token(), has_backlog)
             with trio.move_on_after(SAVED_EVERY_S):
-                await has_backlog.wait()
+                await waiting.park()
             await run_in_thread(index.update, thread)
 
     def expire(self) -> None:

@@ -7,7 +7,8 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.state.messages.lines import is_made_after
+from sotbus.bus.feed.mailbox_files import OTHER_CLOCK_S
+from sotbus.state.messages.lines import find_birth
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -28,13 +29,17 @@ class IndexProgress(NamedTuple):
 
 @dataclass
 class Postponed:
-    """A mailbox file whose lines before byte ``size`` are not all indexed. ``tail`` is the progress beyond them."""
+    """A mailbox file whose lines before byte ``size`` are not all indexed.
+
+    ``written_s`` is its modification time at that size, and ``tail`` the progress beyond those lines.
+    """
 
     kind: str
     stem: str
     path: str
     inode: int
     size: int
+    written_s: float
     tail: IndexProgress | None = None
 
 
@@ -84,15 +89,17 @@ class Backlog:
             return [mailbox for mailbox in self._mailboxes.values() if mailbox.kind == kind]
 
     def search_once(self, ending: str, kinds: Collection[str], search: Callable[[Postponed], bool]) -> None:
-        """Call ``search`` for each mailbox of these kinds, unless an ID or its ending needs no further search.
+        """Call ``search`` for each mailbox of these kinds that may mention an ID or its ending, unless that was done.
 
         :param search: returns False if the mailbox cannot be read.
         """
-        if is_made_after(ending, self._added_s, self._node):
+        born_s = find_birth(ending, self._node)  # another node's clock proves nothing
+        if born_s > self._added_s:
             return
         for kind in kinds:
             searched = self._searched  # an addition meanwhile replaces the set, and so undoes this search
             if (kind, ending) not in searched:
-                results = [search(mailbox) for mailbox in self.list_kind(kind)]
+                later = [mailbox for mailbox in self.list_kind(kind) if mailbox.written_s + OTHER_CLOCK_S >= born_s]
+                results = [search(mailbox) for mailbox in later]
                 if all(results):
                     searched.add((kind, ending))

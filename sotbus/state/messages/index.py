@@ -19,7 +19,7 @@ from itertools import count
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.bus.feed.mailbox_files import blocks_backwards, checksum_before, open_mailbox
+from sotbus.bus.feed.mailbox_files import checksum_before, open_mailbox
 from sotbus.bus.feed.sieve import ALL_LINES, Clue, choose_word
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import open_regular
@@ -125,7 +125,6 @@ class Writes:
 
 class _Change(NamedTuple):
     mailbox: Postponed
-    written_s: float
     new_bytes: int
 
 
@@ -421,7 +420,7 @@ class MessageIndex:
             return None
         has_grown = inode == now.st_ino and end < now.st_size
         new_bytes = now.st_size - end if has_grown else now.st_size
-        return _Change(Postponed(kind, stem, path, now.st_ino, now.st_size), now.st_mtime, new_bytes)
+        return _Change(Postponed(kind, stem, path, now.st_ino, now.st_size, now.st_mtime), new_bytes)
 
     def _scan(self, kind: str) -> list[str]:
         """Refresh every changed mailbox of one kind. Return the names of the mailboxes that could not be read."""
@@ -448,7 +447,7 @@ class MessageIndex:
         changes = filter(None, (self._find_change(kind, stem) for stem in stems))
         prompt, postponed = [], []
         work = 0
-        for change in sorted(changes, key=attrgetter("written_s"), reverse=True):
+        for change in sorted(changes, key=attrgetter("mailbox.written_s"), reverse=True):
             work += change.new_bytes + OPENING_BYTES
             if work <= PROMPT_BYTES or kind == SUBAGENT:  # no search of the backlog could find their ``moved``
                 prompt.append(change.mailbox.stem)
@@ -494,11 +493,13 @@ class MessageIndex:
             read = self._resume(kind, stem, mailbox)
             postponed = self.backlog.get(path)
             if postpones and (postponed is not None or mailbox.end - read.end > PROMPT_BYTES):
-                self._index_tail(Postponed(kind, stem, path, read.inode, mailbox.end), mailbox, read)
+                whole = Postponed(kind, stem, path, read.inode, mailbox.end, mailbox.status.st_mtime)
+                self._index_tail(whole, mailbox, read)
                 return
             for progress, lines in _read_blocks(mailbox, read):
                 rows = index_lines(kind, stem, lines if postpones else giving_way(lines))
-                self._save(path, *rows, progress)
+                self._save(path, *rows, progress, read.end)
+                read = progress
 
     def _resume(self, kind: str, stem: str, mailbox: OpenMailbox) -> IndexProgress:
         """Return the saved progress in an open mailbox, after discarding it if the file was replaced."""
@@ -533,8 +534,8 @@ class MessageIndex:
         """Index the postponed lines that mention an ID or its ending."""
         if not self.backlog:
             return
-        spellings = (ending, ending.upper())
-        sieve = ALL_LINES.adding([Clue(map(choose_word, spellings), is_plain=True)])
+        words = map(_choose_id_word, (ending, ending.upper()))
+        sieve = ALL_LINES.adding([Clue(words, is_plain=True)])
 
         def search(postponed: Postponed) -> bool:
             with suppress(SotbusError):
@@ -554,16 +555,17 @@ class MessageIndex:
             if mailbox is None:
                 return
             read = self._resume(kind, stem, mailbox)
-            blocks = blocks_backwards(mailbox.fd, mailbox.end, read.end)
-            matches = sorted(match for offset, block in blocks for match in sieve.sift(block, offset))
-            lines = []
             number, counted_to = read.lines + 1, read.end
-            for offset, line in matches:
-                number += newlines_between(mailbox.fd, counted_to, offset)
-                counted_to = offset
-                lines.append((number, offset, line))
-        if lines:
-            self._save(postponed.path, *index_lines(kind, stem, lines))
+            start = read.end
+            for block in whole_lines_between(mailbox.fd, start, mailbox.end):
+                lines = []
+                for offset, line in sieve.sift(block, start):
+                    number += newlines_between(mailbox.fd, counted_to, offset)
+                    counted_to = offset
+                    lines.append((number, offset, line))
+                if lines:
+                    self._save(postponed.path, *index_lines(kind, stem, lines))
+                start += len(block)
 
     def _restart(self, kind: str, mailbox: str, path: str) -> None:
         """Prepare to index a mailbox from the start, because its file was replaced.
@@ -577,15 +579,25 @@ class MessageIndex:
                 database.execute("DELETE FROM messages WHERE kind = ? AND mailbox = ? AND ts < ?", values)
 
     def _save(
-        self, path: str, rows: list[Indexed], unlisted: list[Unlisted], read: IndexProgress | None = None
+        self,
+        path: str,
+        rows: list[Indexed],
+        unlisted: list[Unlisted],
+        read: IndexProgress | None = None,
+        start: int = 0,
     ) -> None:
-        """Save the rows for some lines of a mailbox file, and how far all of the file has been read."""
+        """Save the rows for some lines of a mailbox file.
+
+        :param read: the progress after them, if they are all the lines from the offset ``start`` on.
+        """
         with self._transaction() as database:
             if read is not None:
                 before = IndexProgress(*(database.execute(_SELECT_PROGRESS, (path,)).fetchone() or ()))
-                if before.inode == read.inode and before.end >= read.end:
+                saved_to = before.end if before.inode == read.inode else 0
+                if saved_to >= read.end:
                     return  # another thread has read further meanwhile
-                database.execute(_SAVE_PROGRESS, (path, *read))
+                if saved_to >= start:  # otherwise another has begun anew
+                    database.execute(_SAVE_PROGRESS, (path, *read))
             if database.executemany(_INSERT, rows).rowcount < len(rows):
                 unlisted = [*unlisted, *(line for row in rows for line in _reconcile(database, row))]
             database.executemany("REPLACE INTO unlisted VALUES (?, ?, ?, ?)", [(path, *line) for line in unlisted])
@@ -661,9 +673,17 @@ class MessageIndex:
         return StoreError(f"cannot use the message index {self._path}: {error}", hint="try again")
 
 
+def _choose_id_word(ending: str) -> str:
+    """Return the word of a line with an ID that has this ending. Its quotation marks make a short one rare."""
+    word = choose_word(ending)
+    if word != ending:
+        return word
+    return f'{word}"' if len(word) >= MIN_ENDING else f'"{word}"'
+
+
 def _is_continued(mailbox: OpenMailbox, read: IndexProgress) -> bool:
     """Check whether a file has only grown since it was read. A replaced one can get its inode number back."""
-    return 0 < read.end <= mailbox.end and checksum_before(mailbox.fd, read.end) == read.checksum
+    return read.end > 0 and checksum_before(mailbox.fd, read.end) == read.checksum
 
 
 def _advance(mailbox: OpenMailbox, end: int, lines: int) -> IndexProgress:

@@ -58,12 +58,12 @@ def is_made_by(message_id: str, node: str) -> bool:
     return ULID.fullmatch(message_id) is not None and message_id[-4:] == _check(message_id[:-4], node)
 
 
-def is_made_after(message_id: str, at_s: float, node: str) -> bool:
-    """Return whether a node has generated this ID after a time, in seconds since the epoch."""
+def find_birth(message_id: str, node: str) -> float:
+    """Return when a node has generated an ID, in seconds since the epoch, or 0 if it has not."""
     if not (message_id.isupper() and is_made_by(message_id, node)):
-        return False
+        return 0
     made_ms = sum(ALPHABET.index(digit) << 5 * place for place, digit in enumerate(reversed(message_id[:10])))
-    return made_ms > at_s * 1000
+    return made_ms / 1000
 
 
 def id_on_links(message_id: str, node: str) -> str:
