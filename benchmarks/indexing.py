@@ -38,9 +38,11 @@ def first_start(base: Path) -> None:
         during = Timer(sender)
         during.converse()
         searching = Timer(sender)
+        used_s = cpu_s(pid)
         if len(searching.call("an old thread", "thread", id=old_id)["lines"]) != 2:
             raise RuntimeError("an old thread is not whole")
         searching.call("a send with a chosen ID", "send", to=own.id, text=TEXT, id="chosen")
+        print(f"the two searches took {cpu_s(pid) - used_s:.1f} s of CPU")
         while not _is_indexed(place):
             time.sleep(ROUND_S)
             during.converse()

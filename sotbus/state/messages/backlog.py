@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import time
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.bus.feed.mailbox_files import OTHER_CLOCK_S
+from sotbus.folder.folder import open_regular
 from sotbus.state.messages.lines import find_birth
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Iterator
+
+SCANNED_BYTES = 120 << 10
+"""Size of each read of :meth:`Postponed.may_mention`. The heap serves it, and the processor's cache holds it."""
+
+PAUSE_S = 1.0
+"""Longest time for which searches hold up the indexing of the next block."""
 
 
 class IndexProgress(NamedTuple):
@@ -29,7 +38,7 @@ class IndexProgress(NamedTuple):
 
 @dataclass
 class Postponed:
-    """A mailbox file whose lines before byte ``size`` are not all indexed.
+    """A mailbox file whose lines between the bytes ``start`` and ``size`` are not all indexed.
 
     ``written_s`` is its modification time at that size, and ``tail`` the progress beyond those lines.
     """
@@ -38,9 +47,26 @@ class Postponed:
     stem: str
     path: str
     inode: int
+    start: int
     size: int
     written_s: float
     tail: IndexProgress | None = None
+
+    def may_mention(self, words: Collection[bytes]) -> bool:
+        """Check whether the postponed lines may have one of these words. This needs no lock, and so is quick."""
+        overlap = max(map(len, words))
+        try:
+            with open(open_regular(self.path), "rb", buffering=0) as file:
+                fd = file.fileno()
+                if os.fstat(fd).st_ino != self.inode:
+                    return True
+                for at in range(self.start, self.size, SCANNED_BYTES):
+                    block = os.pread(fd, SCANNED_BYTES + overlap, at)
+                    if any(block.rfind(word) >= 0 for word in words):
+                        return True
+        except OSError:
+            return True
+        return False
 
 
 class Backlog:
@@ -54,7 +80,8 @@ class Backlog:
     def __init__(self, node: str) -> None:
         self.on_added: Callable[[], object] = lambda: None
         self._node = node
-        self._mutex = threading.Lock()
+        self._mutex = threading.Condition()
+        self._searches = 0
         self._mailboxes: dict[str, Postponed] = {}
         self._searched: set[tuple[str, str]] = set()
         self._added_s = 0.0
@@ -88,6 +115,22 @@ class Backlog:
         with self._mutex:
             return [mailbox for mailbox in self._mailboxes.values() if mailbox.kind == kind]
 
+    def wait_for_searches(self) -> None:
+        """Let the running searches go first. Beside the indexing, they would wait for the GIL after each read."""
+        with self._mutex:
+            self._mutex.wait_for(lambda: not self._searches, PAUSE_S)
+
+    @contextmanager
+    def _searching(self) -> Iterator[None]:
+        with self._mutex:
+            self._searches += 1
+        try:
+            yield
+        finally:
+            with self._mutex:
+                self._searches -= 1
+                self._mutex.notify_all()
+
     def search_once(self, ending: str, kinds: Collection[str], search: Callable[[Postponed], bool]) -> None:
         """Call ``search`` for each mailbox of these kinds that may mention an ID or its ending, unless that was done.
 
@@ -100,6 +143,7 @@ class Backlog:
             searched = self._searched  # an addition meanwhile replaces the set, and so undoes this search
             if (kind, ending) not in searched:
                 later = [mailbox for mailbox in self.list_kind(kind) if mailbox.written_s + OTHER_CLOCK_S >= born_s]
-                results = [search(mailbox) for mailbox in later]
+                with self._searching():
+                    results = [search(mailbox) for mailbox in later]
                 if all(results):
                     searched.add((kind, ending))

@@ -20,12 +20,12 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.bus.feed.mailbox_files import checksum_before, open_mailbox
-from sotbus.bus.feed.sieve import ALL_LINES, Clue, choose_word
+from sotbus.bus.feed.sieve import Clue, Sieve, choose_word
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox.blocks import end_of_last_line, newlines_between, whole_lines_between
 from sotbus.state.messages.backlog import Backlog, IndexProgress, Postponed
-from sotbus.state.messages.lines import Unlisted, giving_way, index_lines, number_lines
+from sotbus.state.messages.lines import MARK, Unlisted, giving_way, index_lines, number_lines
 from sotbus.state.messages.migrations import MIGRATIONS
 from sotbus.state.store.cleaners import mark_database
 from sotbus.state.store.database import StoreError, transaction
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     from sotbus.bus.feed.mailbox_files import OpenMailbox
-    from sotbus.bus.feed.sieve import Sieve
     from sotbus.client.session.client import Client
     from sotbus.folder.protocols import LockManager
 
@@ -205,7 +204,7 @@ class MessageIndex:
         for kind in kinds or self.clients:
             for postponed in self.backlog.list_kind(kind):
                 with Step(f"mailbox {postponed.stem}"), suppress(SotbusError):
-                    self._index_mailbox(kind, postponed.stem, postpones=False)
+                    self._index_mailbox(kind, postponed.stem, in_background=True)
                     self.backlog.remove(postponed)
             self._record_scan(kind)
 
@@ -235,7 +234,7 @@ class MessageIndex:
         with self._mutex:
             self._opened()
         with Step(f"mailbox {key}"), suppress(SotbusError):
-            self._index_mailbox(kind, key, postpones=kind != SUBAGENT)
+            self._index_mailbox(kind, key, in_background=False)
             return True
         return False
 
@@ -419,8 +418,10 @@ class MessageIndex:
         if not now.st_size or (inode, end) == (now.st_ino, now.st_size):
             return None
         has_grown = inode == now.st_ino and end < now.st_size
-        new_bytes = now.st_size - end if has_grown else now.st_size
-        return _Change(Postponed(kind, stem, path, now.st_ino, now.st_size, now.st_mtime), new_bytes)
+        new_from = end if has_grown else 0
+        start = min(new_from, postponed.start) if postponed else new_from
+        mailbox = Postponed(kind, stem, path, now.st_ino, start, now.st_size, now.st_mtime)
+        return _Change(mailbox, now.st_size - new_from)
 
     def _scan(self, kind: str) -> list[str]:
         """Refresh every changed mailbox of one kind. Return the names of the mailboxes that could not be read."""
@@ -479,10 +480,10 @@ class MessageIndex:
             self._query("INSERT OR IGNORE INTO scanned VALUES (?)", self.clients[kind].folder.root)
             self._unrecorded.discard(kind)
 
-    def _index_mailbox(self, kind: str, stem: str, *, postpones: bool) -> None:
+    def _index_mailbox(self, kind: str, stem: str, *, in_background: bool) -> None:
         """Index a mailbox's new lines, or all of its lines if the file was replaced.
 
-        :param postpones: leave them to the backlog if they are many, or already there.
+        :param in_background: give way to requests. Otherwise leave the lines to the backlog if they are many.
 
         *Errors*: SotbusError; lines that were already indexed are kept.
         """
@@ -492,12 +493,15 @@ class MessageIndex:
                 return
             read = self._resume(kind, stem, mailbox)
             postponed = self.backlog.get(path)
-            if postpones and (postponed is not None or mailbox.end - read.end > PROMPT_BYTES):
-                whole = Postponed(kind, stem, path, read.inode, mailbox.end, mailbox.status.st_mtime)
+            is_long = postponed is not None or mailbox.end - read.end > PROMPT_BYTES
+            if is_long and not in_background and kind != SUBAGENT:
+                whole = Postponed(kind, stem, path, read.inode, read.end, mailbox.end, mailbox.status.st_mtime)
                 self._index_tail(whole, mailbox, read)
                 return
             for progress, lines in _read_blocks(mailbox, read):
-                rows = index_lines(kind, stem, lines if postpones else giving_way(lines))
+                if in_background:
+                    self.backlog.wait_for_searches()
+                rows = index_lines(kind, stem, giving_way(lines) if in_background else lines)
                 self._save(path, *rows, progress, read.end)
                 read = progress
 
@@ -534,12 +538,14 @@ class MessageIndex:
         """Index the postponed lines that mention an ID or its ending."""
         if not self.backlog:
             return
-        words = map(_choose_id_word, (ending, ending.upper()))
-        sieve = ALL_LINES.adding([Clue(words, is_plain=True)])
+        words = {_choose_id_word(ending), _choose_id_word(ending.upper())}
+        needles = [word.encode() for word in words]
+        sieve = Sieve([Clue(words, is_plain=True)])
 
         def search(postponed: Postponed) -> bool:
             with suppress(SotbusError):
-                self._index_matches(postponed, sieve)
+                if postponed.may_mention(needles):
+                    self._index_matches(postponed, sieve)
                 return True
             return False
 
@@ -548,9 +554,6 @@ class MessageIndex:
     def _index_matches(self, postponed: Postponed, sieve: Sieve) -> None:
         """Index the lines of a postponed mailbox that pass a sieve. *Errors*: SotbusError."""
         kind, stem = postponed.kind, postponed.stem
-        if not sieve.clues:
-            self._index_mailbox(kind, stem, postpones=False)
-            return
         with open_mailbox(self.clients[kind], stem) as mailbox:
             if mailbox is None:
                 return
@@ -677,7 +680,7 @@ def _choose_id_word(ending: str) -> str:
     """Return the word of a line with an ID that has this ending. Its quotation marks make a short one rare."""
     word = choose_word(ending)
     if word != ending:
-        return word
+        return word or MARK.decode()
     return f'{word}"' if len(word) >= MIN_ENDING else f'"{word}"'
 
 

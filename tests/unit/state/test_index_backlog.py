@@ -12,10 +12,9 @@ from support.address_node import AddressNode
 
 from sotbus.bus.feed.filters import sift_ending
 from sotbus.bus.feed.reader import BoxReader
-from sotbus.bus.feed.sieve import Sieve
 from sotbus.machine.box import Box
+from sotbus.state.messages import backlog, lines, stored_mail
 from sotbus.state.messages import index as indexing
-from sotbus.state.messages import lines, stored_mail
 from sotbus.state.messages.crossings import Crossing
 from sotbus.state.messages.index import MessageIndex
 from sotbus.state.messages.lines import new_ulid
@@ -32,6 +31,7 @@ START_S = 1_600_000_000
 def node(tmp_path, monkeypatch):
     monkeypatch.setattr(indexing, "PROMPT_BYTES", 2000)
     monkeypatch.setattr(indexing, "OPENING_BYTES", 100)
+    monkeypatch.setattr(backlog, "SCANNED_BYTES", 100)
     tmp_path.chmod(0o700)
     with closing(AddressNode(str(tmp_path), Box.here({}), max_unread=10_000)) as made:
         made.receipts.index = MessageIndex(made.state, made.receipts.index.clients, node="u.vm")
@@ -73,9 +73,9 @@ def test_no_request_indexes_all_old_mail(node, monkeypatch):
         node.register(key)
     index, parsed, searched, begun = node.receipts.index, [], [], []
     index.backlog.on_added = lambda: begun.append(True)
-    row, sift = lines._row, Sieve.sift
+    row, scan = lines._row, backlog.Postponed.may_mention
     monkeypatch.setattr(lines, "_row", lambda *given: parsed.append(given) or row(*given))
-    monkeypatch.setattr(Sieve, "sift", lambda *given: searched.append(given) or sift(*given))
+    monkeypatch.setattr(backlog.Postponed, "may_mention", lambda *given: searched.append(given) or scan(*given))
 
     old = index.find(questions[7])
     assert old.number == 6
