@@ -52,17 +52,16 @@ class Postponed:
     written_s: float
     tail: IndexProgress | None = None
 
-    def may_mention(self, words: Collection[bytes]) -> bool:
-        """Check whether the postponed lines may have one of these words. This needs no lock, and so is quick."""
-        overlap = max(map(len, words))
+    def may_mention(self, word: bytes) -> bool:
+        """Check whether the postponed lines may have a word. This needs no lock, and so is quick."""
         try:
             with open(open_regular(self.path), "rb", buffering=0) as file:
                 fd = file.fileno()
                 if os.fstat(fd).st_ino != self.inode:
                     return True
                 for at in range(self.start, self.size, SCANNED_BYTES):
-                    block = os.pread(fd, SCANNED_BYTES + overlap, at)
-                    if any(block.rfind(word) >= 0 for word in words):
+                    block = os.pread(fd, SCANNED_BYTES + len(word), at)
+                    if block.rfind(word) >= 0:
                         return True
         except OSError:
             return True

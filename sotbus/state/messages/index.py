@@ -283,7 +283,8 @@ class MessageIndex:
 
     def ending_with(self, ending: str) -> list[Indexed]:
         """Return the messages whose ID has this ending, in any case. It has at least ``MIN_ENDING`` characters."""
-        self._search_backlog(ending, self.clients)
+        for spelling in (ending, ending.upper()):
+            self._search_backlog(spelling, self.clients)
         return self._select(_ends_with("message_id"), ending)
 
     def find_offsets(self, endings: Sequence[str], most: int) -> tuple[dict[str, IndexProgress], dict[str, list[int]]]:
@@ -538,13 +539,12 @@ class MessageIndex:
         """Index the postponed lines that mention an ID or its ending."""
         if not self.backlog:
             return
-        words = {_choose_id_word(ending), _choose_id_word(ending.upper())}
-        needles = [word.encode() for word in words]
-        sieve = Sieve([Clue(words, is_plain=True)])
+        word = _choose_id_word(ending)
+        sieve = Sieve([Clue([word], is_plain=True)])
 
         def search(postponed: Postponed) -> bool:
             with suppress(SotbusError):
-                if postponed.may_mention(needles):
+                if postponed.may_mention(word.encode()):
                     self._index_matches(postponed, sieve)
                 return True
             return False
