@@ -70,6 +70,7 @@ class Inbox:
         "manager",
         "on_cut",
         "path",
+        "sync_s",
     )
 
     def __init__(
@@ -89,6 +90,7 @@ class Inbox:
         self.is_on_own_disk = mounts.of_lock(manager.identity).own_disk
         self._appender = appender
         self.cut_bytes = 0  # of the append in progress
+        self.sync_s = 0.0  # the duration of the last sync
 
     @property
     def is_for_one_machine(self) -> bool:
@@ -150,7 +152,9 @@ class Inbox:
             if length == 0:  # a new file: sync its directory entry before it holds any mail
                 sync_folder(self.folder.inboxes)
             write_whole(fd, data)
+            began = time.monotonic()
             system.sync_file(fd, data_only=True)
+            self.sync_s = time.monotonic() - began
         except BaseException as error:
             no_room = isinstance(error, OSError) and error.errno in NO_ROOM_ERRNOS
             lost = error if leased and isinstance(error, OSError) and not no_room else None

@@ -293,11 +293,6 @@ class WriteTarget:
     on_append: Callable[[str, Appended], object] = lambda _path, _appended: None
 
 
-def _idle_s() -> float:
-    """Read a clock that advances only while this thread does not run."""
-    return time.monotonic() - time.thread_time()
-
-
 class GroupCommit:
     """The write of one batch of queued messages to a mailbox.
 
@@ -305,7 +300,8 @@ class GroupCommit:
 
     - ``decided``: the messages that have succeeded or failed, in order.
     - ``lines``, ``syncs``: the number of lines written, and of syncs of the inbox file.
-    - ``waited_s``: the time for which its thread did not run, as during a sync.
+    - ``waited_s``: the duration of the sync on a local disk. Elsewhere it is that of the whole append, since the lock
+      and the open may wait for a server too.
     - ``cut_bytes``: the size of the incomplete line that a crashed writer had left, and that this write removed.
     - ``fault``: an unexpected exception, or None.
     - ``lock_is_held``: whether another process held the inbox lock at the last attempt to take it.
@@ -338,10 +334,8 @@ class GroupCommit:
         first = self._queue.all()
         if not first:
             return
-        idle_s = _idle_s()
         try:
             self._run(first)
-            self.waited_s = _idle_s() - idle_s
         except Exception as error:
             self.fault = error
             why = f"the append failed: {type(error).__name__}: {error}"
@@ -368,6 +362,7 @@ class GroupCommit:
             return
         batch = Batch(self._choose)
         inbox: Inbox | None = None
+        began = time.monotonic()
         try:
             inbox = Inbox(target.folder, self._handle, target.manager(), self._note_cut, target.appender)
             inbox.append(batch, target.settings.inbox_lock_wait_s if self.waits else 0.0)
@@ -377,6 +372,7 @@ class GroupCommit:
                 self._fail(error, first)
         else:
             self.lines = len(batch.lines)
+            self.waited_s = inbox.sync_s if inbox.is_on_own_disk else time.monotonic() - began
             if self._limit is not None:
                 self._limit.note_filed(target.folder, self._handle, batch.lines)
             target.store.settle({filing.message_id: True for filing in self._written if filing.message_id is not None})

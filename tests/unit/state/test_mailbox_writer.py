@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -26,6 +27,7 @@ from sotbus.folder.lock import managers
 from sotbus.folder.lock import waiter as lock_waiter
 from sotbus.folder.lock.gate import WriterGate
 from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.mailbox import inbox as inbox_module
 from sotbus.folder.mailbox.search import parse_message_id
 from sotbus.folder.settings import NO_TOPOLOGY, Settings
 from sotbus.machine import shared_thread
@@ -932,7 +934,7 @@ async def test_mailboxes_share_a_thread_while_the_disk_is_fast_and_sync_together
         threads.append(node.limiter.borrowed_tokens)
 
     monkeypatch.setattr(os, "fdatasync", note_threads)
-    monkeypatch.setattr(group_commit, "_idle_s", count(step=0.005).__next__)
+    monkeypatch.setattr(inbox_module, "time", SimpleNamespace(monotonic=count(step=0.005).__next__))
     for _ in range(RECENT_BATCHES // 4):
         await file_in_each(node, "bcde")
     assert set(threads) == {1}
@@ -942,7 +944,7 @@ async def test_mailboxes_share_a_thread_while_the_disk_is_fast_and_sync_together
     await file_in_each(node, "bcde")
 
     monkeypatch.setattr(os, "fdatasync", note_threads)
-    monkeypatch.setattr(group_commit, "_idle_s", float)
+    monkeypatch.setattr(inbox_module, "time", SimpleNamespace(monotonic=float))
     await file_in_each(node, "b")
     await file_in_each(node, "bcde")
     assert set(threads) == {1}
