@@ -1,6 +1,7 @@
 """Short blocking jobs that share one hop to a worker thread.
 
 A hop costs more than such a job itself, and threads that work at once waste their time in handing over the GIL.
+So under load a hop begins only when the trio thread is about to be idle, and the hops of different queues take turns.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ SLOW_S = 0.05
 CROWD = 4
 """Number of calls for one hop from which the next hop waits for the calls that are already on their way."""
 
-GATHER_PASSES = 4
+GATHER_PASSES = 12
 """Maximum number of scheduler passes for which it waits."""
 
 
@@ -70,6 +71,28 @@ class Job(Generic[T]):
         return self._value
 
 
+class _Hop:
+    """One use of a thread. Its turn lasts until ``until`` on trio's clock, or until it is ``over``."""
+
+    def __init__(self) -> None:
+        self.until = -math.inf
+        self.over = trio.Event()
+
+
+_latest: trio.lowlevel.RunVar[_Hop] = trio.lowlevel.RunVar("sotbus latest shared hop")
+
+
+async def _wait_for_turn() -> None:
+    """Wait until the shared hop of another queue has ended, unless that has had its time. It may hang."""
+    give_up_at = trio.current_time() + HOP_S
+    while (other := _latest.get(None)) is not None and not other.over.is_set():
+        until = min(other.until, give_up_at)
+        if trio.current_time() >= until:
+            return
+        with trio.move_on_at(until):
+            await other.over.wait()
+
+
 class SharedThread:
     """A queue of jobs that one thread runs in order, while :meth:`serve` runs.
 
@@ -85,7 +108,7 @@ class SharedThread:
         self._waiting: deque[Job[Any]] = deque()
         self._finished: deque[Job[Any]] = deque()
         self._by_key: WeakValueDictionary[Hashable, Job[Any]] = WeakValueDictionary()
-        self._shared_hop: object = None  # the hop that takes the waiting jobs
+        self._shared_hop: _Hop | None = None  # the hop that takes the waiting jobs
         self._slow_at = math.inf
         self._calls = 0  # since the last hop ended
         self._is_crowded = False
@@ -145,9 +168,11 @@ class SharedThread:
             if trio.current_time() >= self._slow_at:
                 self._leave_shared_hop()
                 self._publish()
+            if self._needs_hop() and not self._do_jobs_wait():
+                await _wait_for_turn()
             await self._gather()
             while self._needs_hop():
-                hop = object()
+                hop = _Hop()
                 await self._threads.acquire_on_behalf_of(hop)
                 self._begin(hop)
 
@@ -162,11 +187,12 @@ class SharedThread:
             self._asleep = None
 
     async def _gather(self) -> None:
-        """Let the tasks that are running queue their jobs. A thread that began now would only wait for the GIL."""
+        """Let the running tasks finish or queue their jobs. A thread that began now would only wait for the GIL."""
         for _ in range(GATHER_PASSES):
             calls = self._calls
             await trio.lowlevel.checkpoint()
-            if self._calls == calls:
+            is_idle = not trio.lowlevel.current_statistics().tasks_runnable
+            if is_idle and self._calls == calls:
                 return
 
     def _needs_hop(self) -> bool:
@@ -175,7 +201,7 @@ class SharedThread:
     def _continue(self) -> None:
         """Begin a hop if one is needed. Under light load that takes no task, which would cost as much as a job."""
         while self._needs_hop() and (asleep := self._asleep) is not None:
-            hop = object()
+            hop = _Hop()
             if self._is_crowded or not self._threads.available_tokens:
                 self._asleep = None
                 asleep.cancel()
@@ -183,7 +209,7 @@ class SharedThread:
                 self._threads.acquire_on_behalf_of_nowait(hop)
                 self._begin(hop)
 
-    def _begin(self, hop: object) -> None:
+    def _begin(self, hop: _Hop) -> None:
         """Start the thread of a hop, which has its token from the limiter."""
         try:
             first = self._waiting.popleft()
@@ -197,7 +223,9 @@ class SharedThread:
                 token.run_sync_soon(self._end, hop)
 
         if not self._do_jobs_wait():
+            hop.until = trio.current_time() + HOP_S
             self._shared_hop = hop
+            _latest.set(hop)
             self._set_alarm(trio.current_time() + SLOW_S)
         try:
             start_thread(partial(self._work, hop, first), report)
@@ -206,7 +234,7 @@ class SharedThread:
             self._finished.append(first)
             report()
 
-    def _work(self, hop: object, job: Job[Any]) -> None:
+    def _work(self, hop: _Hop, job: Job[Any]) -> None:
         """Run a job, and then the waiting ones for as long as this is the shared hop. This runs in the thread."""
         until = time.monotonic() + HOP_S
         while True:
@@ -219,8 +247,9 @@ class SharedThread:
             except IndexError:
                 return
 
-    def _end(self, hop: object) -> None:
+    def _end(self, hop: _Hop) -> None:
         self._threads.release_on_behalf_of(hop)
+        hop.over.set()
         self._is_crowded = self._calls >= CROWD
         self._calls = 0
         if self._shared_hop is hop:
