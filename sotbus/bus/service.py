@@ -35,7 +35,7 @@ from sotbus.client.questions import NOT_RUN
 from sotbus.client.session.mail import merged
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.machine.text import quoted
-from sotbus.machine.threads import run_in_thread
+from sotbus.machine.threads import run_briefly
 from sotbus.wire.deadline import read_deadline
 from sotbus.wire.message import expiry, is_question, to_valid_unicode
 
@@ -356,7 +356,7 @@ class Service:
     async def _write_result(self, reply: Reply) -> None:
         """Try to store a result before anybody can see its reply. The next save makes up for a failure."""
         with trio.move_on_after(AT_ONCE_S, shield=True), suppress(SotbusError, OSError):
-            await run_in_thread(reply.write, self._writing)
+            await run_briefly(reply.write, self._writing)
 
     def _note_settled(self, reply: Reply) -> None:
         progress = self._backlog.pop(reply, None)

@@ -49,6 +49,7 @@ class ServiceReader(MailboxReader):
 
     def __init__(self, mailbox: Mailbox, owner: str | None = None) -> None:
         super().__init__(mailbox, owner)
+        self.client.keep_reading()
         self.has_more = False
         self.results = ResultFolder(self.client.folder, self.key)
         self._last_queued: Hint | None = None

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.folder.folder import Folder
-    from sotbus.folder.lock.gate import WriterGate
+    from sotbus.folder.lock.gate import ReaderGate, WriterGate
     from sotbus.folder.settings import Settings, Topology
     from sotbus.machine.box import Box
 
@@ -28,6 +28,8 @@ class Context:
     :param topology: says which machine (the hub) owns the comm folder; by default this one does.
     :param clock: returns seconds since the epoch.
     """
+
+    reader_gate: ReaderGate | None = None
 
     def __init__(
         self,
@@ -63,13 +65,20 @@ class Context:
 
         return WriterGate(self.folder, self.box, self.topology)
 
+    def keep_reading(self) -> None:
+        """Note that this process will read its mailboxes again and again, so that it caches their lock manager."""
+        from sotbus.folder.lock.gate import ReaderGate
+
+        if self.reader_gate is None:
+            self.reader_gate = ReaderGate(self.folder, self.box, self.topology)
+
     @cached_property
     def delivery(self) -> Any:
         """The :class:`sotbus.plugin.own_delivery.OwnDelivery` by which this process files mail. It imports pluggy."""
         return (self.plugins or package.default_plugins()).open_delivery(self)
 
     def close(self) -> None:
-        """Close the files that appends have left open, instead of leaving them to the garbage collector."""
-        for name in ("writer_gate", "delivery"):
+        """Close the files that appends and reads have left open, instead of leaving them to the garbage collector."""
+        for name in ("writer_gate", "reader_gate", "delivery"):
             if name in vars(self):
                 getattr(self, name).close()

@@ -11,6 +11,8 @@ import math
 import os
 import threading
 from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 import trio
@@ -20,6 +22,8 @@ from sotbus.machine.daemon_thread import no_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from outcome import Outcome
 
 
 T = TypeVar("T")
@@ -81,6 +85,39 @@ async def run_in_thread(work: Callable[[], T], limiter: trio.CapacityLimiter, *,
         if begun:
             raise
         raise no_thread(error) from error
+
+
+@trio.lowlevel.enable_ki_protection  # Ctrl-C between two statements could leave the limiter's token borrowed
+async def run_briefly(work: Callable[[], T], limiter: trio.CapacityLimiter) -> T:
+    """Do as :func:`run_in_thread`, for short work that every request needs. ``work`` cannot use ``trio.from_thread``.
+
+    This saves a pass of the scheduler and the renaming of the thread, which cost as much as such work itself.
+    """
+    await trio.lowlevel.checkpoint_if_cancelled()
+    over = trio.Event()
+    try:
+        limiter.acquire_on_behalf_of_nowait(over)
+    except trio.WouldBlock:
+        await limiter.acquire_on_behalf_of(over)
+    token = trio.lowlevel.current_trio_token()
+    results: list[Outcome[T]] = []
+
+    def finish() -> None:
+        limiter.release_on_behalf_of(over)
+        over.set()
+
+    def report(result: Outcome[T]) -> None:
+        results.append(result)
+        with suppress(trio.RunFinishedError):  # then nobody waits
+            token.run_sync_soon(finish)
+
+    try:
+        trio.lowlevel.start_thread_soon(partial(copy_context().run, work), report)
+    except (RuntimeError, MemoryError) as error:
+        limiter.release_on_behalf_of(over)
+        raise no_thread(error) from error
+    await over.wait()
+    return results.pop().unwrap()
 
 
 def start_thread(work: Callable[[], object], done: Callable[[], object]) -> None:
@@ -170,7 +207,7 @@ class Worker:
         job = _Job(work, self._release_mutex)
         with self._deadline() as scope:
             try:
-                return await run_in_thread(job.run, self._limiter)
+                return await run_briefly(job.run, self._limiter)
             except (trio.Cancelled, KeyboardInterrupt) as stop:
                 if job.revoked() or (self._reads and isinstance(stop, KeyboardInterrupt)):
                     raise

@@ -21,7 +21,7 @@ import trio
 
 from sotbus.errors import BadRequest, Conflict, FilingFailed
 from sotbus.machine.text import bounded
-from sotbus.machine.threads import run_in_thread
+from sotbus.machine.threads import run_briefly, run_in_thread
 from sotbus.state.store.store import NOT_FILED, OPEN
 from sotbus.state.values import CLAIMED, Dispatch
 from sotbus.wire.address import parse_handle
@@ -130,7 +130,7 @@ class Repeats:
             why = "another request is still sending this message; the outcome is unknown"
             raise FilingFailed(why, outcome_unknown=True)
         try:
-            yield await run_in_thread(partial(self._find_earlier, once), self._threads)
+            yield await run_briefly(partial(self._find_earlier, once), self._threads)
         finally:
             mutex.release()
 
@@ -208,7 +208,7 @@ class Repeats:
 
         has_intent = sent.node == HERE and sent.kind == INSTANCE
         change = self._store.change_before_intent if has_intent else self._store.change
-        await run_in_thread(partial(change, work), self._threads)
+        await run_briefly(partial(change, work), self._threads)
 
     async def forget(self, once: IdempotencyKey, sent: Dispatch) -> None:
         """Delete the record of a message that was not filed anywhere, so that its ID and key can be used again.

@@ -420,23 +420,35 @@ class WriterGate:
             return self._ask()
 
     def _ask(self) -> LockManager:
-        now = time.monotonic()
-        if self._answer is not None:
-            if now < self._asked_at + RECENT_S:
-                return self._answer
-            if not self._mounts_changed() and self._still_holds(self._answer):
-                self._asked_at = now
-                return self._answer
-        self._answer = None
-        self._asked_at = now
-        self._watch()
-        before = self._read_fingerprint()
+        if (cached := self._find_cached()) is not None:
+            return cached
+        before = self._begin_anew()
         answer = writer_manager(self.folder, self.box, self.topology)
-        self._answer, self._fingerprint = answer, before if before == self._read_fingerprint() else None
-        self._local = mounts.of_lock(answer.identity).own_disk
+        self._keep(answer, before)
         if not self._local:
             self._boots = Boots.on(self.box.mount_of(self.folder.root), self.folder, self.box)
         return answer
+
+    def _find_cached(self) -> LockManager | None:
+        now = time.monotonic()
+        if self._answer is None or now < self._asked_at + RECENT_S:
+            return self._answer
+        if self._mounts_changed() or not self._still_holds(self._answer):
+            return None
+        self._asked_at = now
+        return self._answer
+
+    def _begin_anew(self) -> tuple[int, ...] | None:
+        """Drop the cached result, and return the fingerprint from before the next one is computed."""
+        self._answer = None
+        self._asked_at = time.monotonic()
+        self._watch()
+        return self._read_fingerprint()
+
+    def _keep(self, answer: LockManager, before: tuple[int, ...] | None) -> None:
+        self._answer = answer
+        self._fingerprint = before if before == self._read_fingerprint() else None
+        self._local = mounts.of_lock(answer.identity).own_disk
 
     def _still_holds(self, answer: LockManager) -> bool:
         """Check whether the cached lock manager is still valid, given that the mounts are unchanged.
@@ -481,3 +493,18 @@ class WriterGate:
             return
         self._poll = select.poll()
         self._poll.register(self._watched, select.POLLERR | select.POLLPRI)
+
+
+class ReaderGate(WriterGate):
+    """The same cache for :func:`reads_under_lock`, in a program that keeps reading. Only a local disk's is kept."""
+
+    def reader_manager(self) -> LockManager | None:
+        """Return the result of :func:`reads_under_lock`. *Errors*: OSError."""
+        with self._mutex:
+            if (cached := self._find_cached()) is not None:
+                return cached
+            before = self._begin_anew()
+            answer = reads_under_lock(self.folder, self.box)
+            if answer is not None and mounts.of_lock(answer.identity).own_disk:
+                self._keep(answer, before)
+            return answer

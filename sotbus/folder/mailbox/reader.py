@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from sotbus.folder.context import Context
     from sotbus.folder.folder import Folder
     from sotbus.folder.mailbox.cursor import Cursor
+    from sotbus.folder.protocols import LockManager
 
 
 class Position:
@@ -405,6 +406,15 @@ def read_marks(folder: Folder, key: str) -> list[LineSpan]:
         return []
 
 
+def _find_manager(context: Context) -> LockManager | None:
+    """Return the lock manager for a read, or None to read without a lock. *Errors*: OSError."""
+    if context.folder.own_manager is not None:
+        return context.folder.own_manager
+    if context.reader_gate is not None:
+        return context.reader_gate.reader_manager()
+    return reads_under_lock(context.folder, context.box)
+
+
 class ReadLock:
     """A context manager that holds an inbox's shared lock.
 
@@ -433,7 +443,7 @@ class ReadLock:
         except OSError as error:
             raise _unreadable(handle, error) from error
         try:
-            manager = folder.own_manager or reads_under_lock(folder, context.box) if there else None
+            manager = _find_manager(context) if there else None
             if manager is not None:
                 held = Inbox(folder, handle, manager).locked_for_reading(self._wait_s)
                 held.__enter__()

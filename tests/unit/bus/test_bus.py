@@ -282,7 +282,8 @@ async def test_a_long_queue_is_not_mistaken_for_a_hung_mount(mock_clock: trio.te
     done: list[int] = []
 
     async def ask(number: int) -> None:
-        await worker.run(lambda: trio.from_thread.run_sync(mock_clock.jump, 0.1))
+        token = trio.lowlevel.current_trio_token()
+        await worker.run(lambda: trio.from_thread.run_sync(mock_clock.jump, 0.1, trio_token=token))
         done.append(number)
 
     async with trio.open_nursery() as nursery:

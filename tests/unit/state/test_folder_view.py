@@ -84,12 +84,8 @@ async def test_a_snapshot_cancelled_before_it_starts_releases_its_turn_once(
     """The thread was given the work and has not run yet when its caller is cancelled."""
     late: list[Callable[[], object]] = []
 
-    async def run_sync(work: Callable[[], object], **_: object) -> None:
-        late.append(work)
-        await trio.sleep_forever()
-
     with monkeypatch.context() as patch, trio.move_on_after(0.01):
-        patch.setattr(trio.to_thread, "run_sync", run_sync)
+        patch.setattr(trio.lowlevel, "start_thread_soon", lambda work, _report: late.append(work))
         await view.look()
     with pytest.raises(RuntimeError, match="cancelled"):
         await trio.to_thread.run_sync(late[0])
