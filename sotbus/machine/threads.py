@@ -13,7 +13,7 @@ import threading
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import trio
 
@@ -22,8 +22,6 @@ from sotbus.machine.daemon_thread import no_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from outcome import Outcome
 
 
 T = TypeVar("T")
@@ -100,13 +98,13 @@ async def run_briefly(work: Callable[[], T], limiter: trio.CapacityLimiter) -> T
     except trio.WouldBlock:
         await limiter.acquire_on_behalf_of(over)
     token = trio.lowlevel.current_trio_token()
-    results: list[Outcome[T]] = []
+    results: list[Any] = []
 
     def finish() -> None:
         limiter.release_on_behalf_of(over)
         over.set()
 
-    def report(result: Outcome[T]) -> None:
+    def report(result: Any) -> None:
         results.append(result)
         with suppress(trio.RunFinishedError):  # then nobody waits
             token.run_sync_soon(finish)
@@ -117,7 +115,8 @@ async def run_briefly(work: Callable[[], T], limiter: trio.CapacityLimiter) -> T
         limiter.release_on_behalf_of(over)
         raise no_thread(error) from error
     await over.wait()
-    return results.pop().unwrap()
+    value: T = results.pop().unwrap()
+    return value
 
 
 def start_thread(work: Callable[[], object], done: Callable[[], object]) -> None:

@@ -12,12 +12,14 @@ from support.system import refuse, syncs_and_links
 from support.world import LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER
 
 from sotbus.errors import FilingFailed
+from sotbus.folder.lock import gate
 from sotbus.folder.lock.gate import (
     CREATED,
     CURRENT,
     LEFT,
     REPLACED,
     ManagerRecord,
+    ReaderGate,
     allows,
     determine_role,
     establish,
@@ -465,3 +467,16 @@ def test_each_refusal_of_a_filing_has_the_specified_words(folder: Folder) -> Non
         f"this hub has no machine id, so it cannot own the inbox lock record at {folder.path}: "
         "give this machine a machine id (/etc/machine-id on Linux), then restart the daemon"
     )
+
+
+def test_a_reader_keeps_a_local_disks_lock_manager_only_while_the_record_stands(folder, monkeypatch):
+    asked = []
+    monkeypatch.setattr(gate, "RECENT_S", 0)
+    monkeypatch.setattr(gate, "reads_under_lock", lambda *given: asked.append(given) or reads_under_lock(*given))
+    folder.path.write_text(f"{LOCAL}\n{MACHINE}\n")
+    reader = ReaderGate(folder.folder, folder.world.box(), NO_TOPOLOGY)
+    assert ([reader.reader_manager().identity for _ in range(3)], len(asked)) == ([LOCAL] * 3, 1)
+    folder.path.write_text(f"{NFS}\n{OTHER}\n")
+    assert reader.reader_manager() is None
+    folder.mount(NFS4_MOUNT)
+    assert ([reader.reader_manager().identity for _ in range(2)], len(asked)) == ([NFS] * 2, 4)

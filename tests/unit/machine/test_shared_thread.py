@@ -63,7 +63,8 @@ async def test_a_job_that_is_cancelled_before_it_begins_never_runs(nursery):
     assert ran == ["awaited"]
 
 
-async def test_calls_with_one_key_share_a_job_only_until_it_begins(jobs):
+async def test_calls_with_one_key_share_a_job_only_until_it_begins(nursery):
+    jobs = SharedThread(trio.CapacityLimiter(2))
     begun, mount, state, results = threading.Event(), threading.Event(), ["old"], []
 
     def look():
@@ -78,6 +79,8 @@ async def test_calls_with_one_key_share_a_job_only_until_it_begins(jobs):
     async with trio.open_nursery() as callers:
         callers.start_soon(call)
         callers.start_soon(call)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.start_soon(jobs.serve)
         await trio.to_thread.run_sync(begun.wait)
         state[0] = "new"
         callers.start_soon(call)

@@ -34,7 +34,7 @@ class Agents:
         )
         names = SimpleNamespace(of_session=lambda *_: "")
         router = SimpleNamespace(recipients=SimpleNamespace(instances=instances, names=names), snapshot=self.snapshot)
-        statuses = SimpleNamespace(ask_wakers=AsyncMock(), status=self.status)
+        statuses = SimpleNamespace(needs_wakers=lambda _: False, status=self.status)
         self.notes = RecipientNotes(router, None, statuses, SimpleNamespace(find_reader=AsyncMock(return_value=None)))
 
     async def snapshot(self, _deadline):
