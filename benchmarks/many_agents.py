@@ -32,8 +32,14 @@ MESSAGES = 1009
 SHORTEST, LONGEST = 40, 8000
 WORDS = ("the", "run", "failed", "on", "gpu3", "at", "step", "1200;", "see", '"out.log"', "and", "retry", "µm", "\n")
 
+SLOW_SYNCS = """\
+import os, time
+sync = os.fdatasync
+os.fdatasync = lambda fd: (time.sleep(0.005), sync(fd))[1]
+"""
+
 CPU_TARGET = 0.55
-JETSTREAM_LIMIT = RegressionLimit(0.3)
+JETSTREAM_LIMIT = RegressionLimit(0.15)
 THIS_TREE, JETSTREAM, REDIS = "this tree", "NATS JetStream", "Redis Streams"
 
 
@@ -185,4 +191,21 @@ def sends(base: Path) -> None:
         at_least(f"rate / {JETSTREAM}", own.per_s / results[JETSTREAM].per_s, JETSTREAM_LIMIT)
 
 
-BENCHMARKS = (sends,)
+def slow_disk(base: Path) -> None:
+    """The same sends, while each sync of a mailbox takes 5 ms longer. One thread would wait for each in turn."""
+    (base / "sitecustomize.py").write_text(SLOW_SYNCS)
+    pythons = {THIS_TREE: sys.executable}
+    if python := install_baseline(BASELINE, base):
+        pythons[BASELINE] = python
+    with ExitStack() as stack:
+        sides = {}
+        for number, (name, python) in enumerate(pythons.items()):
+            place = NodePlace(base, f"box{number}", python)
+            place.environ["PYTHONPATH"] = str(base)
+            sides[name] = start_node(stack, place).measure
+        results = _alternate(sides, CLIENTS)
+    if BASELINE in results:
+        at_least(f"rate on a slow disk / in {BASELINE}", results[THIS_TREE].per_s / results[BASELINE].per_s, 1.0)
+
+
+BENCHMARKS = (sends, slow_disk)
