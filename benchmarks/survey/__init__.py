@@ -74,9 +74,13 @@ def _measure(case: Case, users: Sequence[User], least_rounds: int) -> Row:
 
 
 def survey(base: Path, cases: Sequence[Case], sizes: Sequence[float]) -> list[Row]:
-    """Build a box of each size, measure the cases, and print them, the worst first."""
+    """Build a box of each size, measure the cases, and print them, the worst first.
+
+    *Errors*: those of the cases, as a group after the table, so that one failure does not waste a long run.
+    """
     logging.getLogger("sotbus").addHandler(logging.NullHandler())  # serve reports each interrupted request
     rows = []
+    failures = []
     with ExitStack() as stack:
         boxes = [stack.enter_context(old_box(base / f"{size:g}", YEAR.times(size))) for size in sizes]
         users = [User(box, stack) for box in boxes]
@@ -89,9 +93,12 @@ def survey(base: Path, cases: Sequence[Case], sizes: Sequence[float]) -> list[Ro
                     row = _measure(case, users, 3 * LEAST_ROUNDS)
             except Exception as error:
                 error.add_note(f"in the case {case.name!r}")
-                raise
-            rows.append(row)
-    _print(rows, sizes)
+                failures.append(error)
+            else:
+                rows.append(row)
+        _print(rows, sizes)
+    if failures:
+        raise ExceptionGroup("cases have failed", failures)
     return rows
 
 
