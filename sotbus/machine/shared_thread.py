@@ -79,13 +79,13 @@ class _Hop:
         self.over = trio.Event()
 
 
-_latest: trio.lowlevel.RunVar[_Hop] = trio.lowlevel.RunVar("sotbus latest shared hop")
+_latest: trio.lowlevel.RunVar[_Hop | None] = trio.lowlevel.RunVar("sotbus latest shared hop", None)
 
 
 async def _wait_for_turn() -> None:
     """Wait until the shared hop of another queue has ended, unless that has had its time. It may hang."""
     give_up_at = trio.current_time() + HOP_S
-    while (other := _latest.get(None)) is not None and not other.over.is_set():
+    while (other := _latest.get()) is not None and not other.over.is_set():
         until = min(other.until, give_up_at)
         if trio.current_time() >= until:
             return
