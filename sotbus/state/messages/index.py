@@ -413,7 +413,8 @@ class MessageIndex:
         except OSError:
             return None
         if (postponed := self.backlog.get(path)) is not None:
-            inode, end = postponed.inode, postponed.tail.end if postponed.tail else postponed.size
+            inode = postponed.inode
+            end = postponed.tail.end if postponed.tail else postponed.size
         else:
             inode, end, *_ = self._progress(path)
         if not now.st_size or (inode, end) == (now.st_ino, now.st_size):
