@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from sotbus.client.own_boxes import Answer, ask_about, ask_boxes, list_boxes
+from sotbus.client.own_boxes import Answer, ask_about, ask_box, ask_boxes, list_boxes
 from sotbus.errors import SotbusError
 from sotbus.wire.boxes import is_plain_word
 from sotbus.wire.operations import PauseRequest
@@ -30,12 +30,26 @@ def change_all(node: NodeClient, action: str, selector: str = "") -> list[Answer
     A host that has agents in a shared home, and no link, gets an answer with an error: mail still reaches them.
     """
     boxes = list_boxes(node, selector)
-    answers = ask_boxes(node, boxes, PauseRequest(action, everyone=True))
+    begun = ask_boxes(node, boxes, PauseRequest(action, everyone=True))
+    answers = [_change_rest(node, action, answer) for answer in begun]
     if selector or any(box.problem for box in boxes):
         return answers
     hosts = {host for answer in answers if answer.result for host in answer.result.other_hosts}
     unlinked = [host for host in hosts if not any(may_select(host, box.node) for box in boxes)]
     return answers + [_not_linked(host, action) for host in sorted(filter(is_plain_word, unlinked))]
+
+
+def _change_rest(node: NodeClient, action: str, answer: Answer[Paused]) -> Answer[Paused]:
+    """Go on with a box that has more agents than one request has time for. After an error, the result is partial."""
+    box, result, _ = answer
+    while result is not None and result.stopped_after:
+        try:
+            rest = ask_box(node, box, PauseRequest(action, everyone=True, after=result.stopped_after))
+        except SotbusError as error:
+            return Answer(box, result, error)
+        rest["sessions"] = sorted(result.sessions + rest.sessions)
+        result = rest
+    return answer._replace(result=result)
 
 
 def _not_linked(host: str, action: str) -> Answer[Paused]:

@@ -50,11 +50,15 @@ class Pauses:
         with suppress(OSError):
             self._reconciler.edit(session, partial(budget.refund, woken_at=woken_at))
 
-    def change(self, action: str, instance: str) -> list[RegisteredSession]:
+    def change(self, action: str, instance: str, after: str, within_s: float) -> tuple[list[RegisteredSession], str]:
         """Pause or resume the running session with this ID, or every running agent if the ID is ``""``.
 
-        Return the sessions. *Errors*: BadRequest, Unavailable, FolderError.
+        Each takes a sync. So they are changed in the order of their IDs, from the one that follows ``after``, until
+        ``within_s`` has passed. Return those sessions, and the last ID if others are left.
+
+        *Errors*: BadRequest, Unavailable, FolderError.
         """
+        deadline = time.monotonic() + within_s
         actions: dict[str, Callable[[Record], None]] = {
             "pause": partial(budget.pause, now_s=time.time()),
             "resume": budget.resume,
@@ -65,10 +69,17 @@ class Pauses:
         chosen = [
             session
             for session in self._instances.running()
-            if (str(session.instance) == instance if instance else session.harness) and self._instances.is_live(session)
+            if (_id(session) == instance if instance else session.harness) and self._instances.is_live(session)
         ]
+        left = sorted((session for session in chosen if _id(session) > after), key=_id, reverse=True)
+        changed = []
         try:
-            changed = [session for session in chosen if self._reconciler.edit(session, actions[action])]
+            while left:
+                session = left.pop()
+                if self._reconciler.edit(session, actions[action]):
+                    changed.append(session)
+                if left and time.monotonic() >= deadline:
+                    return changed, _id(session)
         except OSError as error:
             raise FolderError(
                 f"cannot {action}: cannot write {error.filename}: {error.strerror}", hint="run 'sotbus doctor'"
@@ -78,4 +89,8 @@ class Pauses:
             raise Unavailable(f"cannot {action} {name}: it is not running")
         if instance and not changed:
             raise Unavailable(f"cannot {action} {name}: it has no record", hint="run 'sotbus join' in it")
-        return changed
+        return changed, ""
+
+
+def _id(session: RegisteredSession) -> str:
+    return str(session.instance)

@@ -444,11 +444,13 @@ class PauseRequest(Request[results.Paused], op="pause"):
     """A request to ``pause`` or ``resume`` the local session at ``address``, according to ``action``.
 
     :param everyone: apply it to all of this node's agents instead.
+    :param after: begin after the agent with this ID; see :class:`results.Paused`.
     """
 
     action: str
     address: str = ""
     everyone: bool = False
+    after: str = ""
 
 
 class NodeRequest(Request[results.Node], op="node"):

@@ -326,10 +326,12 @@ class Paused(Result):
     """The sessions to which a pause or resume applied, each by its name if it has one, else by its ID.
 
     For a request about all agents, ``other_hosts`` are the other hosts that have live ones in the comm folder.
+    If its time did not suffice, ``stopped_after`` is the ``after`` of a request for the rest.
     """
 
     sessions: list[str]
     other_hosts: list[str] = []
+    stopped_after: str = ""
 
 
 class Registered(Result):

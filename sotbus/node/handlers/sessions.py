@@ -152,9 +152,12 @@ class SessionService:
         await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         deadline = trio.current_time() + bound_s
         instance = await self._router.own_session(request.address, deadline) if request.address else ""
-        sessions = await in_thread(partial(self._pauses.change, request.action, instance), bound_s, self._threads)
+        change = partial(self._pauses.change, request.action, instance, request.after, bound_s / 4)
+        sessions, stopped_after = await in_thread(change, bound_s, self._threads)
         self._wakes.schedule.changed(*sessions)
         paused = results.Paused(sessions=sorted(map(name_in_commands, sessions)))
+        if stopped_after:
+            paused["stopped_after"] = stopped_after
         if request.everyone and (hosts := await self._list_other_hosts(deadline)):
             paused["other_hosts"] = hosts
         return paused

@@ -1,10 +1,13 @@
 """Paused sessions keep their mail and are not woken, until the person resumes them."""
 
 import json
+from contextlib import ExitStack
 
 import pytest
 from support.agent_world import conversation, desk
 from support.world import until
+
+from sotbus.client.session import record
 
 __all__ = ["desk"]
 
@@ -59,3 +62,14 @@ def test_a_prompt_that_the_agent_has_scheduled_does_not_end_its_pause(desk):
     assert is_paused_after("look at it")
     assert is_paused_after(long, session_crons=[])
     assert not is_paused_after("look at it")
+
+
+def test_all_agents_are_paused_although_their_records_take_longer_than_a_request_may(desk):
+    agents = [desk.claude(conversation(number), f"project-{number}") for number in (1, 2, 3)]
+    names = [*(agent.whoami()["handle"] for agent in agents), "sender"]
+    paths = list(desk.nodes.home.glob("state/sessions/*/current/claude*.json"))
+    with ExitStack() as stack:
+        for path in paths:  # the node waits two seconds for each
+            stack.enter_context(record.lock(str(path), 5))
+        assert command(desk, "pause", "--all") == (0, "".join(f"paused {name}\n" for name in names), "")
+    assert [record.read(str(path)).paused for path in paths] == ["manual"] * 3
