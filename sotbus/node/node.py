@@ -225,7 +225,7 @@ class Node:
                 self.log,
                 self.status,
                 self.reloading.enforce,
-                state.open_work.look_now,
+                partial(state.open_work.look_now, self.parts.bus.held),
             )
             self.inbound = NodeInbound(
                 self.service,

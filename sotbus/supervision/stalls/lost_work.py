@@ -197,6 +197,7 @@ class OpenWork:
         self._saved = Summary.read(path)
         self._filed = dict.fromkeys(self._saved.unread)  # the mailboxes that got mail since the last update
         self._unread: dict[MailboxKey, object] = {}  # the versions of their files
+        self._last_stored = ""
         self._due = trio.Event()
         self._thread = trio.CapacityLimiter(1)
 
@@ -205,21 +206,24 @@ class OpenWork:
         if sent.node == HERE and sent.kind in (INSTANCE, SERVICE):
             self._filed[sent.kind, sent.mailbox] = None
 
-    def look_now(self) -> None:
-        """Update the summary at once if a job, an expectation or held mail has come or gone."""
-        self._due.set()
+    def look_now(self, held: HeldMail) -> None:
+        """Update the summary at once if a job, an expectation or held mail has come or gone.
+
+        Every request ends with this call. Waking the task costs more than seeing that there is no such work.
+        """
+        if self._last_stored or self._list_stored(held):
+            self._due.set()
 
     async def run(self, held: HeldMail) -> None:
         """Keep the summary current until cancelled. An idle node without open work does no I/O for it."""
-        last_stored = ""
         changed_at = trio.current_time()
         update_at = -math.inf
         while True:
             self._due = trio.Event()
             now = trio.current_time()
             stored = self._list_stored(held)
-            if stored != last_stored:
-                last_stored = stored
+            if stored != self._last_stored:
+                self._last_stored = stored
                 changed_at = now
                 update_at = now
             elif self._filed:  # new mail can wait for the next tick
