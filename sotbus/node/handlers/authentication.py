@@ -278,7 +278,8 @@ class Callers:
             raise Unattested(f"the session of process {process.pid} has ended")
         if any(session.shared and session.harness for session in sessions):
             return self._conversation(family, process, sessions)
-        return next((session for session in sessions if family.said == f"@{session.handle}"), sessions[-1])
+        own = [session for session in sessions if not session.is_named_bus] or sessions  # a bus always names itself
+        return next((session for session in sessions if family.said == f"@{session.handle}"), own[-1])
 
     def conversation(self, family: ProcessChain, process: ProcessId, harness: str) -> str:
         """Return the ID of the conversation that a call comes from, in an agent program that runs several.

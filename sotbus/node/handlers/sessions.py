@@ -177,6 +177,9 @@ class SessionService:
             owner = self._auth.callers.owner(self._auth.family(caller))
             if isinstance(owner, str):
                 raise BadRequest(f"{owner} is a service", hint=f"run 'sotbus service release {owner}'")
+            if owner.is_named_bus:
+                why = f"this command was run by the program {owner.handle}, which keeps its address"
+                raise BadRequest(f"{why}; nothing was released", hint="run it directly in the session to retire")
             self._recipients.instances.release(owner, request.ended)
             with suppress(SotbusError):  # the periodic upkeep retries the hand-over
                 self._hand_over.retry()

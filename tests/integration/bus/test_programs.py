@@ -201,6 +201,25 @@ def test_a_second_bus_in_one_process_keeps_the_id_after_the_first_is_closed(desk
     assert (id_of(desk, "notebook"), len(handled)) == (before, 2)
 
 
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_a_release_by_a_programs_child_leaves_the_program_its_address(desk, is_leader):
+    """The commands' session is that of the leader, so only then can they reach it."""
+    source = f"""
+import subprocess, sys, sotbus.sync
+def command(*words):
+    return subprocess.run([sys.executable, "-m", "sotbus", *words], capture_output=True).returncode
+command("register")
+with sotbus.sync.open_bus("scan") as bus:
+    assert (command("release") == 0) is {is_leader}
+    assert command("release") != 0
+    bus.send("scan", "question")
+    assert next(bus.messages({WAIT_S})).reply("answer").outcome == "delivered"
+"""
+    words = [sys.executable, "-c", source]
+    words = words if is_leader else ["sh", "-c", '"$@"; exit $?', "sh", *words]
+    subprocess.run(words, env=desk.environ(), cwd=desk.base, start_new_session=True, check=True, timeout=60)
+
+
 def test_a_run_is_not_shown_the_replies_that_ask_returned_to_earlier_ones(desk):
     with stage(desk):
         run(desk, "scan", MOVE.format(host="desk"))
