@@ -66,11 +66,7 @@ class Pauses:
         if action not in actions:
             raise BadRequest("pause: 'action' must be pause or resume")
         self._reconciler.run()  # a session may have just started
-        chosen = [
-            session
-            for session in self._instances.running()
-            if (_id(session) == instance if instance else session.harness) and self._instances.is_live(session)
-        ]
+        chosen = [session for session in self._instances.running() if self._is_chosen(session, action, instance)]
         left = sorted((session for session in chosen if _id(session) > after), key=_id, reverse=True)
         changed = []
         try:
@@ -90,6 +86,14 @@ class Pauses:
         if instance and not changed:
             raise Unavailable(f"cannot {action} {name}: it has no record", hint="run 'sotbus join' in it")
         return changed, ""
+
+    def _is_chosen(self, session: RegisteredSession, action: str, instance: str) -> bool:
+        if instance:
+            is_meant = _id(session) == instance
+        else:  # a terminal is paused only by name
+            record = self._reconciler.cached(session)
+            is_meant = bool(session.harness or (action == "resume" and record and record.paused))
+        return is_meant and self._instances.is_live(session)
 
 
 def _id(session: RegisteredSession) -> str:
