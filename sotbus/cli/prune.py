@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 
 from sotbus.bus.values import parse_message
 from sotbus.cli import messages
-from sotbus.cli.context import open_client
+from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.message_ids import whole_id
 from sotbus.client.session import old_rows
 from sotbus.client.session.autostart import make_node_client
@@ -84,7 +84,7 @@ def run_prune(given: Namespace) -> int:
         raise UsageError("sotbus prune: --older needs --rows or --ended")
     if given.unread and not given.ended:
         raise UsageError("sotbus prune: --unread needs --ended")
-    client = open_client()
+    client = open_client() if given.message is None else open_caller()
     older_days = given.older or DEFAULT_OLDER_DAYS
     if given.ended:
         return prune_ended(client, older_days, unread=given.unread, yes=given.yes, as_json=given.json)

@@ -77,6 +77,27 @@ def test_the_person_sends_and_reads_the_answer(terminal, agent):
         assert f"{U}@{NODE}" in terminal.type(for_program)
 
 
+def test_the_person_removes_a_message_from_their_inbox(nodes, terminal, agent):
+    sent = json.loads(agent.run("send", "--json", "human", "the password is hunter2")[1])
+    removal = f"sotbus prune --message {sent['id']} --yes"
+    assert "was not removed" in terminal.type(removal)
+    assert "hunter2" in terminal.type("sotbus poll")
+    assert "Not joined" in terminal.type(f"timeout 60 {removal}")  # a script is not the person
+    assert "freed" in terminal.type(removal)
+    agent.run("send", "human", "next")
+    assert "next" in terminal.type("sotbus human")
+    kept = [path for path in nodes.base.rglob("*") if path.is_file() and b"hunter2" in path.read_bytes()]
+    assert kept == []
+
+
+def test_resuming_all_includes_a_terminal_that_was_paused_by_name(terminal):
+    terminal.type("sotbus join shell")
+    assert "no agent is running" in terminal.type("sotbus pause --all")
+    assert terminal.type("sotbus pause shell") == "paused shell\n"
+    assert terminal.type("sotbus resume --all") == "resumed shell\n"
+    assert "no agent is running" in terminal.type("sotbus resume --all")
+
+
 def test_an_answer_that_ask_has_shown_is_read(terminal, agent):
     terminal.begin("sotbus ask --body api 'which port?'")
     assert is_from_person(answer(agent, "8080"))
