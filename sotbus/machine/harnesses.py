@@ -41,6 +41,7 @@ class HarnessKind:
         self.programs: Sequence[str] = row["programs"]
         self.packages: Sequence[str] = row["packages"]
         self.variables: Sequence[str] = row["variables"]
+        self.identity_variables: Sequence[str] = row["identity_variables"]
         self.subagent_variable: str = row["subagent_variable"]
         self.one_process_each: bool = row["one_process_each"]
         self.parkable: bool = row["parkable"]
@@ -89,7 +90,8 @@ class HarnessKind:
 
 def describe_harness(harness: Any) -> dict[str, Any]:
     """Return the attributes that identify an agent program, from its plugin's harness object, as a JSON-ready dict."""
-    lists = {name: list(getattr(harness, name)) for name in ("programs", "packages", "variables")}
+    sequences = ("programs", "packages", "variables", "identity_variables")
+    lists = {name: list(getattr(harness, name)) for name in sequences}
     arguments = ("daemon_argument", "server_argument")
     values = ("name", "one_process_each", "parkable", "subagent_variable", "has_own_test", *arguments)
     return lists | {name: getattr(harness, name) for name in values}

@@ -35,10 +35,10 @@ IDENTITY_VARIABLES = (
 
 
 def list_agent_variables() -> set[str]:
-    """Return the names of the variables that agent programs set for their commands. This imports their plugins."""
+    """Return the names of the variables that agent programs set for their commands."""
     names = set()
     for kind in harnesses.known():
-        names |= {kind.variable, kind.subagent_variable, *kind.variables, *kind.harness.identity_variables}
+        names |= {kind.variable, kind.subagent_variable, *kind.variables, *kind.identity_variables}
     return names
 
 
