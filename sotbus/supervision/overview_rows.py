@@ -193,6 +193,22 @@ class LocalSessions:
         work = partial(self.rows, snapshot.agents, router.host, router.is_live)
         return await in_thread(work, deadline - trio.current_time(), self.thread)
 
+    async def find(self, router: Router, address: str, deadline: float) -> Local | None:
+        """Build the one of the :meth:`rows` that has this address, perhaps without its jobs. *Errors*: SotbusError."""
+        snapshot = await router.snapshot(deadline, since=trio.current_time())
+
+        def work() -> Local | None:
+            name = address.removesuffix(f"@{self._recipients.node}")
+            if (session := self._instances.find_live(name)) is not None:
+                candidates = [self.session_row(session, snapshot.agents)]
+            elif (service := self._recipients.services.get(name.lower())) is not None:
+                candidates = [self.service_row(service)]
+            else:  # whether a parked session or a handle has a row depends on the other rows
+                candidates = self.rows(snapshot.agents, router.host, router.is_live)
+            return next((local for local in candidates if local.row.address == address), None)
+
+        return await in_thread(work, deadline - trio.current_time(), self.thread)
+
     def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
         """Build rows for live sessions, parked ones for which work waits, services, and other live handles."""
         recipients = self._recipients

@@ -77,13 +77,9 @@ class Filter:
         name filter, both do.
         """
         if self.topic:
-            from sotbus.wire.topics import topic_key
-
-            key = topic_key(self.topic)
-            rows = [row for row in rows if key in map(topic_key, row.topics)]
+            rows = [row for row in rows if self.matches_topic(row.topics)]
         if self.name:
-            wanted = self.name.removeprefix("@").casefold()
-            named = {_owner(row) for row in rows if _is_named(row, wanted)}
+            named = {_owner(row) for row in rows if self.matches_name(row.address, row.label, row.project, row.was)}
             rows = [row for row in rows if _owner(row) in named]
         omitted = 0
         if self.status:
@@ -91,6 +87,19 @@ class Filter:
             rows = [row for row in rows if self._has_status(row)]
             omitted = len(before - set(map(_owner, rows)))
         return live_first(rows), omitted
+
+    def matches_topic(self, topics: list[str]) -> bool:
+        """Check whether ``topic`` is one of these."""
+        from sotbus.wire.topics import topic_key
+
+        return topic_key(self.topic) in map(topic_key, topics)
+
+    def matches_name(self, address: str, *others: str) -> bool:
+        """Check whether ``name`` is part of a recipient's address, or of its other names."""
+        wanted = self.name.removeprefix("@").casefold()
+        if "@" not in wanted:
+            address = address.partition("@")[0]
+        return any(wanted in text.casefold() for text in (address, *others))
 
     def _has_status(self, row: Listed) -> bool:
         if self.down and row.state == DOWN:
@@ -111,8 +120,3 @@ def live_first(rows: list[Listed]) -> list[Listed]:
 
 def _owner(row: Listed) -> str:
     return f"{row.instance}@{row.address.partition('@')[2]}" if row.instance else row.address
-
-
-def _is_named(row: Listed, wanted: str) -> bool:
-    address = row.address if "@" in wanted else row.address.partition("@")[0]
-    return any(wanted in text.casefold() for text in (address, row.label, row.project, row.was))

@@ -289,12 +289,13 @@ class OverviewService:
 
         *Errors*: NotFound; SotbusError if it cannot be read.
         """
-        for row, boxes in await self._sessions.read(self._router, deadline):
-            if row.address == address:
-                sender = row.label if row.kind == SERVICE else row.id
-                work = partial(read_history, boxes, sender, self._receipts)
-                return History(messages=await in_thread(work, deadline - trio.current_time(), self._reading))
-        raise NotFound(f"{bounded(address)} is not a running session or a service of this node", hint=LIST_HINT)
+        found = await self._sessions.find(self._router, address, deadline)
+        if found is None:
+            raise NotFound(f"{bounded(address)} is not a running session or a service of this node", hint=LIST_HINT)
+        row, boxes = found
+        sender = row.label if row.kind == SERVICE else row.id
+        work = partial(read_history, boxes, sender, self._receipts)
+        return History(messages=await in_thread(work, deadline - trio.current_time(), self._reading))
 
 
 def _page(rows: list[Session], most_bytes: int) -> list[Session]:

@@ -23,7 +23,7 @@ from sotbus.wire.results import Listed
 from sotbus.wire.topics import listed_topics
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Container, Iterable
 
     from sotbus.folder.registry.entry import Observer
     from sotbus.protocols import HarnessSession
@@ -124,6 +124,10 @@ def _listed(
     return Listed(kind=kind, address=str(address), label=label, live=not waits, parked=parked, since=since, busy=busy)
 
 
+def _project(cwd: str) -> str:
+    return project_name(os.path.basename(cwd))
+
+
 def _add_topics(row: Listed, entry: Entry) -> None:
     if topics := listed_topics(entry.expertise):
         row["topics"] = topics
@@ -202,10 +206,14 @@ class LocalRecipients:
     ) -> tuple[list[Listed], int]:
         """Return the recipients that match a filter, and the number left out; see :meth:`Filter.apply`.
 
-        Parked (resumable) conversations that the filter would leave out are only counted, which is faster than listing
-        them.
+        No row is built for a recipient that cannot have the topic or the name. Parked (resumable) conversations that
+        the status would leave out are only counted.
         """
-        if wanted.name or wanted.status in ("", PARKED):
+        if wanted.topic:
+            return wanted.apply(self.listed(agents, is_live, only=self._find_by_topic(agents, wanted)))
+        if wanted.name:
+            return wanted.apply(self.listed(agents, is_live, only=self._find_by_name(agents, wanted)))
+        if wanted.status in ("", PARKED):
             return wanted.apply(self.listed(agents, is_live))
         rows = self.listed(agents, is_live, parked=False)
         running = (row.address.partition("@")[0] if row.kind == INSTANCE else row.instance for row in rows)
@@ -213,8 +221,35 @@ class LocalRecipients:
         rows, omitted = wanted.apply(rows)
         return rows, omitted + parked
 
+    def _find_by_topic(self, agents: Mapping[str, Any], wanted: Filter) -> set[str]:
+        """Return the handles and session IDs whose rows may have a filter's topic."""
+        having = ((name, entry) for name, entry in Entry.items(agents) if entry.expertise)
+        handles = {name for name, entry in having if wanted.matches_topic(listed_topics(entry.expertise))}
+        return handles | {str(session.instance) for session in self.instances.running() if session.handle in handles}
+
+    def _find_by_name(self, agents: Mapping[str, Any], wanted: Filter) -> set[str]:
+        """Return the handles and session IDs whose rows, or those of their subagents, may have a filter's name."""
+        found = set()
+        for name, entry in Entry.items(agents):
+            if wanted.matches_name(f"{name}@{self.node}"):
+                found.add(entry.instance or name)
+        for session in self.instances:
+            name = str(session.instance)
+            if wanted.matches_name(f"{name}@{self.node}", known_name(session), session.handle, _project(session.cwd)):
+                found.add(name)
+        for session in self.instances.running():
+            rows = map(self._listed_child, self.children.get(session.instance, ()))
+            if any(wanted.matches_name(row.address, row.label) for row in rows):
+                found.add(str(session.instance))
+        return found
+
     def listed(
-        self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], *, parked: bool = True
+        self,
+        agents: Mapping[str, Any],
+        is_live: Callable[[str, Entry], bool],
+        *,
+        parked: bool = True,
+        only: Container[str] | None = None,
     ) -> list[Listed]:
         """List each service and each reachable recipient once: services, then handles, then sessions. This blocks.
 
@@ -223,12 +258,15 @@ class LocalRecipients:
         :param agents: the registry's entries.
         :param is_live: checks whether the session of a registry entry is live.
         :param parked: also list the conversations that are not running but can be resumed, and their handles.
+        :param only: list only these handles and session IDs, the sessions' handles and subagents, and the services.
         """
         directory = self.directory(agents, is_live)
         busy: dict[tuple[object, str], bool | None]
         busy = {(recipient.pid, recipient.conversation.lower()): recipient.busy for recipient in self.shown()}
         found = self._list_registered()
         for name, entry in Entry.items(agents):
+            if only is not None and name not in only and entry.instance not in only:
+                continue
             is_wanted = parked or entry.is_service or is_live(name, entry)
             if is_wanted and (row := self._list_handle(name, directory)) is not None:
                 process = None if entry.is_conversation else entry.process
@@ -242,6 +280,8 @@ class LocalRecipients:
                 found.append(row)
         sessions: dict[Instance, RegisteredSession] = {}
         for recipient in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses
+            if only is not None and str(recipient.instance) not in only:
+                continue
             before = sessions.get(recipient.instance)
             if before is None or not self.instances.is_live(before):
                 sessions[recipient.instance] = recipient
@@ -262,7 +302,7 @@ class LocalRecipients:
                     _add_topics(found[-1], held)
                 if held is not None and waits and held.is_service:
                     found[-1]["state"] = service_state(is_up=False)
-                if waits and (project := project_name(os.path.basename(recipient.cwd))):
+                if waits and (project := _project(recipient.cwd)):
                     found[-1]["project"] = project
                 if waits and recipient.handle:
                     found[-1]["was"] = recipient.handle

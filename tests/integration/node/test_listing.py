@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 import re
+from unittest.mock import AsyncMock, Mock
 from uuid import UUID
 
 import pytest
+import trio
 from support.agents import Bench, U, V
 from support.federation import Federation
 from support.http_client import HttpClient
 from support.instances import Node, node
 from support.raw_client import Wire
+from support.stall_night import Night
 from support.world import until
 
 from sotbus.client.session.selection import select
@@ -21,6 +24,7 @@ from sotbus.state.sessions.services import ServiceTable
 from sotbus.state.sessions.subagents import Children
 from sotbus.wire.listing import STATUSES, Filter
 from sotbus.wire.message import stamp
+from sotbus.wire.resolve.errors import NotFound
 
 __all__ = ["node"]
 
@@ -66,10 +70,83 @@ def test_listing_live_sessions_does_not_examine_parked_ones(node: Node, monkeypa
     assert (omitted, len(resolved)) == (29, 3)
 
 
+def with_topics(node):
+    """Live and parked sessions, with topics, projects and a subagent; returns the registry and the recipients."""
+    recipients = recipients_of(node)
+    node.join(U, handle="api")
+    recipients.children.begin(node.join(V, handle="sim", label="solver", cwd="/work/glacier"), "a7", "scout")
+    gone = node.join(str(UUID(int=40)), handle="plots", cwd="/work/Moraine")
+    node.end(gone.process)
+    node.instances.park_dead()
+    agents = {
+        "api": {"host": "vm", "instance": U},
+        "web": {"host": "vm", "harness": "claude", "instance": str(gone.instance), "expertise": ["gpu"]},
+        "sim": {"host": "vm", "instance": V, "expertise": ["GPU, ice"]},
+        "script": {"host": "vm", "expertise": ["ice"]},
+    }
+    return agents, recipients
+
+
+def is_held(handle, _):
+    return handle != "web"
+
+
+def test_a_name_or_topic_selects_as_from_the_full_list(node):
+    agents, recipients = with_topics(node)
+    everybody = recipients.listed(agents, is_held)
+    names = ["sim", "SOLV", "moraine", "plots", "web", "script", "scout", "a7", "api@u", "@sim", V[:8]]
+    for status in STATUSES:
+        by_name = [Filter(status, name) for name in names]
+        by_topic = [Filter(status, name, topic=topic) for topic in ("gpu", "Ice") for name in ("", "solver")]
+        for wanted in (*by_name, *by_topic):
+            rows, omitted = recipients.selected(agents, is_held, wanted)
+            assert (rows, omitted) == wanted.apply(everybody)
+            assert rows or wanted.status, vars(wanted)
+
+
+def test_only_those_with_the_name_or_topic_are_examined(node, monkeypatch):
+    agents, recipients = with_topics(node)
+    resolved, resolve = [], directory.resolve
+    monkeypatch.setattr(directory, "resolve", lambda wanted, among: resolved.append(wanted) or resolve(wanted, among))
+    recipients.selected(agents, is_held, Filter("live", "solver"))
+    assert list(map(str, resolved)) == ["sim", V]
+    resolved.clear()
+    _, omitted = recipients.selected(agents, is_held, Filter("live", topic="ice"))
+    assert (list(map(str, resolved)), omitted) == (["sim", "script", V], 0)
+
+
 @pytest.mark.quick
 def test_a_session_and_its_handle_match_together(node: Node) -> None:
     rows, _ = recipients_of(node).selected(with_history(node), lambda *_: False, Filter(name="WEB"))
     assert [row.address for row in rows] == ["web@u.vm", f"{UUID(int=7)}@u.vm"]
+
+
+@pytest.fixture
+async def night(nodes, monkeypatch, mock_clock):
+    made = Night(nodes, monkeypatch, mock_clock)
+    await made.start()
+    yield made
+    made.close()
+
+
+async def test_the_history_of_a_live_session_or_a_service_examines_no_other(night):
+    api, closed, _ = map(night.agent, ("api", "closed", "other"))
+    overview = night.parts.handlers.overview
+    overview._router = Mock(host="vm", snapshot=AsyncMock(return_value=Mock(agents={})))
+    api.mail("first")
+    closed.exit(closed=True)
+    closed.mail("second")
+
+    async def history(name):
+        address = f"{name}@{night.parts.state.sessions.recipients.node}"
+        found = await overview.history(address, trio.current_time() + 5)
+        return [message["text"] for message in found.messages]
+
+    night.looks = 0
+    assert (await history(api.id), await history("human"), night.looks) == (["first"], [], 1)
+    assert await history(closed.id) == ["second"]
+    with pytest.raises(NotFound):
+        await history("nobody")
 
 
 def test_handles_are_selected_live_first() -> None:
