@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from sotbus.errors import Refused, SotbusError
 from sotbus.wire import subcodes
-from sotbus.wire.address import Address, parse_target
 from sotbus.wire.oversight import OverseeRequest, OwnBox, OwnBoxesRequest
 from sotbus.wire.resolve.errors import Ambiguous, NotFound, UnknownNode
 
@@ -75,6 +74,8 @@ def ask_about(
 
     *Errors*: SotbusError.
     """
+    from sotbus.wire.address import Address, parse_target  # slow to import, and a listing does not need it
+
     target = parse_target(name)
     if isinstance(target, Address):
         name = str(target.recipient)

@@ -5,13 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.own_boxes import ask_about, ask_boxes, list_boxes
+from sotbus.client.session.mailboxes import HANDLE
 from sotbus.errors import NoLiveSession, NotHere, Refused, SotbusError
 from sotbus.machine.text import bounded
 from sotbus.wire import subcodes
-from sotbus.wire.address import AtHandle, parse_target
 from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.listing import DOWN, PARKED
-from sotbus.wire.resolve.directory import HANDLE
 from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
 from sotbus.wire.show import ShowRequest, WordsRequest
 
@@ -47,6 +46,8 @@ def find(node: NodeClient, name: str, selector: str = "", on_missing: OnMissing 
 
     *Errors*: those of :func:`ask_about`.
     """
+    from sotbus.wire.address import AtHandle, parse_target  # slow to import, and the overview does not need it
+
     target = parse_target(name)
     if selector or (not isinstance(target, AtHandle) and target.node):
         return Found(*ask_about(node, name, ShowRequest, selector))

@@ -167,6 +167,17 @@ def test_only_a_new_question_makes_the_end_of_a_turn_ask_the_node(desk, cold):
         assert cold.run(*TURN_END)[1] & {*SLOW, "socket", "sotbus.agents.hook.reminder"} == set()
 
 
+@pytest.mark.slow
+def test_the_listings_of_all_boxes_import_no_plugin_and_no_addresses(desk, cold):
+    script = partial(subprocess.run, env=desk.nodes.environ() | {"PYTHONPATH": PYTHONPATH}, capture_output=True)
+    for words in (["jobs"], ["top", "--json"]):
+        command = [sys.executable, "-S", "-X", "importtime", "-c", COMMAND, *words]
+        script(command, check=True)  # fills the caches
+        imports = script(command, check=True, text=True).stderr
+        assert "sotbus.client.own_boxes" in imports
+        assert re.findall(r"sotbus_\w+\.harness|sotbus\.wire\.address|dataclasses|pluggy", imports) == []
+
+
 def test_the_watcher_imports_nothing_slow():
     program = "import sys, sotbus.agents.hook.watcher; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-S", "-c", program], env={"PYTHONPATH": PYTHONPATH}, text=True)
