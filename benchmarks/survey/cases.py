@@ -39,11 +39,10 @@ KNOWN_GROWTH = {
     "HTTP GET /v1/resolve ?to=worker-1": _ASKS_ALL,
     "MCP send to=worker-1": _ASKS_ALL,
     "MCP resolve to=worker-1": _ASKS_ALL,
-    # These list every session, and then filter.
-    "Python publish": 5.0,
-    "Python recipients name=echo": 5.0,
-    "sotbus recipients --name echo": 3.0,
-    "Python history": 6.0,
+    "Python publish": _ASKS_ALL,
+    "sotbus jobs, by a script": _ASKS_ALL,
+    "Python recipients name=echo": 4.0,  # it asks each box too, and compares the names of all past sessions
+    "Python history": 3.0,  # measured at 2.0, most of it for reading the messages
     # These open every mailbox, or search all of a session's.
     "sotbus human feed, by a script": 3.0,
     "sotbus human feed {agent}, by a script": 3.0,
