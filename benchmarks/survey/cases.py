@@ -42,7 +42,7 @@ KNOWN_GROWTH = {
     "Python publish": _ASKS_ALL,
     "sotbus jobs, by a script": _ASKS_ALL,
     "Python recipients name=echo": 4.0,  # it asks each box too, and compares the names of all past sessions
-    "Python history": 3.0,  # measured at 2.0, most of it for reading the messages
+    "Python history": 3.0,  # it reads more messages
     # These open every mailbox, or search all of a session's.
     "sotbus human feed, by a script": 3.0,
     "sotbus human feed {agent}, by a script": 3.0,
