@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 import sysconfig
@@ -58,7 +57,9 @@ def last_release() -> str:
 
 
 def install(commit: str, folder: Path) -> Checkout:
-    """Install a commit with this tree's benchmarks, without a network. Raises BenchmarkError.
+    """Install a commit without a network. Raises BenchmarkError.
+
+    It keeps its own benchmarks, since they import modules that may have moved. Figures are compared by their names.
 
     It gets an environment of its own, since hooks and nodes do not inherit PYTHONPATH. That is editable and has the
     same packages as this one, because every ``.pth`` file and ``sys.path`` entry changes the time of a cold start.
@@ -66,9 +67,6 @@ def install(commit: str, folder: Path) -> Checkout:
     source, prefix = folder / "source", folder / "venv"
     source.mkdir()
     _run("tar", "-x", "-C", source, given=_run("git", "-C", ROOT, "archive", commit))
-    for name in ("benchmarks", "tests"):  # the benchmarks use the lab and the servers of tests/
-        shutil.rmtree(source / name)
-        shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
     venv.create(prefix, symlinks=True)
     for kind in ("purelib", "scripts"):
         theirs = Path(sysconfig.get_path(kind, "venv", {"base": prefix}))
