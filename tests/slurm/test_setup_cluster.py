@@ -16,7 +16,7 @@ def test_one_command_sets_a_laptop_up_for_a_cluster():
             refused = machine.run("sotbus", "setup", "--yes", "--cluster", "hpc", check=False)
         assert (refused.returncode, "control master" in refused.stderr) == (1, True), refused
         wait_for(lambda: remote.refusals("hpc"), "the refusal in the log")
-        assert machine.run("ls", "-A").stdout == ".ssh\n"
+        assert machine.run("ls", "-A", "-I", ".cache").stdout == ".ssh\n"  # any command may cache the list of plugins
 
         shown = machine.run("sotbus", "setup", "--yes", "--cluster", name).stdout
         assert f"Warning: {name} has no Slurm accounting" in shown
