@@ -217,15 +217,15 @@ class RecipientStates:
         record = facts.record
         now = time.time()
         status = judge(facts, now)
+        handle = _find_plain_name(session, snapshot)
         if status.doing == DOWN:
             return _gone(session_id, ENDED)
         if status.doing == PARKED:
             has_open_record = record is not None and not record.ended
             if has_open_record and self._instances.is_live(session):
-                return RecipientState(id=session_id)  # its process has a new conversation, not yet registered
+                return RecipientState(id=session_id, handle=handle)  # its process has an unregistered conversation
             return self._describe_ended(session_id, snapshot)
 
-        handle = session.handle if facts.entry else ""
         state = RecipientState(id=session_id, handle=handle, state=_notice_state(status))
         if status.obstacle in (BUDGET, PAUSED):
             if self._pause_prevents_answer(status, filed):
@@ -270,9 +270,8 @@ class RecipientStates:
         if sessions:
             newest = sessions[-1]
             add_status(state, self._statuses.status(newest, snapshot.agents))
-            holder = Entry.find(snapshot.agents, newest.handle)
-            if newest.handle and (holder is None or holder.instance == instance):
-                state["handle"] = newest.handle  # its plain mail names no other sender
+            if handle := _find_plain_name(newest, snapshot):
+                state["handle"] = handle
         return state
 
     def _is_offered(self, filed: Indexed, position: str) -> bool:
@@ -320,6 +319,15 @@ def _notice_state(status: Status) -> str:
     if status.doing not in (IDLE, DONE):
         return status.doing
     return IDLE if status.shows_turns else RUNNING
+
+
+def _find_plain_name(session: RegisteredSession, snapshot: RegistrySnapshot) -> str:
+    """Return the sender that a session's plain mail names: its handle, even after it has left, unless another has it.
+
+    An agent leaves just before it exits. A check at that moment must not pass over its answer.
+    """
+    holder = Entry.find(snapshot.agents, session.handle)
+    return session.handle if holder is None or holder.instance == str(session.instance) else ""
 
 
 def _gone(name: str, state: str) -> RecipientState:

@@ -79,6 +79,18 @@ def test_a_plain_answer_counts_although_the_asker_has_ended_before_the_next_chec
     assert query(desk.nodes, "SELECT text FROM notices") == []
 
 
+def test_a_plain_answer_counts_although_its_running_author_has_left(desk):
+    recipient = desk.claude(conversation(1), lost=["wait"])
+    expect(desk.sender, recipient.conversation)
+    desk.node.end()
+    assert recipient.poll() == ["question"]
+    assert recipient.run("comm", "send", "@sender", "the answer")[0] == 0
+    assert recipient.run("leave")[0] == 0
+    desk.serve()
+    until(lambda: not query(desk.nodes, "SELECT message_id FROM expectations WHERE ended = 0"))
+    assert query(desk.nodes, "SELECT text FROM notices") == []
+
+
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("command", [("send",), ("comm", "send")])
 @pytest.mark.parametrize("name", ["id", "handle"])
