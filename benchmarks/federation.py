@@ -38,7 +38,7 @@ def sends(base: Path) -> None:
     hub, linked = NodePlace(base, "hub"), NodePlace(base, "linked")
     hub_key, linked_key = hub.configure("hub", address), linked.configure("hub")
     hub.trust("linked", linked_key, "linked", more=TALK)
-    linked.trust("hub", hub_key, "hub", address, more=TALK)
+    linked.trust("hub", hub_key, "hub", address, more=f'{TALK}\nhold = "off"')  # held.backlog has the cost of holding
     with ExitStack() as stack:
         pids = [stack.enter_context(hub.running()), stack.enter_context(linked.running(links=1))]
         (reader, far), numbers = stack.enter_context(recipient(hub)), count()
