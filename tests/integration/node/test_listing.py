@@ -74,8 +74,8 @@ def with_topics(node):
     """Live and parked sessions, with topics, projects and a subagent; returns the registry and the recipients."""
     recipients = recipients_of(node)
     node.join(U, handle="api")
-    recipients.children.begin(node.join(V, handle="sim", label="solver", cwd="/work/glacier"), "a7", "scout")
-    gone = node.join(str(UUID(int=40)), handle="plots", cwd="/work/Moraine")
+    recipients.children.begin(node.join(V, handle="sim", label="solver", cwd="/home/u/glacier"), "a7", "scout")
+    gone = node.join(str(UUID(int=40)), handle="plots", cwd="/home/u/Moraine")
     node.end(gone.process)
     node.instances.park_dead()
     agents = {
