@@ -3,19 +3,13 @@
 import time
 
 import pytest
-from support.stall_night import HOUR, MINUTE, Night
+from support.stall_night import HOUR, MINUTE, night
 
 from sotbus.client.session.record import WORKING
 from sotbus.machine.processes import start_ticks
 from sotbus.protocols import JobOutcome, JobStatus
 
-
-@pytest.fixture
-async def night(nodes, monkeypatch, mock_clock):
-    made = Night(nodes, monkeypatch, mock_clock)
-    await made.start()
-    yield made
-    made.close()
+__all__ = ["night"]
 
 
 def continue_beside(first):

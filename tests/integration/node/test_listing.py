@@ -14,7 +14,7 @@ from support.federation import Federation
 from support.http_client import HttpClient
 from support.instances import Node, node
 from support.raw_client import Wire
-from support.stall_night import Night
+from support.stall_night import night
 from support.world import until
 
 from sotbus.client.session.selection import select
@@ -26,7 +26,7 @@ from sotbus.wire.listing import STATUSES, Filter
 from sotbus.wire.message import stamp
 from sotbus.wire.resolve.errors import NotFound
 
-__all__ = ["node"]
+__all__ = ["night", "node"]
 
 
 def recipients_of(node: Node) -> directory.LocalRecipients:
@@ -119,14 +119,6 @@ def test_only_those_with_the_name_or_topic_are_examined(node, monkeypatch):
 def test_a_session_and_its_handle_match_together(node: Node) -> None:
     rows, _ = recipients_of(node).selected(with_history(node), lambda *_: False, Filter(name="WEB"))
     assert [row.address for row in rows] == ["web@u.vm", f"{UUID(int=7)}@u.vm"]
-
-
-@pytest.fixture
-async def night(nodes, monkeypatch, mock_clock):
-    made = Night(nodes, monkeypatch, mock_clock)
-    await made.start()
-    yield made
-    made.close()
 
 
 async def test_the_history_of_a_live_session_or_a_service_examines_no_other(night):
