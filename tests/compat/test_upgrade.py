@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 from compat import next_release
+from compat.installation import packages_of
 from compat.machine import SHOUTER, Machine, Session, admin
 from compat.releases import RELEASES, WORKING_TREE
 from support.agent_program import install_program
@@ -117,7 +118,8 @@ def start_everything(up):
     up.waiting.background("sotbus poll --wait 600 >polled 2>&1; echo $? >status")
     until(lambda: is_watching(up.waiting))
 
-    machine.start(["python-with-sotbus", SHOUTER])
+    # The service has its own copy of sotbus, as in a venv. Programs that use the replaced one must be restarted.
+    machine.start(["python-with-sotbus", SHOUTER], {"PYTHONPATH": str(packages_of(machine.version))})
     until(lambda: "shouter" in up.sender("recipients"))
     assert up.sender("ask", "--body", "shouter", "before") == "BEFORE\n"
 
