@@ -13,6 +13,9 @@ T = TypeVar("T")
 PAGING_S = 30.0
 """Seconds for which a list's further pages are cut from it, instead of from a new one."""
 
+MAX_LISTS = 32
+"""Maximum number of lists that are kept, since a caller may never fetch the last page. The least used goes first."""
+
 
 class Paging(Generic[T]):
     """The latest list for each kind of request, until its last page. A first page is always new. Trio thread only."""
@@ -35,3 +38,5 @@ class Paging(Generic[T]):
         if kept is None or kept[0] is not whole:
             kept = whole, time.monotonic() + PAGING_S
         self._lists[key] = kept
+        if len(self._lists) > MAX_LISTS:
+            del self._lists[next(iter(self._lists))]

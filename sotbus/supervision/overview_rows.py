@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from functools import cache, lru_cache, partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
@@ -238,11 +238,13 @@ class LocalSessions:
             jobs.add_to(local.row, recipients.node)
         return found
 
-    def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:
-        """Fill in ``harness``, ``state``, ``status``, ``project`` and ``summary`` in rows of sessions and handles."""
+    def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any], statuses: dict[str, Status]) -> None:
+        """Fill in ``harness``, ``state``, ``status``, ``project`` and ``summary`` in rows of sessions and handles.
+
+        :param statuses: those found so far for this list, by session ID. A session and its handle have a row each,
+            perhaps on different pages.
+        """
         running = {str(session.instance): session for session in self._instances.running()}
-        # A session and its handle have a row each.
-        status_of = cache(lambda name: self._statuses.status(running[name], agents, is_fresh=False))
         for row in rows:
             name = row.address.partition("@")[0]
             if row.kind == SERVICE and self._recipients.services.is_inbox(name):
@@ -258,7 +260,9 @@ class LocalSessions:
             session = running.get(name if row.kind == INSTANCE else row.instance)
             if session is not None and self._instances.is_live(session):
                 entry = own_entry(session, agents) or Entry({})
-                status = status_of(str(session.instance))
+                if (instance := str(session.instance)) not in statuses:
+                    statuses[instance] = self._statuses.status(session, agents, is_fresh=False)
+                status = statuses[instance]
                 harness = session.harness
                 folder = session.cwd
                 add_status(row, status, name_in_commands(session))

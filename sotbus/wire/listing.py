@@ -68,6 +68,11 @@ class Filter:
         self.name = name
         self.down = down
 
+    @property
+    def key(self) -> tuple[object, ...]:
+        """A value that is equal for equal filters."""
+        return self.status, self.name, self.down, self.topic
+
     def apply(self, rows: list[Listed]) -> tuple[list[Listed], int]:
         """Return the entries that pass the filter, live ones first, and the number of omitted recipients.
 

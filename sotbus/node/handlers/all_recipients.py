@@ -16,6 +16,7 @@ from sotbus.links.listing import OK, UNREACHABLE, Listing
 from sotbus.links.spoke_relay import list_spoke
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
+from sotbus.state.paging import Paging
 from sotbus.wire.listing import Filter
 from sotbus.wire.results import NodeAnswer, Recipients
 
@@ -39,6 +40,7 @@ class AllRecipients:
         self._links = links
         self._roster = roster
         self._user = user
+        self._paging: Paging[list[Listing]] = Paging()
 
     async def answer(self, request: PeerAllRecipients, peer: Peer, bound_s: float) -> Recipients:
         """Return one page. *Errors*: Refused with ``op_denied``; those of the colleague's hub."""
@@ -47,7 +49,7 @@ class AllRecipients:
             return await self._ask_colleague(request, peer, bound_s)
         if not peer.all_boxes:
             raise missing_grant(self._links.here, peer.name)
-        return await self._list_boxes(request, peer, trio.current_time() + bound_s * BOXES_SHARE)
+        return await self._page_of_boxes(request, peer, trio.current_time() + bound_s * BOXES_SHARE)
 
     async def _ask_colleague(self, request: PeerAllRecipients, spoke: Peer, bound_s: float) -> Recipients:
         rights.require(spoke, FORWARD)
@@ -60,13 +62,24 @@ class AllRecipients:
             raise missing_grant(self._links.here, bounded(request.hub))
         return await fetch_page(self._links, hub, request, bound_s)
 
-    async def _list_boxes(self, request: PeerAllRecipients, colleague: Peer, deadline: float) -> Recipients:
-        here = self._links.here
+    async def _page_of_boxes(self, request: PeerAllRecipients, colleague: Peer, deadline: float) -> Recipients:
         wanted = Filter(request.status, request.name, down=request.down, topic=request.topic)
+        key = (colleague, request.node, wanted.key)
+        boxes = self._paging.find(key, request.skip)
+        if boxes is None:
+            boxes = await self._list_boxes(colleague, request.node, wanted, deadline)
+        rows = [row for box in boxes for row in box.rows]
+        page = fitted_page(rows, request.skip, sum(box.omitted for box in boxes))
+        page["nodes"] = [box.answer for box in boxes]
+        self._paging.note_page(key, boxes, has_more=page.more)
+        return confirm_topic(page, wanted)
+
+    async def _list_boxes(self, colleague: Peer, only: str, wanted: Filter, deadline: float) -> list[Listing]:
+        here = self._links.here
         spokes = {}
         if colleague.targets is None:
             spokes = {spoke.name: spoke for spoke in covered_spokes(self._links, self._user)}
-        nodes = [node for node in (here, *spokes) if request.node.lower() in ("", node.lower())]
+        nodes = [node for node in (here, *spokes) if only.lower() in ("", node.lower())]
         found: dict[str, Listing] = {}
 
         async def ask(node: str) -> None:
@@ -81,12 +94,9 @@ class AllRecipients:
         async with trio.open_nursery() as nursery:
             for node in nodes:
                 nursery.start_soon(ask, node)
-        rows = [row for node in nodes for row in found[node].rows]
-        page = fitted_page(rows, request.skip, sum(listing.omitted for listing in found.values()))
-        page["nodes"] = [found[node].answer for node in nodes]
-        for answer in page.nodes:
-            answer.mark(roams=answer.node in spokes and spokes[answer.node].roams)
-        return confirm_topic(page, wanted)
+        for node, listing in found.items():
+            listing.answer.mark(roams=node in spokes and spokes[node].roams)
+        return [found[node] for node in nodes]
 
     async def _list_spoke(self, spoke: Peer, deadline: float, wanted: Filter) -> Listing:
         whole = await list_spoke(self._links, spoke, deadline, public.widen_filter(wanted), states=True)

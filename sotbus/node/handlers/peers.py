@@ -22,6 +22,7 @@ from sotbus.node.handlers.all_recipients import AllRecipients
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
 from sotbus.state.messages.lines import is_made_by
 from sotbus.state.messages.messages import unknown
+from sotbus.state.paging import Paging
 from sotbus.state.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread
 from sotbus.supervision.expect.asks import CHECK_S
 from sotbus.wire import results
@@ -35,6 +36,7 @@ from sotbus.wire.resolve.local import HANDLE, REMOTE, SERVICE
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
     from sotbus.core.send.pipeline import Pipeline
+    from sotbus.links.listing import Listing
     from sotbus.links.name_hints import NameHints
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
@@ -113,6 +115,7 @@ class PeerService:
         self._relay = SpokeRelay(self._links, lambda selector: self._router.nodes.select(selector, nicknames=False))
         self._all_recipients = AllRecipients(self._links, roster, self._router.recipients.own.user)
         self._threads = trio.CapacityLimiter(THREADS)
+        self._paging: Paging[Listing] = Paging()
 
     async def recipients(self, request: PeerRecipients, caller: Caller, bound_s: float) -> results.Recipients:
         """List the recipients that the peer is allowed to see: this node's, or those of one of its spokes."""
@@ -121,8 +124,7 @@ class PeerService:
         if not request.to:
             selected = Filter(request.status, request.name, down=request.down, topic=request.topic)
             if request.node:
-                far = await self._relay.recipients(peer, request.node, deadline, selected, states=request.states)
-                page = fitted_page(far.rows, request.skip, far.omitted)
+                page = await self._list_spoke(peer, request, selected, deadline)
             else:
                 page = await self._roster.for_peer(peer, request.skip, deadline, selected, states=request.states)
             return confirm_topic(page, selected)
@@ -130,6 +132,17 @@ class PeerService:
         if isinstance(wanted, Subagent):
             raise BadRequest("recipients: 'to' must be a name or an ID")
         return await self._roster.matches(peer, wanted, deadline, named=request.named)
+
+    async def _list_spoke(
+        self, peer: Peer, request: PeerRecipients, wanted: Filter, deadline: float
+    ) -> results.Recipients:
+        key = (peer, request.node, wanted.key, request.states)
+        far = self._paging.find(key, request.skip)
+        if far is None:
+            far = await self._relay.recipients(peer, request.node, deadline, wanted, states=request.states)
+        page = fitted_page(far.rows, request.skip, far.omitted)
+        self._paging.note_page(key, far, has_more=page.more)
+        return page
 
     async def all_recipients(self, request: PeerAllRecipients, caller: Caller, bound_s: float) -> results.Recipients:
         """List all boxes of one person: this user's for a colleague, or a colleague's for a spoke."""

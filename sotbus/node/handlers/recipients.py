@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.client.session.client import Client
+    from sotbus.client.session.status import Status
     from sotbus.config.peers import Peer
     from sotbus.links.routing import Router
     from sotbus.state.sessions.registry_view import RegistrySnapshot
@@ -53,6 +54,16 @@ class _WholeList(NamedTuple):
     agents: Mapping[str, Any]
     shortest: ShortestAddresses
     answers: list[NodeAnswer]
+    statuses: dict[str, Status]
+
+
+class _PeerList(NamedTuple):
+    """The same for a peer, which gets only the recipients of this node."""
+
+    rows: list[Listed]
+    omitted: int
+    agents: Mapping[str, Any]
+    statuses: dict[str, Status]
 
 
 class Roster:
@@ -68,25 +79,24 @@ class Roster:
         self._sessions = sessions
         self._threads = trio.CapacityLimiter(THREADS)
         self._paging: Paging[_WholeList] = Paging()
+        self._peer_paging: Paging[_PeerList] = Paging()
 
     async def for_agent(self, selector: str, skip: int, deadline: float, wanted: Filter = EVERYBODY) -> Recipients:
         """Return a page of the recipients of all nodes, or of the nodes that match ``selector``.
 
         *Errors*: UnknownNode.
         """
-        key = (selector, wanted.status, wanted.name, wanted.down, wanted.topic)
+        key = (selector, wanted.key)
         whole = self._paging.find(key, skip) or await self._list_all(selector, deadline, wanted)
         page = _page(whole.rows, skip, whole.omitted)
 
         def add_details() -> None:
-            page["recipients"] = [Listed(**row) for row in page.recipients]  # others may page through the same list
             own = [listed for listed in page.recipients if listed.address.partition("@")[2] == self._recipients.node]
             self._add_unread([listed for listed in own if listed.parked])
-            self._sessions.with_states(own, whole.agents)
+            self._sessions.with_states(own, whole.agents, whole.statuses)
             whole.shortest.add_to(page.recipients)
             _fit(page)
 
-        await self._sessions.ask_wakers()
         await in_thread(add_details, deadline - trio.current_time(), self._threads)
         self._paging.note_page(key, whole, has_more=page.more)
         if self._router.links.federated:
@@ -131,7 +141,8 @@ class Roster:
         for listing in found.values():
             view.spokes.mark(listing)
         answers = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
-        return _WholeList(live_first(rows), omitted, snapshot.agents, shortest, answers)
+        await self._sessions.ask_wakers()
+        return _WholeList(live_first(rows), omitted, snapshot.agents, shortest, answers, {})
 
     async def for_peer(
         self, peer: Peer, skip: int, deadline: float, wanted: Filter = EVERYBODY, *, states: bool = False
@@ -140,6 +151,21 @@ class Roster:
 
         :param states: include each recipient's details; see :class:`PeerRecipients`.
         """
+        key = (peer, wanted.key, states)
+        whole = self._peer_paging.find(key, skip) or await self._list_for_peer(peer, deadline, wanted, states=states)
+        page = _page(whole.rows, skip, whole.omitted)
+
+        def add_details() -> None:
+            self._sessions.with_states(page.recipients, whole.agents, whole.statuses)
+            self._recipients.confirm_labels(page.recipients, whole.agents, self._router.is_live)
+            _fit(page)
+
+        if states:
+            await in_thread(add_details, deadline - trio.current_time(), self._threads)
+        self._peer_paging.note_page(key, whole, has_more=page.more)
+        return page
+
+    async def _list_for_peer(self, peer: Peer, deadline: float, wanted: Filter, *, states: bool) -> _PeerList:
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
         is_limited = peer.targets is not None  # such a peer must not learn even the number of hidden recipients
         fetched = wanted if peer.same_user else public.widen_filter(wanted)
@@ -149,24 +175,16 @@ class Roster:
         if snapshot.guest:
             rows = _without_handles(rows)
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
-        page = _page(rows, skip, omitted + more_omitted)
-
-        def add_details() -> None:
-            self._sessions.with_states(page.recipients, snapshot.agents)
-            self._recipients.confirm_labels(page.recipients, snapshot.agents, self._router.is_live)
-            _fit(page)
-
         if states:
             await self._sessions.ask_wakers()
-            await in_thread(add_details, deadline - trio.current_time(), self._threads)
-        return page
+        return _PeerList(rows, omitted + more_omitted, snapshot.agents, {})
 
     async def list_here(self, deadline: float, wanted: Filter, *, states: bool) -> Listing:
         """List this node's own recipients, with all handles of its comm folder. *Errors*: SotbusError."""
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
         rows, omitted = await self._own(snapshot, deadline, wanted)
         if states:
-            add_states = partial(self._sessions.with_states, rows, snapshot.agents)
+            add_states = partial(self._sessions.with_states, rows, snapshot.agents, {})
             await in_thread(add_states, deadline - trio.current_time(), self._threads)
         return Listing(NodeAnswer(node=self._recipients.node, status=OK), rows, omitted)
 
@@ -265,7 +283,8 @@ def _fit(page: Recipients) -> None:
 def _page(rows: list[Listed], skip: int, omitted: int) -> Recipients:
     if skip < 0:
         raise BadRequest("recipients: 'skip' must not be negative")
-    page = Recipients(recipients=rows[skip : skip + PAGE], more=len(rows) > skip + PAGE)
+    copies = [Listed(**row) for row in rows[skip : skip + PAGE]]  # others may page through the same list
+    page = Recipients(recipients=copies, more=len(rows) > skip + PAGE)
     if omitted:
         page["omitted"] = omitted
     return page

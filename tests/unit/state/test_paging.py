@@ -22,3 +22,10 @@ def test_further_pages_do_not_prolong_a_list(monkeypatch):
     lists.note_page(None, lists.find(None, 1), has_more=True)
     clock.monotonic = lambda: paging.PAGING_S
     assert lists.find(None, 2) is None
+
+
+def test_lists_that_are_never_finished_do_not_pile_up():
+    lists = Paging()
+    for key in range(paging.MAX_LISTS + 1):
+        lists.note_page(key, [key], has_more=True)
+    assert [lists.find(0, 1), lists.find(1, 1)] == [None, [1]]
