@@ -23,6 +23,7 @@ from sotbus.config.key_file import KeyPair
 Action = Callable[[], object]
 
 IDLE_S = sized(2.0, 0.0)
+AFTERMATH_S = sized(4.0, 0.0)
 
 NOT_TIMED = {
     "sotbus notify": "it needs a server to notify, and reads only the config",
@@ -270,6 +271,22 @@ def set_up(case: Case, name: str) -> Case:
     return case._replace(name=name, prepare=prepare)
 
 
+def with_aftermath(case: Case) -> Case:
+    """A case that includes the node's later checks. Otherwise these would count only where the case itself is slow."""
+
+    def prepare(user: User) -> Action:
+        time.sleep(AFTERMATH_S)  # those of the previous round
+        prepared = case.prepare(user)
+
+        def action() -> None:
+            prepared()
+            time.sleep(AFTERMATH_S)
+
+        return action
+
+    return case._replace(prepare=prepare)
+
+
 _TRUST = f"keys trust someone.guest {shlex.quote(KeyPair.new().public).replace('{', '{{').replace('}', '}}')} --no-view"
 _SPAWN = "TMUX_TMPDIR={home} spawn {home} --name spawned --task hello -- sleep 60"
 _DESPAWN = "TMUX_TMPDIR={home} despawn spawned"
@@ -450,7 +467,7 @@ CASES = (
     # These disturb the box, and so come last.
     python("serve, with a backlog", _serve_one, "served", User.rewind, grows=True),
     python("broadcast", lambda user: user.bus.broadcast(TEXT), "worker-1", grows=True),
-    command("pause --all --node box", "", "script", after=["resume --all --node box"], grows=True),
+    with_aftermath(command("pause --all --node box", "", "script", after=["resume --all --node box"], grows=True)),
     set_up(command("node restart", "", "script", grows=True), "sotbus node restart"),
     set_up(command("PATH={home} setup --yes --no-systemd", "", "script"), "sotbus setup, again"),
     set_up(command(_LINK, "up0", "script", before=[_LINK], needs=_SSH), "sotbus link up0, again"),

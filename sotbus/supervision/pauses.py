@@ -65,9 +65,11 @@ class Pauses:
         }
         if action not in actions:
             raise BadRequest("pause: 'action' must be pause or resume")
-        self._reconciler.run()  # a session may have just started
-        chosen = [session for session in self._instances.running() if self._is_chosen(session, action, instance)]
-        left = sorted((session for session in chosen if _id(session) > after), key=_id, reverse=True)
+        if not after:
+            self._reconciler.run()  # a session may have just started
+        later = (session for session in self._instances.running() if _id(session) > after)
+        chosen = [session for session in later if self._is_chosen(session, action, instance)]
+        left = sorted(chosen, key=_id, reverse=True)
         changed = []
         try:
             while left:
