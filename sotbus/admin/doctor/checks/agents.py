@@ -15,7 +15,7 @@ from sotbus.client.session.status import FAILURES, SILENT, SUSPENDED, UNREAD
 from sotbus.client.session.unprompted import unprompted
 from sotbus.client.state_folder import FOLDERS, find_state_folder
 from sotbus.core.wake.watchers import RETURN_S
-from sotbus.errors import NeedsNode
+from sotbus.errors import MountHung, NeedsNode, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.settings import Settings
 from sotbus.machine import system
@@ -160,12 +160,22 @@ def after_upgrade(place: Place) -> list[Problem]:
     """
     deadline = time.monotonic() + RETURN_S + ASK_AGAIN_S
     while True:
-        rows = _ask_node(place).values()
-        problems = [problem for row in rows for problem in _wake_problems(place, row)]
-        is_settled = not problems and all(row.waker or row.busy or row.unwakeable for row in rows)
+        problems, is_settled = _check_new_node(place)
         if is_settled or time.monotonic() >= deadline:
             return problems
         time.sleep(ASK_AGAIN_S)
+
+
+def _check_new_node(place: Place) -> tuple[list[Problem], bool]:
+    """Return the problems so far, and whether all is well. A new node is slow until it has read all unread mail."""
+    try:
+        rows = _ask_node(place).values()
+    except SotbusError as error:
+        if error.code != MountHung.code:
+            raise
+        return [("the node was too busy to check the running agents", "run 'sotbus doctor' later")], False
+    problems = [problem for row in rows for problem in _wake_problems(place, row)]
+    return problems, not problems and all(row.waker or row.busy or row.unwakeable for row in rows)
 
 
 def _limits(place: Place, installer: Installer) -> str:
