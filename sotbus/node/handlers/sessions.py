@@ -154,7 +154,8 @@ class SessionService:
         instance = await self._router.own_session(request.address, deadline) if request.address else ""
         change = partial(self._pauses.change, request.action, instance, request.after, bound_s / 4)
         sessions, stopped_after = await in_thread(change, bound_s, self._threads)
-        self._wakes.schedule.changed(*sessions)
+        if request.action == "resume":
+            self._wakes.schedule.changed(*sessions)
         paused = results.Paused(sessions=sorted(map(name_in_commands, sessions)))
         if stopped_after:
             paused["stopped_after"] = stopped_after
