@@ -9,10 +9,11 @@ import sys
 import time
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import psutil
 import pytest
-from sotbus_hermes.extension import host
+from sotbus_hermes.extension import host, session
 from sotbus_hermes.extension.conversation import SHELL_WAKE_PROMPT
 from sotbus_hermes.extension.hook_runner import PATIENCE_S
 from sotbus_hermes.harness import make
@@ -156,6 +157,24 @@ def test_it_is_woken_after_a_failed_turn_and_a_review(nodes, person, start):
 
 
 @pytest.mark.slow
+def test_a_wake_that_hermes_has_just_taken_is_not_a_failed_turn(tmp_path, monkeypatch):
+    """It would be followed by a second wake for the same mail."""
+    clock, terminal = Mock(monotonic=lambda: 0), Mock(is_idle=False)
+    monkeypatch.setattr(session, "time", clock)
+    monkeypatch.setattr(session, "HookRunner", Mock())
+    monkeypatch.setenv(session.SHARED, "")
+    hermes = session.HermesSession(None, OWN, tmp_path / "state.db", has_tools=False)
+    hermes._submit_wake(terminal, SHELL_WAKE_PROMPT)
+
+    def has_stopped(now_s, is_idle):
+        clock.monotonic, terminal.is_idle = lambda: now_s, is_idle
+        return hermes._has_stopped(terminal)
+
+    assert not has_stopped(60, is_idle=False)  # the prompt is still queued
+    assert not has_stopped(60.2, is_idle=True)
+    assert has_stopped(60 + session.START_S, is_idle=True)
+
+
 def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     hermes = start()
     hermes.replay("start", "prompt")

@@ -38,6 +38,9 @@ FAILURES = {
 POLL_S = 0.2
 """How often the terminal is checked for what no hook reports. hermes polls its own input twice as often."""
 
+START_S = 3.0
+"""Seconds for which hermes may seem idle before a wake's turn begins. It takes the prompt, prints it, and then runs."""
+
 SHARED = "SOTBUS_SHARED_PID"
 """Makes sotbus refuse the commands that this process runs, until it is known to run one conversation at a time."""
 
@@ -70,6 +73,7 @@ class HermesSession:
         self._callers: dict[str, ToolCaller] = {}
         self._session_id = self._task_id = self._turn_id = ""
         self._wake_prompts: set[str] = set()
+        self._start_by: float | None = None  # set between a wake and the start of its turn
         self._compressions = 0
         self._is_closed = False
         os.environ[SHARED] = str(os.getpid())
@@ -103,6 +107,7 @@ class HermesSession:
             self._callers.pop(self._task_id, None)
             self._callers[task_id] = ToolCaller(conversation)
             self._task_id, self._turn_id = task_id, turn_id
+            self._start_by = None
             conversation.begin_turn(by_person=self._is_typed(str(user_message)))
         self._hooks.briefly(self._greeted)
         text = self._take_text(conversation)
@@ -209,6 +214,7 @@ class HermesSession:
 
     def _submit_wake(self, terminal: host.HermesTerminal, prompt: str) -> None:
         self._wake_prompts.add(prompt)
+        self._start_by = time.monotonic() + START_S
         terminal.submit(prompt)
 
     def _rename(self, terminal: host.HermesTerminal, name: str) -> None:
@@ -235,9 +241,17 @@ class HermesSession:
             with self._lock, suppress(Exception):  # a traceback would be printed into hermes's screen
                 if not self._is_closed and (terminal := host.HermesTerminal.of(self._ctx)):
                     conversation = self._follow(terminal.session_id, terminal)
-                    if conversation.is_busy and terminal.is_idle:
+                    if conversation.is_busy and self._has_stopped(terminal):
                         conversation.end_turn(aborted=True, interrupted=terminal.was_interrupted)
             time.sleep(POLL_S)
+
+    def _has_stopped(self, terminal: host.HermesTerminal) -> bool:
+        """Check whether hermes is idle, and not just about to begin a wake's turn."""
+        if self._start_by is None:
+            return terminal.is_idle
+        if not terminal.is_idle:
+            self._start_by = time.monotonic() + START_S
+        return time.monotonic() >= self._start_by
 
     def _follow(self, session_id: str, terminal: host.HermesTerminal | None) -> Conversation:
         """The conversation that has this ID now. If it is another than before, it takes that one's place."""
