@@ -10,9 +10,11 @@ import pytest
 from support import held
 from support.agents import U, V
 from support.federation import NFS3, NFS4, TALK, converse
+from support.raw_client import Wire
 from support.world import until
 
 from sotbus.config import peers, peers_edit
+from sotbus.node.handlers.recipients import PAGE
 from sotbus.wire.message import is_from_own_user
 
 PRIVATE = {"project", "summary", "status", "unread", "unread_since"}
@@ -94,6 +96,21 @@ def test_every_box_lists_the_others_with_addresses_that_work(federation, lab):
     for member in members[:2]:
         assert addresses(member, "--node", "bob.gpu") == {"bob-gpu@bob.gpu"}
         assert member.run("recipients", "--node", "bob.nowhere")[0] == 1
+
+
+@pytest.mark.slow
+def test_a_list_of_several_pages_arrives_whole_on_every_box_and_is_new_each_time(federation, lab):
+    federation.start()
+    members, names = [site.agent("me") for site in federation.sites], []
+    for count in (PAGE + 10, 1):
+        with Wire(str(lab.bob_gpu.socket.parent / "agent.sock")).greet() as wire:
+            for _ in range(count):
+                names.append(f"pump{len(names)}")
+                assert "error" not in wire.ask("service", {"action": "register", "name": names[-1], "token": True})
+        for member in members:
+            rows, errors = listing(member, "--status", "all", "--name", "pump")
+            assert errors == ""
+            assert sorted(row["address"] for row in rows) == sorted(f"{name}@bob.gpu" for name in names)
 
 
 def test_a_parked_conversation_shows_its_project_and_obstacle_only_to_its_user(federation, lab):

@@ -5,7 +5,7 @@ import json
 import os
 import sys
 import time
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
 import pytest
@@ -13,7 +13,7 @@ import trio
 from support.crashes import find_crashes
 from support.paths import SUPPORT
 from support.phone import with_phone
-from support.stall_night import HOUR, MINUTE, Night
+from support.stall_night import HOUR, MINUTE, night
 from support.world import until
 
 from sotbus.client.session.record import BLOCKED
@@ -22,16 +22,11 @@ from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.state.tasks import Step
 from sotbus.supervision.jobs.job import RUN, TrackedJob
 
+__all__ = ["night"]
+
 ALARM = ("the node", "task-fails")
 
 RESULT = {"returncode": 0, "duration_s": 1.0, "cancelled": False, "output": ""}
-
-
-@pytest.fixture
-async def night(nodes, monkeypatch, mock_clock):
-    with closing(Night(nodes, monkeypatch, mock_clock)) as made:
-        await made.start()
-        yield made
 
 
 async def work(night, length_s, error=None):
