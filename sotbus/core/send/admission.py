@@ -35,7 +35,7 @@ ANSWERS_KEPT = 10_000
 """Maximum number of messages that are remembered as answered."""
 
 CHARGES_KEPT = 10_000
-"""Maximum number of recent messages whose charge can still be refunded."""
+"""Maximum number of recent questions whose charge can still be refunded."""
 
 
 class Rates:
@@ -185,7 +185,10 @@ class Admission:
         if is_own_notice:  # a thousand jobs may end together
             return
         self.count(new.sender)
-        self._charges[message_id] = Charge(new.sender, is_awaited=_counts_as_awaited(new))
+        is_awaited = _counts_as_awaited(new)
+        if not is_awaited and not _may_use_http(new.sender):
+            return
+        self._charges[message_id] = Charge(new.sender, is_awaited)
         if len(self._charges) > CHARGES_KEPT:
             self._charges.popitem(last=False)
 
@@ -246,9 +249,11 @@ def _counts_as_awaited(new: Outgoing) -> bool:
     An HTTP client asks by fetching the reply. Only its own node sees that, and so only that node limits its other mail
     to a service that replies.
     """
-    sender = new.sender
-    may_use_http = sender.is_http_anonymous or sender.kind == SERVICE
-    return bool(new.fields.get(ASK)) or (sender.is_remote and may_use_http)
+    return bool(new.fields.get(ASK)) or (new.sender.is_remote and _may_use_http(new.sender))
+
+
+def _may_use_http(sender: Sender) -> bool:
+    return sender.is_http_anonymous or sender.kind == SERVICE
 
 
 def choose_quota(router: Router, new: Outgoing, sent: Dispatch) -> Quota:

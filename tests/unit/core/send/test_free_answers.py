@@ -106,6 +106,15 @@ def test_a_question_is_refunded_once():
     assert outcome == "rate_limited"
 
 
+def test_plain_mail_of_sessions_does_not_displace_a_question(monkeypatch):
+    monkeypatch.setattr(admission, "CHARGES_KEPT", 1)
+    limits = one_message_allowed()
+    send(limits, "first", {ASK: True})
+    assert send(limits, "plain", {}, ASKER._replace(recipient=Name("other"))) == "sent"
+    reply(limits, "first", {FROM_SERVICE: True})
+    assert send(limits, "second", {ASK: True}) == "sent"
+
+
 def test_refunds_do_not_raise_the_allowance():
     now = [0]
     limits = Admission(None, Rates(1, lambda: now[0]), None)
