@@ -82,9 +82,11 @@ class TurnEnds:
             quiet_before = self._quiet
             self._quiet = {}
             for record in self._records():
+                if not record.questions:
+                    continue
                 key = (record.instance, record.pid)
                 with Step(f"session {record.instance}", SotbusError, OSError):  # its quiet time begins again
-                    if record.questions and (quiet := await self._look_at(record, quiet_before.get(key))):
+                    if quiet := await self._look_at(record, quiet_before.get(key)):
                         self._quiet[key] = quiet
 
     async def _look_at(self, record: Record, quiet: _Quiet | None) -> _Quiet | None:
