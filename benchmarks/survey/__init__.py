@@ -36,7 +36,7 @@ LEAST_ROUNDS, MOST_ROUNDS = sized(3, 1), sized(15, 1)
 ENOUGH_S = 0.15
 """Further rounds are run until a case has used this much CPU time on each box."""
 SLOW_S = 3.0
-"""A round that uses this much CPU time is not repeated."""
+"""A case whose every round uses this much CPU time gets a third of the rounds."""
 
 
 class Row(NamedTuple):
@@ -68,7 +68,7 @@ def _measure(case: Case, users: Sequence[User], least_rounds: int) -> Row:
         if number >= least_rounds and min(map(sum, rounds)) >= ENOUGH_S:
             break
         for user, costs in zip(users, rounds, strict=True):
-            if not costs or costs[-1] < SLOW_S:
+            if number < least_rounds / 3 or min(costs) < SLOW_S:
                 costs.append(user.cost_s(case.prepare(user)))
     return Row(case, list(map(statistics.median, rounds)))
 
