@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 

@@ -10,7 +10,7 @@ from support.installed import install
 FIRST = "992cb32"
 """It had mail by handle, the node and links, but no addresses, agent hooks, HTTP or MCP."""
 
-RELEASES = [FIRST, "3c96f41", "882dd3d", "ebf5243", "b5dc04f", "a83383a", "eefc4f33"]
+RELEASES = [FIRST, "3c96f41", "882dd3d", "ebf5243", "b5dc04f", "a83383a", "eefc4f33", "86260d42"]
 """Released commits, oldest first. A test that uses ``release`` runs for each, unless it is marked ``since``."""
 
 ROOT = Path(__file__).parents[2]
