@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
+from sotbus.bus.arguments import read_flag, read_seconds
 from sotbus.bus.asks import Ask, Asks
 from sotbus.bus.blocking import (
     MailboxReader,
@@ -209,11 +210,12 @@ def _check_texts(**texts: object) -> None:
             raise wrong_type(name, value)
 
 
-def _check_wait(wait_s: float) -> None:
-    if not isinstance(wait_s, (int, float)):
-        raise TypeError(f"wait_s is {type(wait_s).__name__}; expected seconds, or math.inf for no limit")
+def _read_wait(given: object) -> float:
+    """Return the argument ``wait_s``, in seconds. *Errors*: TypeError, ValueError."""
+    wait_s = read_seconds("wait_s", given, "seconds, or math.inf for no limit")
     if not wait_s >= 0:
-        raise ValueError(f"wait_s must be 0 or more, not {wait_s}")
+        raise ValueError(f"wait_s must be 0 or more, not {given}")
+    return wait_s
 
 
 def _request(
@@ -221,8 +223,7 @@ def _request(
 ) -> SendRequest:
     """Validate the arguments of :meth:`Bus.send` and build its request. *Errors*: TypeError, ValueError."""
     _check_texts(to=to, text=text, id="" if id is None else id, key="" if key is None else key)
-    if not isinstance(quiet, bool):
-        raise TypeError(f"quiet is {type(quiet).__name__}; expected bool; nothing was sent")
+    quiet = read_flag("quiet", quiet)
     expires_s, expect_s = _whole_seconds("expires_s", expires_s), _whole_seconds("expect_s", expect_s)
     return SendRequest(to, text, id, key, expires_s=expires_s, quiet=quiet, expect_s=expect_s)
 
@@ -232,7 +233,7 @@ def build_question(
 ) -> SendRequest:
     """Validate the arguments of :meth:`Bus.ask` and build its request. *Errors*: TypeError, ValueError."""
     _check_texts(address=address)
-    _check_wait(wait_s)
+    wait_s = _read_wait(wait_s)
     request = _request(address, text, id, key, expires_s, False, None)
     request.wait_s = _question_s(wait_s)
     return request
@@ -245,11 +246,12 @@ def _question_s(wait_s: float) -> float:
 
 def _whole_seconds(name: str, length_s: float | None) -> int:
     """Round an optional duration up to whole seconds; None gives 0. *Errors*: TypeError, ValueError."""
-    if not isinstance(length_s, int | float | None):
-        raise TypeError(f"{name} is {type(length_s).__name__}; expected seconds; nothing was sent")
-    if length_s is not None and not 0 < length_s <= MAX_WHOLE_S:
+    if length_s is None:
+        return 0
+    length_s = read_seconds(name, length_s)
+    if not 0 < length_s <= MAX_WHOLE_S:
         raise ValueError(f"{name} must be above 0 and at most {MAX_WHOLE_S}, or None; nothing was sent")
-    return math.ceil(length_s or 0)
+    return math.ceil(length_s)
 
 
 def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
@@ -264,7 +266,7 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
         if isinstance(expertise, str):
             expertise = register.parse_expertise(expertise)
         is_new_run = not os.path.exists(own_record_path(client))
-        handle = membership.join(client, name=join, expertise=expertise, ask=asked).handle
+        handle = membership.join(client, name=join, expertise=list(expertise), ask=asked).handle
         register.register(client, handle)
         if is_new_run:  # otherwise another bus of this process may be reading
             pass_over_returned(client, handle)
@@ -377,9 +379,7 @@ class Bus(Replier):
         return make_sent(sent, ts)
 
     async def _submit(self, request: SendRequest, hold: bool) -> SendResult:
-        if not isinstance(hold, bool):
-            raise TypeError(f"hold is {type(hold).__name__}; expected bool; nothing was sent")
-        request.hold = hold
+        request.hold = read_flag("hold", hold)
         request.sender = self._script
         check_text(request.text, self._reading.settings.max_text_bytes)
         try:
@@ -552,7 +552,7 @@ class Bus(Replier):
         *Errors*: as :meth:`publish`.
         *Cancellation*: the copies stay sent. :meth:`poll` returns all replies, those so far with ``unread`` false.
         """
-        _check_wait(wait_s)
+        wait_s = _read_wait(wait_s)
         options = _request("", text, None, key, expires_s, False, None)
         options.wait_s = _question_s(wait_s)
         request = self._request_for_many(topic, node, colleagues, options, hold)
@@ -587,9 +587,8 @@ class Bus(Replier):
     ) -> SendManyRequest:
         self._check_open()
         _check_texts(topic=topic, node=node)
-        for name, flag in (("colleagues", colleagues), ("hold", hold)):
-            if not isinstance(flag, bool):
-                raise wrong_type(name, flag, "bool")
+        colleagues = read_flag("colleagues", colleagues)
+        hold = read_flag("hold", hold)
         topic = read_topic(topic)
         check_text(options.text, self._reading.settings.max_text_bytes)
         self._used.set()
@@ -738,7 +737,7 @@ class Bus(Replier):
 
     async def _wait_for_mail(self, wait_s: float) -> None:
         self._check_joined()
-        if wait_s != 0:
+        if _read_wait(wait_s) != 0:
             with closing(self.messages(wait_s)) as mail:
                 await anext(mail, None)  # only waits: the message stays unread
 
@@ -772,7 +771,7 @@ class Bus(Replier):
         *Cancellation*: the message that is being handled, or the next one, is returned again.
         """
         self._check_joined()
-        _check_wait(wait_s)
+        wait_s = _read_wait(wait_s)
         self._boxes.check(self._reading.notify, has_mail=True)
         worker = self._read_worker
         watch = MailWatch(self._boxes, worker)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from contextlib import closing
 
+from sotbus.bus.arguments import read_flag
 from sotbus.bus.mailer import Mailer
 from sotbus.bus.program import client_maker
 from sotbus.bus.refusals import classify
@@ -36,10 +37,12 @@ def send(
     *Errors*: TypeError; BadSender; GateRefused; ConfigError, PluginError, FolderError; those of
     :meth:`sotbus.Bus.send`, except NotJoined. Nothing was filed, unless the error has ``outcome_unknown``.
     """
-    optional = (("sender", sender, str | None), ("key", key, str | None), ("hold", hold, bool))
-    for name, value, kind in (("to", to, str), ("text", text, str), ("quiet", quiet, bool), *optional):
+    optional = (("sender", sender, str | None), ("key", key, str | None))
+    for name, value, kind in (("to", to, str), ("text", text, str), *optional):
         if not isinstance(value, kind):
             raise wrong_type(name, value, kind.__name__ if isinstance(kind, type) else kind)
+    quiet = read_flag("quiet", quiet)
+    hold = read_flag("hold", hold)
     label = clean_script_name(SCRIPT if sender is None else sender)
     client = client_maker(name=None, comm_home=None, config=None, project=None, notify=log.warning)()
     client.folder.check_owner()

@@ -6,6 +6,8 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+from fractions import Fraction
 from pathlib import Path
 
 import pytest
@@ -13,6 +15,7 @@ from support.bus.bus import enter
 from support.node_world import NodeWorld
 from support.world import WAIT_S
 
+import sotbus
 from sotbus import aio, errors
 from sotbus.client import waiting
 from sotbus.sync import open_bus
@@ -76,9 +79,41 @@ with open_bus("nightly") as bus, bus.poll() as new:
         assert [mail.text for mail in boss.messages(wait_s=0)] == ["done"]
 
 
-def test_quiet_must_be_a_bool():
+class Tensor:
+    """An array or a scalar of NumPy or PyTorch, which is neither a bool nor a number to Python."""
+
+    def __init__(self, *elements):
+        self.elements = elements
+
+    def item(self):
+        (element,) = self.elements
+        return element
+
+
+@pytest.mark.parametrize("quiet", ["no", Tensor(0.5), Tensor(True, False)])
+def test_quiet_must_be_a_bool(quiet):
     with open_bus("a") as a, pytest.raises(TypeError):
-        a.send("@a", "x", quiet="no")
+        a.send("@a", "x", quiet=quiet)
+
+
+@pytest.mark.parametrize("is_quiet", [True, False])
+def test_flags_of_numerical_libraries_keep_their_value(is_quiet):
+    flags = {"quiet": Tensor(is_quiet), "hold": Tensor(False)}
+    with open_bus("a") as a, open_bus(f"quiet-{is_quiet}", expertise=["loss"]) as reader:
+        a.send(reader.handle, "x", **flags)
+        sotbus.send(reader.handle, "x", **flags)
+        a.publish("loss", "x", colleagues=Tensor(False), **flags)
+        assert [mail.raw["sotbus"].get("quiet", False) for mail in reader.messages(0)] == [is_quiet] * 3
+
+
+@pytest.mark.parametrize("brief_s", [Tensor(0.01), Decimal("0.01"), Fraction(1, 100)])
+def test_numbers_of_numerical_libraries_are_durations(brief_s):
+    with open_bus("numbers") as a, open_bus("silent", expertise=["silence"]):
+        assert a.ask("silent", "x", brief_s, expires_s=Tensor(60)) is None
+        assert [outcome.reply for outcome in a.gather("silence", "x", brief_s)] == [None]
+        assert list(a.messages(brief_s)) == []
+        with a.poll(brief_s) as messages:
+            assert messages == []
 
 
 @pytest.mark.parametrize("to", ["@b", "b"])
