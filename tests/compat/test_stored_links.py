@@ -7,10 +7,13 @@ from contextlib import ExitStack
 import pytest
 from compat.machine import Machine, admin
 from compat.releases import FIRST
+from support.installed import install
 from support.world import until
 from support.zmq_ends import reserved
 
+from sotbus.admin.link import invitation
 from sotbus.config import pool_cards
+from sotbus.links.known_names import KnownNames
 from sotbus.links.known_spokes import KnownSpokes
 
 
@@ -120,6 +123,23 @@ def test_invitations_are_accepted(invited):
     converse(*invited)
 
 
+@pytest.mark.since("86260d42")
+def test_an_invitation_over_a_plugins_transport_is_read(release, box, tmp_path):
+    password = tmp_path / "password"
+    password.touch(0o600)
+    password.write_text("secret")
+    table = f'[plugin.redis]\nhost = "127.0.0.1"\npassword_file = "{password}"\n'
+    ann = box("desk", f'extra_plugins = ["redis"]\nnode.user = "ann"\n{table}')
+    install(release.source / "examples/plugin", tmp_path / "plugin")
+    ann.machine.installation.replace(release, tmp_path / "plugin")
+    text = invite(ann)
+
+    invited = invitation.read(text)
+
+    assert text.startswith("v2,")
+    assert (invited.node.name, invited.via, invited.address) == ("ann.desk", "redis", "redis:desk")
+
+
 @pytest.mark.since("882dd3d")
 def test_a_link_by_invitation_carries_replies_and_is_undone(invited):
     ann, bob = invited
@@ -195,6 +215,31 @@ def test_a_spokes_list_of_the_other_spokes_is_read(box, address):
     spokes.load(str(desk.machine.state_file("spokes.json").parent))
 
     assert list(spokes.selectors("ann.hub")) == ["ann.gpu"]
+
+
+@pytest.mark.since("86260d42")
+def test_the_names_that_a_box_was_seen_to_have_are_read(box, address):
+    config = 'plugins = ["filesystem", "zmq"]\n[node]\nuser = "ann"\n'
+    hub, gpu = box("hub", f'{config}[plugin.zmq]\nlisten = "{address}"\n'), box("gpu", config)
+    for session in (hub, gpu):
+        session("keys", "new")
+    rights = ("--same-user", "--allow", "send,reply,list")
+    trust(hub, gpu, "--role", "linked", *rights)
+    trust(gpu, hub, "--role", "hub", "--address", address, *rights)
+    gpu.machine.serve()
+    gpu("join", "--name", "train")
+    gpu("service", "register", "queue")
+    hub.machine.serve()
+    until_linked(hub, gpu)
+    hub("recipients")
+    path = until(lambda: next(hub.machine.base.rglob("names.json"), None))
+    hub.machine.stop_node()
+
+    names = KnownNames()
+    names.load(str(path.parent), {"ann.gpu"})
+
+    assert [names.had("ann.gpu", name) for name in ("train", "queue", "other")] == [True, True, False]
+    assert not names.had("ann.gpu", "train", handles=False)
 
 
 @pytest.mark.since("ebf5243")

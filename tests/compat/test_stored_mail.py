@@ -16,7 +16,16 @@ from sotbus.state.messages import index
 from sotbus.state.sessions.moves import Moves
 from sotbus.state.store.store import Store
 
-STORE_VERSIONS = {FIRST: 2, "3c96f41": 9, "882dd3d": 11, "ebf5243": 14, "b5dc04f": 18, "a83383a": 19, "eefc4f33": 20, "86260d42": 21}
+STORE_VERSIONS = {
+    FIRST: 2,
+    "3c96f41": 9,
+    "882dd3d": 11,
+    "ebf5243": 14,
+    "b5dc04f": 18,
+    "a83383a": 19,
+    "eefc4f33": 20,
+    "86260d42": 21,
+}
 INDEX_VERSIONS = {"3c96f41": 1, "882dd3d": 3, "ebf5243": 3, "b5dc04f": 3, "a83383a": 3, "eefc4f33": 4, "86260d42": 5}
 """The schemas of ``node.db`` and ``messages.db`` that each release writes."""
 

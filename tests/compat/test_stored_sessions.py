@@ -1,6 +1,7 @@
 """Sessions that joined under a release keep their handle, ID and unread mail after an upgrade."""
 
 import re
+import shutil
 from types import SimpleNamespace
 
 import pytest
@@ -111,6 +112,39 @@ def test_the_inbox_of_a_closed_agent_stays_with_its_project(machine):
     successor = join(Session(machine, "acme/analysis", "claude", PARENT))
     assert (successor.handle, texts(successor)) == (closed.handle, ["delete data/raw"])
     assert "already read" in successor("log")
+
+
+@pytest.mark.since("86260d42")
+def test_an_inbox_keeps_its_owner_and_hides_the_mail_of_the_project_before(machine):
+    sender = join(Session(machine, "sender"))
+    for client, conversation in (("acme", PARKED), ("bolt", PARENT)):
+        shutil.rmtree(machine.base / "acme", ignore_errors=True)  # which frees its name
+        (machine.base / client).mkdir()
+        closed = join(Session(machine, f"{client}/analysis", "claude", conversation))
+        sender("send", "@analysis-vm", f"for {client}")
+        closed("poll")
+        closed.hook("end", reason="prompt_input_exit")
+        kill(closed.process)
+    for record in machine.base.rglob("by-id/*.json"):  # they would name the project too
+        record.unlink()
+
+    machine.upgrade()
+
+    assert join(Session(machine, "analysis", "claude", REGISTERED)).handle != "analysis-vm"
+    successor = join(Session(machine, "bolt/analysis", "claude", CLAUDE))
+    assert [line["message"]["msg"] for line in successor.json("log", "--all")] == ["for bolt"]
+
+
+@pytest.mark.since("86260d42")
+def test_an_agents_last_words_are_shown(machine):
+    machine.serve()
+    agent = join(Session(machine, "api", "claude", CLAUDE))
+    agent.hook("turn-end", last_assistant_message="All 12 tests pass.")
+
+    machine.upgrade()
+    machine.serve()
+
+    assert "All 12 tests pass." in Session(machine, "admin")("show", agent.handle)
 
 
 def test_registered_session_without_a_handle(upgraded):

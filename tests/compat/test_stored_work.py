@@ -1,7 +1,9 @@
 """The jobs and the requests to services that a release left unfinished are finished by the working tree."""
 
 import json
+import os
 import shutil
+import signal
 import subprocess
 from contextlib import contextmanager
 
@@ -13,26 +15,27 @@ from support.world import until
 pytestmark = pytest.mark.never_rerun
 
 SERVICE = """\
-import threading, sotbus
+import sotbus
 
 def handle(request):
     sys.stdout.write(f"{request.text}\\n")
     sys.stdout.flush()
     if request.text in sys.argv[1:]:
-        threading.Event().wait()
+        sys.stdin.readline()
     return request.text.upper()
 
 with sotbus.sync.open_bus("stage") as bus:
     print("ready", flush=True)
     bus.serve(handle, workers=2)
 """
-"""It prints each request that it begins, and never finishes those that its arguments name."""
+"""It prints each request that it begins, and finishes those that its arguments name only after a line of input."""
 
 
 @contextmanager
 def serving(machine, launcher, *unfinished):
     """Run the service, and kill it at the end of the block."""
-    process = machine.start([*launcher, "python-with-sotbus", SERVICE, *unfinished], stdout=subprocess.PIPE)
+    words = [*launcher, "python-with-sotbus", SERVICE, *unfinished]
+    process = machine.start(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     assert process.stdout.readline() == "ready\n"
     yield process
     kill(process)
@@ -75,6 +78,46 @@ def test_a_service_runs_its_unfinished_requests_and_no_others(machine, client, l
         until(is_answered)
     assert sorted(replies) == ["LONG", "LONGER", "WAITING"]
     assert sorted(service.stdout.read().split()) == ["long", "longer", "waiting"]
+
+
+@pytest.mark.since("86260d42")
+def test_a_stored_result_is_sent_and_its_request_does_not_run_again(machine, client):
+    with serving(machine, [], "long") as service:
+        [request] = client.json("send", "stage", "long")
+        assert service.stdout.readline() == "long\n"
+        machine.stop_node()
+        print(file=service.stdin, flush=True)
+        until(lambda: any("LONG" in path.read_text() for path in machine.base.rglob("sotbus-results-*/*")))
+
+    machine.upgrade()
+    machine.serve()
+
+    with serving(machine, []) as service:
+        [reply] = until(lambda: client.json("poll"))
+    assert (reply["msg"], reply["sotbus"]["re"]) == ("LONG", request["id"])
+    assert service.stdout.read() == ""
+
+
+@pytest.mark.since("86260d42")
+def test_a_withdrawn_request_does_not_run(machine, client):
+    inbox = machine.base / "comm/inbox/stage.jsonl"
+    with serving(machine, [], "long", "longer") as service:
+        for text in ("long", "longer"):
+            client("send", "stage", text)
+            assert service.stdout.readline() == f"{text}\n"
+        client.background("echo $$ >asker; exec sotbus ask --wait 1h stage withdrawn")
+        until(lambda: "withdrawn" in inbox.read_text())
+        os.kill(int((client.folder / "asker").read_text()), signal.SIGINT)
+        until(lambda: any(machine.base.rglob("sotbus-withdrawn-*/*.not-run")))
+
+    machine.upgrade()
+    machine.serve()
+
+    request = json.loads(inbox.read_text().splitlines()[-1])
+    assert client.json("message", request["sotbus"]["id"])[0]["state"] == "will not run"
+    with serving(machine, []) as service:
+        assert client("ask", "--body", "stage", "later") == "LATER\n"
+    assert "withdrawn" not in service.stdout.read()
 
 
 @pytest.mark.since("ebf5243")
