@@ -12,7 +12,7 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "since(commit): the first release that has what the test checks")
+    config.addinivalue_line("markers", "since(commit, last=): the first and last release with what the test checks")
 
 
 def pytest_collection_modifyitems(config, items):
@@ -24,7 +24,11 @@ def pytest_collection_modifyitems(config, items):
 
 def applies_to_its_release(item):
     since = item.get_closest_marker("since")
-    return since is None or item.callspec.params["release"] in RELEASES[RELEASES.index(*since.args) :]
+    if since is None:
+        return True
+    first = RELEASES.index(*since.args)
+    last = RELEASES.index(since.kwargs.get("last", RELEASES[-1]))
+    return item.callspec.params["release"] in RELEASES[first : last + 1]
 
 
 def is_of_earlier_release(item):

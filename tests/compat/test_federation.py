@@ -136,14 +136,14 @@ with sotbus.sync.open_bus("stage") as bus:
 """
 
 
-def test_an_empty_reply_that_an_old_node_refuses_ends_its_question_with_an_error(star):
+def test_a_service_answers_a_question_from_the_other_release(star):
     _, gpu, _ = star
     old = next(box for box in star if box.machine.version != WORKING_TREE)
-    service = gpu.machine.start(["python-with-sotbus", SILENT], stdout=subprocess.PIPE)
-    assert service.stdout.readline() == "ready\n"
-    [reply] = old.json("ask", "--wait", "1m", f"stage@{GPU}", "open the shutter")
-    assert reply["sotbus"]["error"] is True
-    assert "the text is empty" in reply["msg"]
+    for asker, server in ((old, gpu), (gpu, old)):
+        service = server.machine.start(["python-with-sotbus", SILENT], stdout=subprocess.PIPE)
+        assert service.stdout.readline() == "ready\n"
+        [reply] = asker.json("ask", "--wait", "1m", f"stage@{server.name}", "open the shutter")
+        assert (reply["msg"], reply["sotbus"].get("error")) == ("", None)
 
 
 def test_a_guest_that_cannot_append_gets_its_mail(make_box):

@@ -51,7 +51,7 @@ def test_each_setting_keeps_its_value_before_and_after_a_new_setup(release, mach
         assert_kept(stored, session)
 
 
-@pytest.mark.since("b5dc04f")
+@pytest.mark.since("b5dc04f", last="eefc4f33")
 def test_setup_merges_the_supplement_into_the_hosts_file(machine):
     common = "[wake]\nretry = false\n"
     machine.config.write_text(common)
