@@ -12,7 +12,7 @@ from sotbus.config import peers, peers_edit
 from sotbus.config.peers import OVERSEE, Peer
 from sotbus.config.pool import card_path, members
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.folder.settings import HUB
+from sotbus.folder.settings import GUEST, HUB, LINKED
 
 
 def read_card(config_folder: str, host: str) -> Peer | None:
@@ -63,8 +63,9 @@ def trust_members(config_folder: str, host: str) -> None:
 def _updated(old: Peer | None, card: Peer) -> Peer:
     if old is None:
         return card.with_rights(OVERSEE)  # no card has it, so that an existing entry never gains it
-    if not old.is_federated or old.role != card.role:
+    if (old.role, card.role) != (LINKED, GUEST) and old.role != card.role:  # its rights were for another role
         return card
+    kept = replace(old, role=card.role, view=False)
     if old.via:
-        return replace(old, view=False)
-    return replace(old, view=False, public_key=card.public_key, address=card.address or old.address)
+        return kept
+    return replace(kept, public_key=card.public_key, address=card.address or old.address)

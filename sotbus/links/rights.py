@@ -30,8 +30,6 @@ def require(peer: Peer, right: str) -> None:
     """Raise Refused with the code ``op_denied`` unless the peer has this right."""
     if not peer.may(right):
         hint = f'ask its owner to add "{right}" to allow for {peer.name}'
-        if not peer.is_colleague:
-            hint += ", or link the two boxes again"
         if right == RELAYED and peer.is_colleague:
             hint = "to join all their boxes, both people must link their hubs with --all-boxes"
         raise Refused(f"it does not grant {peer.name} the right '{right}'", "op_denied", hint=hint)

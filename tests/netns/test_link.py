@@ -133,6 +133,7 @@ def test_only_the_far_box_is_reachable_and_a_second_run_keeps_edits(network):
     exchange_mail(desk, far)
 
     far.run("sotbus keys trust ann.desk --targets guard --allow reply,list")
+    desk.run("sotbus keys trust ann.unlisted --allow send,reply,list,relayed")
     before = desk.files(), far.files()
     desk.run("sotbus link far --yes --no-listen")
     assert (desk.files(), far.files()) == before

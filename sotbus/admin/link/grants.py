@@ -67,7 +67,7 @@ def _refusal_remedy(box: Facts, entry: Peer, others: Sequence[Peer]) -> str:
     if not entry.is_colleague:
         return f"if it is another person's, first run 'sotbus unlink {entry.name}'"
     if not entry.is_federated:
-        return "run 'sotbus link --accept' with its invitation, which adds the default rights"
+        return "run 'sotbus link --accept' with its invitation, and name its rights with --allow"
     for other in others:
         if other.all_boxes and other.user.lower() == entry.user.lower():
             return f"use only the hub of {entry.user}; if {other.name} is linked but is not that hub, unlink it first"

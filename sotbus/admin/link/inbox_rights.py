@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.planning import grant_command
 from sotbus.config.peers import FORWARD, RELAYED, SEND, Peer
 from sotbus.errors import BadRequest
 
@@ -43,9 +44,10 @@ def _require(box: Facts, other: Facts, *rights: str) -> Peer:
     """Return the entry for ``other`` on ``box``, which must be of the same user and grant these rights."""
     entry = box.entry_for(other)
     if entry is None or not entry.is_federated:
+        command = f"run '{grant_command(entry)} --same-user' on {box.host}" if entry else ""
         raise BadRequest(
             f"{box.name} has no link with {other.name} that carries addresses; nothing was changed",
-            hint="first link those two boxes with 'sotbus link'",
+            hint=command or "first link those two boxes with 'sotbus link'",
         )
     if not entry.same_user:
         raise not_own(other.name)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 
 from sotbus.config.peers import OVERSEE, Peer
@@ -24,15 +24,15 @@ def is_eligible(entry: Peer) -> bool:
     return entry.same_user and not entry.is_dialled_over_ssh
 
 
-def decide(entry: Peer, defaults: Collection[str]) -> Peer:
-    """Return an entry with or without the right. One that the user has narrowed does not gain it.
+def decide(entry: Peer, old: Peer | None) -> Peer:
+    """Return an entry with or without the right. Only a new one gains it, and one that stops being eligible loses it.
 
-    :param defaults: the other rights that ``link`` gives a node of the entry's role.
+    :param old: the entry that it replaces.
     """
-    if not is_eligible(entry):
-        return revoke(entry)
-    is_narrowed = entry.targets is not None or not all(map(entry.may, defaults))
-    return entry if is_narrowed else entry.with_rights(OVERSEE)
+    if old is None:
+        return entry.with_rights(OVERSEE) if is_eligible(entry) else entry
+    is_newly_dialled = entry.is_dialled_over_ssh and not old.is_dialled_over_ssh
+    return revoke(entry) if is_newly_dialled or not entry.same_user else entry
 
 
 def revoke(entry: Peer) -> Peer:
@@ -57,5 +57,5 @@ def describe(entry: Peer) -> Iterator[tuple[str, str]]:
         where = f"{entry.host}, or your boxes that oversee it" if entry.role == HUB else entry.host
         yield OVERSEE, f"from {where}, you can {EFFECT}"
         return
-    why = "only ssh reaches it" if entry.is_dialled_over_ssh else "you have narrowed its rights"
+    why = "only ssh reaches it" if entry.is_dialled_over_ssh else "its entry keeps its rights"
     yield OVERSEE, f"not granted, since {why}: {entry.host} cannot read this box's mail or pause its agents"

@@ -29,7 +29,7 @@ GRANTS = {
     GUEST: (SEND, REPLY, LIST, FORWARD),
     PEER: (SEND, REPLY, LIST),
 }
-"""The rights that a node of each role gets by default. ``link`` adds only ``oversee``; see :mod:`.oversight`."""
+"""The rights that a node of each role gets in a new entry, besides ``oversee``; see :mod:`.oversight`."""
 
 
 @dataclass(frozen=True)
@@ -169,12 +169,13 @@ def plan(
 
     def change(box: Facts, other: Facts) -> Change:
         role = PEER if hub is None else HUB if other is hub else GUEST if same_folder else LINKED
-        entry = _entry(box, other, role, options, same_user=not is_foreign, transport=transport)
+        own_options = options if box is first else replace(options, allow=None)
+        entry = _entry(box, other, role, own_options, same_user=not is_foreign, transport=transport)
         if other is listener or (transport and other.name in routes):
             entry = replace(entry, address=routes[other.name].address)
         if other.in_pool and not box.entry_for(other):  # login hosts come and go, and must not block labels or IDs
             entry = replace(entry, view=False)
-        entry = oversight.decide(entry, GRANTS[role])
+        entry = oversight.decide(entry, box.entry_for(other))
         if box is first:
             entry = _customized(entry, options)
         # Neither box's bare names depend on a roaming link, unless the roaming box asks for it with --view.
@@ -210,7 +211,7 @@ def plan_invited(
         _check_invited_via(own, other, address, transport, options)
     entry = _entry(own, other, PEER, options, same_user=False, transport=transport)
     entry = replace(entry, address=address or entry.address)
-    entry = _customized(oversight.decide(entry, GRANTS[PEER]), options)
+    entry = _customized(oversight.decide(entry, own.entry_for(other)), options)
     if options.roaming and entry.is_colleague:
         entry = replace(entry, marked_roaming=True)
     elif options.roaming:  # one of this user's own boxes
@@ -306,6 +307,11 @@ def _check_filing(hub: Facts, spoke: Facts, same_folder: bool) -> None:
             raise other_locks(box.host, owner, has_hub=bool(hub.hub_host))
 
 
+def grant_command(entry: Peer) -> str:
+    """Return the command that gives an entry the default rights of its role."""
+    return f"sotbus keys trust {entry.name} --allow {','.join(GRANTS[entry.role])}"
+
+
 def way_out(spoke: Facts) -> str:
     """Return the step that frees a box from its hub without contacting the hub."""
     if spoke.in_pool:
@@ -334,7 +340,7 @@ def _entry(
 ) -> Peer:
     """Build the entry that describes ``other`` in the peers file of ``box``.
 
-    If an existing entry already lists rights for ``other``, they are kept. Otherwise it gets the defaults for ``role``.
+    A new entry gets the defaults for ``role``. An existing one keeps its rights, even if it has none.
     """
     old = box.entry_for(other)
     key = other.public_key if transport is None or transport.method.needs_key else ""
@@ -354,12 +360,12 @@ def _entry(
         entry = replace(entry, via=transport.name if transport else None, address=None)
     if not entry.is_called(other.name):
         entry = replace(entry, user=other.user, host=other.host)
-    if old and (old.is_federated or old.role != PEER) and GRANTS[old.role] != GRANTS[role]:
+    if old and GRANTS[old.role] != GRANTS[role]:
         raise BadRequest(
             f"{old.name} has the role {old.role} on {box.name}, and would become {role}; nothing was changed",
             hint=f"first run 'sotbus unlink {old.name}' on {box.host}",
         )
-    if entry.is_federated:
+    if old and (old.is_federated or options.allow is None):
         return replace(entry, same_user=False) if options.peer else entry
     default_route = role == HUB and not any(peer.default_route for peer in box.peers)
     view = entry.view and role != PEER

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from sotbus.admin.link import addresses, endpoints, grants, oversight
+from sotbus.admin.link import addresses, endpoints, grants, oversight, planning
 from sotbus.admin.link.facts import Change, Facts
 from sotbus.admin.link.list_planning import ListPlan
 from sotbus.config.key_file import fingerprint
@@ -118,6 +118,8 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     if entry.public_key:
         yield "key", fingerprint(entry.public_key)
     yield "grant", _rights(entry)
+    if not entry.is_federated:
+        yield "", f"its entry has no 'allow'; to add that, run '{planning.grant_command(entry)}' on {box.host}"
     yield from oversight.describe(entry)
     yield from grants.describe(box, [entry])
     route = "; mail for other nodes is routed through it" if entry.default_route else ""

@@ -120,9 +120,11 @@ def test_a_peer_that_has_lost_its_entry_does_not_become_ones_own_box():
         assert (change.entry.role, change.entry.allow, change.entry.same_user) == ("peer", BASIC, False)
 
 
-def test_an_entry_that_carries_no_mail_is_completed():
-    desk = replace(DESK, peers=(Peer("ann", "gpu", GPU.public_key, nickname="g"),))
-    assert plan(desk, GPU)[0].entry == replace(plan(DESK, GPU)[0].entry, nickname="g")
+def test_a_peer_without_rights_does_not_become_the_hub():
+    desk = replace(DESK, peers=(Peer("ann", "gpu", GPU.public_key),))
+    with pytest.raises(BadRequest, match="would become hub") as raised:
+        plan(desk, GPU)
+    assert "sotbus unlink ann.gpu" in raised.value.hint
 
 
 def test_an_existing_default_route_stays_the_only_one():

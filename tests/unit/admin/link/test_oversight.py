@@ -60,14 +60,55 @@ def test_a_box_that_only_ssh_reaches_does_not_oversee_the_box_that_dials(boxes):
         plan(*boxes, over_ssh=True, allow=("send", OVERSEE))
 
 
-def test_linking_again_adds_the_right():
-    assert granted(plan(*link_without_the_right())) == [True, True]
+def test_linking_again_adds_the_right_only_with_allow():
+    assert granted(plan(*link_without_the_right())) == [False, False]
+    assert granted(plan(*link_without_the_right(), allow=("send", OVERSEE))) == [True, False]
+
+
+def test_linking_again_keeps_a_grant_to_a_box_that_ssh_reaches():
+    changes = zip((DESK, GPU), plan(over_ssh=True), strict=True)
+    boxes = [replace(box, peers=(change.entry.with_rights(OVERSEE),)) for box, change in changes]
+    assert granted(plan(*boxes, over_ssh=True)) == [True, True]
 
 
 @pytest.mark.parametrize("edits", [{"allow": ("send", "reply")}, {"targets": ("guard",)}, {"same_user": False}])
 def test_a_narrowed_entry_does_not_gain_it(edits):
     boxes = [replace(box, peers=(replace(box.peers[0], **edits),)) for box in link_without_the_right()]
     assert granted(plan(*boxes)) == [False, False]
+
+
+NARROWED = [
+    {"allow": ("send", "reply", "list")},
+    {"allow": ()},
+    {"allow": None, "default_route": False},
+    {"targets": ("@api",)},
+    {"same_user": False, "allow": ("send",)},
+]
+
+
+def rights(entry):
+    return entry.role, entry.allow, entry.targets, entry.same_user
+
+
+@pytest.mark.parametrize("edits", NARROWED)
+@pytest.mark.parametrize("boxes", [(DESK, GPU), (replace(DESK, hub="desk"), replace(GPU, hub="gpu"))])
+def test_linking_again_widens_no_entry_at_either_end(boxes, edits):
+    boxes = link(*boxes, **edits)
+    assert [rights(change.entry) for change in plan(*boxes)] == [rights(box.peers[0]) for box in boxes]
+
+
+@pytest.mark.parametrize("edits", NARROWED)
+def test_an_invitation_widens_no_entry(edits):
+    desk, _ = link(replace(DESK, hub="desk"), replace(GPU, hub="gpu"), **edits)
+    change = planning.plan_invited(desk, GPU, "tcp://gpu:7710", "", Options())
+    assert rights(change.entry) == rights(desk.peers[0])
+
+
+def test_an_entry_without_rights_gets_those_of_the_option_allow():
+    boxes = link(allow=None, default_route=False, same_user=False)
+    own, other = plan(*boxes, allow=("send",))
+    assert (own.entry.allow, own.entry.same_user, other.entry.allow) == (("send",), True, None)
+    assert "sotbus keys trust ann.desk --allow send,reply,list,forward" in "".join(report.describe(boxes[1], other, ""))
 
 
 def test_a_narrowed_entry_keeps_it():
@@ -87,10 +128,10 @@ def test_a_colleague_never_gets_it():
         plan(peer=True, allow=(OVERSEE,))
 
 
-def test_an_invitation_grants_it_only_to_a_box_that_is_already_the_users_own():
+def test_an_invitation_never_grants_it():
     desk, _ = link_without_the_right(replace(DESK, hub="desk"), replace(GPU, hub="gpu"))
     changes = [planning.plan_invited(box, GPU, "tcp://gpu:7710", "", Options()) for box in (desk, DESK)]
-    assert granted(changes) == [True, False]
+    assert granted(changes) == [False, False]
 
 
 def test_the_plan_says_whether_an_own_box_gets_it():

@@ -124,15 +124,16 @@ def test_a_bad_card_does_not_keep_the_other_hosts_out(tmp_path):
     assert peers.read(peers.peers_file(folder, "a")) == (good.with_rights("oversee"),)
 
 
-@pytest.mark.parametrize("allow", [("send",), None])
-def test_an_existing_entry_does_not_gain_the_right_to_oversee(tmp_path, allow):
+@pytest.mark.parametrize("role", ["guest", "linked"])
+@pytest.mark.parametrize("allow", [("send",), ("reply",), None])
+def test_an_existing_entry_gains_no_right(tmp_path, allow, role):
     folder = str(tmp_path)
-    path = peers.peers_file(folder, "b")
-    card = publish(folder, "a", "hub", "tcp://a:7710")
-    publish(folder, "b", "guest")
-    peers_edit.put(path, replace(card, allow=allow))
-    trust_members(folder, "b")
-    assert peers.read(path) == (card,)
+    path = peers.peers_file(folder, "a")
+    publish(folder, "a", "hub", "tcp://a:7710")
+    card = publish(folder, "b", "guest")
+    peers_edit.put(path, replace(card, allow=allow, role=role))
+    trust_members(folder, "a")
+    assert peers.read(path) == (replace(card, allow=allow),)
 
 
 def test_a_new_key_and_port_keep_the_users_changes_to_an_entry(tmp_path):
