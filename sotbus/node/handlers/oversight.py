@@ -102,7 +102,8 @@ class Oversight:
         except SotbusError as error:
             if error.raised_by:
                 raise
-            raise _unreachable(self._why_silent(request.node, error, await self._reports.after_failure())) from None
+            why = self._why_silent(request.node, error, await self._reports.after_failure())
+            raise _unreachable(why, outcome_unknown=error.outcome_unknown) from None
 
     async def _check_on_host(self, caller: Caller, bound_s: float) -> None:
         await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
@@ -152,8 +153,9 @@ def _run(command: str) -> str:
     return f"run '{command}'" if command else ""
 
 
-def _unreachable(why: str) -> Unavailable:
+def _unreachable(why: str, *, outcome_unknown: bool) -> Unavailable:
     error = Unavailable(why)
+    error.outcome_unknown = outcome_unknown
     error.subcode = subcodes.SPOKE_AWAY
     return error
 

@@ -93,6 +93,9 @@ BOXES = frozenset([HUB, LINKED, GUEST])
 
 NODES = BOXES | {PEER}
 
+FROM_LINKS = NODES | {OVERSEER}
+"""The callers that say how long they wait. A hub must give up on the next node before that, or it gets the blame."""
+
 ADDRESSEE = frozenset({"to", "handle"})
 """The payload keys that always name a recipient. An alert with a value under one of them is refused as mail."""
 
@@ -190,7 +193,8 @@ class NodeService:
             if age_s >= caller.waits_s and operation.bound_s < math.inf and name != ops.StatusRequest.op:
                 raise _expired(request, age_s, caller.waits_s)
             bound_s = max(0.0, min(operation.bound_s, caller.bound_s) - age_s)
-            if self.links.federated and isinstance(request, Request) and request.may_cross():
+            may_cross = bool(self.links.federated) and isinstance(request, Request) and request.may_cross()
+            if may_cross and caller.kind not in FROM_LINKS:
                 bound_s += FEDERATED_S - ANSWER_S
             result = await operation.handler(self, request, caller, bound_s)
         except SotbusError as error:
