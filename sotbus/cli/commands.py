@@ -1246,7 +1246,9 @@ def _pause(parser: Parser) -> None:
 def _resume(parser: Parser) -> None:
     parser.describe(
         "End an agent's pause, and restore its whole wake budget. It is woken if it has unread mail.",
-        "  sotbus resume lead\n  sotbus resume --all\n\nexit status: 0 success, 1 no such running session",
+        "  sotbus resume lead\n"
+        "  sotbus resume --all\n\n"
+        "exit status: 0 success, 1 no such running session, or a box could not be asked (the others are resumed)",
     )
     parser.add("name", "the session's name or address", "handle", nargs="?")
     parser.flag("--all", "resume every agent that is running on your boxes")

@@ -37,9 +37,8 @@ def _change(action: str, given: Namespace) -> int:
     names = changed_names(answers)
     for name in names:
         output.out(output.shown(f"{action}d {name}"))
-    is_failure = action == "pause" or all(answer.error for answer in answers)
-    if report_missing(answers, f"{'sotbus' if is_failure else 'warning'}: not {action}d"):
-        return EX_FAILED if is_failure else 0
+    if report_missing(answers, f"sotbus: not {action}d"):
+        return EX_FAILED
     if not names:
         where = "your boxes" if len(answers) > 1 else answers[0].box.box
         output.err(output.shown(f"sotbus: no agent is running on {where}"))

@@ -470,14 +470,15 @@ def list_paused(boxes):
 
 
 def pause_all(sender, everybody, target, _text):
-    """Each agent is paused and resumed once. A box that cannot be overseen fails the pause, and keeps running."""
+    """Each agent is paused and resumed once. A box that cannot be overseen fails both, and keeps running."""
     names = sorted(box.agent.handle + ("" if box is sender else f"@{box.host}") for box in sender.overseen)
+    status = 0 if sender.overseen == sender.lab else 1
     try:
-        pausing = sender.script.run("pause", target, status=0 if sender.overseen == sender.lab else 1)
+        pausing = sender.script.run("pause", target, status=status)
         own = list_paused(sender.lab)
         of_colleagues = list_paused(box for box in everybody.boxes if box not in sender.lab)
     finally:
-        resuming = sender.script.run("resume", target)
+        resuming = sender.script.run("resume", target, status=status)
     yield
     for printed, done in ((pausing, "paused"), (resuming, "resumed")):
         assert sorted(re.findall(rf"^{done} (agent-\S+)$", by_host(sender, printed), re.MULTILINE)) == names, printed

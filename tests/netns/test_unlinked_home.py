@@ -77,7 +77,7 @@ def test_ask_names_the_agents_whose_replies_no_link_carries(everybody):
 def test_pause_fails_for_the_agents_that_no_link_reaches(everybody):
     box, *others = everybody.boxes
     output = box.terminal.run("pause", "--all", status=1)
-    box.terminal.run("resume", "--all")
+    box.terminal.run("resume", "--all", status=1)
     assert f"paused {box.agent.handle}\n" in output
     assert f"not paused: {', '.join(other.host for other in others)} " in output
     assert f"run the command on {others[0].host}" in box.terminal.run("pause", others[0].agent.handle, status=1)

@@ -1,6 +1,7 @@
 """``sotbus pause`` and ``resume`` on all of the user's boxes."""
 
 import json
+import signal
 from types import SimpleNamespace
 
 import pytest
@@ -79,7 +80,9 @@ def test_a_box_that_withholds_the_right_fails_the_pause_until_the_remedy_is_run(
     assert (status, paused(*lab)) == (1, ["notes", "web"])
     assert "not paused: gpu" in errors
     assert run(laptop, "pause", "trainer")[0] == 1
-    assert run(laptop, "resume", "--all")[0] == 0
+    status, _, errors = run(laptop, "resume", "--all")
+    assert (status, paused(*lab)) == (1, [])
+    assert "not resumed: gpu" in errors
     assert run(laptop, "resume", "--all", "--node", "gpu")[0] == 1
 
     remedy = errors.partition("'sotbus on gpu ")[2].partition("'")[0]
@@ -97,6 +100,21 @@ def test_a_box_that_is_down_does_not_keep_the_others_running(lab):
     status, lines, errors = run(desk, "pause", "--all")
     assert (status, "gpu is unreachable" in errors) == (1, True)
     assert {"paused web", "paused notes@laptop"} <= set(lines)
+
+
+@pytest.mark.slow
+@pytest.mark.real_timeouts
+def test_a_frozen_spoke_is_blamed_and_not_the_hub_that_waits_for_it(lab):
+    _, gpu, laptop = lab
+    gpu.process.tell(signal.SIGSTOP)
+    try:
+        status, lines, errors = run(laptop, "pause", "--all")
+    finally:
+        gpu.process.tell(signal.SIGCONT)
+    assert (status, lines) == (1, ["paused notes", "paused web@desk"])
+    assert "gpu is unreachable" in errors
+    assert "outcome is unknown" in errors
+    assert "unlink ann.desk" not in errors
 
 
 def test_top_offers_the_short_form_only_where_it_works(lab):
