@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 
 from sotbus.cli import poll_page
@@ -231,9 +230,9 @@ def print_text(client: Client, given: Namespace, line: str, prefix: str = "") ->
         raise TooLarge("the reply is too long for the node to return", hint="run 'sotbus join', and omit --from")
     text = whole_text(client, reply)
     if reply.error:
-        output.err(shown_text(prefix + text), wrap=False)
+        output.err(shown_text(prefix + text).removesuffix("\n"), wrap=False)
         return EX_FAILED
-    print_body(text if os.isatty(1) else f"{text}\n")
+    print_body(text if text.endswith("\n") else f"{text}\n")  # "read" and a list of replies need whole lines
     return 0
 
 

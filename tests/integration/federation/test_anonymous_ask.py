@@ -55,7 +55,7 @@ def node_client(site):
 def test_cron_gets_only_the_text_and_the_feed_shows_the_reply(site):
     stage = site.agent("stage")
     question, result = answered(stage, lambda: from_cron(site, "--body", "--wait", "1m", "stage", "where"))
-    assert result == (0, f"{TEXT}\n", "")
+    assert result == (0, TEXT, "")
     assert question["from"] == "script · anon@ann.alpha"
     feed = map(json.loads, site.command("human", "feed", "--json").stdout.splitlines())
     assert [(shown["to"], shown["text"]) for shown in feed] == [("@stage", "where"), ("anon@ann.alpha", TEXT)]
@@ -73,7 +73,7 @@ def test_a_session_gets_the_text_and_has_read_the_reply(site):
     stage, agent = site.agent("stage"), site.agent("api")
     for options in ((), ("--from", "ci")):
         words = ("ask", *options, "--body", "--wait", "1m", "stage", "q")
-        assert answered(stage, lambda words=words: agent.run(*words))[1] == (0, f"{TEXT}\n", "")
+        assert answered(stage, lambda words=words: agent.run(*words))[1] == (0, TEXT, "")
     assert agent.mail() == []
 
 
@@ -131,7 +131,7 @@ def test_the_wait_survives_a_restart_and_the_reply_passes_a_hub(federation, targ
     words = ("--body", "--wait", "2m", target, "q")
     question, result = answered(rig.agent("stage"), lambda: from_cron(desk, *words), meanwhile=restart)
     assert question["from"] == "script · anon@ann.desk"
-    assert result == (0, f"{TEXT}\n", "")
+    assert result == (0, TEXT, "")
 
 
 @pytest.mark.slow
