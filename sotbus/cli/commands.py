@@ -166,7 +166,10 @@ def _read_command(parser: Parser, words: list[str], names: list[str]) -> Namespa
         if not parser.get_default("script") and rest[0] not in ("comm", "hook"):
             _add_advice(error, branch, rest)
         raise
-    given.config = getattr(given, "config", None) or getattr(common, "config", None)
+    configs = {getattr(given, "config", None), getattr(common, "config", None)} - {None}
+    if len(configs) > 1:
+        raise branch.repeated("--config")
+    given.config = next(iter(configs), None)
     return given
 
 
@@ -501,8 +504,6 @@ def _read_text(parser: Parser, name: str, options: list[str], to: str, words: li
     text, later = split_text(parser, name, words)
     action = name.split()[1:]
     given = parser.parse([*options, *later, *action, *(LITERAL + word for word in (to, *text))])
-    if sum(parser.option(word) == "--node" for word in (*options, *later)) > 1:
-        raise _not_sent(parser, "give one --node")
     if not text:
         target = "--topic TOPIC" if to == "--topic" else to
         hint = f"run 'sotbus {name} {target} TEXT'; '-' as TEXT reads standard input"
@@ -702,6 +703,7 @@ def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
         options += leading
         if rest:
             (options if rest[0].startswith("-") else names).append(rest.pop(0))
+    parser.overridable = ("--name", "--expertise")
     given = parser.parse([*(f"--name={name}" for name in names[:1]), *options])
     if given.handle is not None or "--" in options:  # argparse takes words such as "-5" for the name
         parser.error(f"unrecognized arguments: {given.handle or '--'}")

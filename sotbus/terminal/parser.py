@@ -20,6 +20,9 @@ LITERAL = "\0"
 It is a NUL, which no real argument can contain.
 """
 
+LIST_METAVARS = ("LIST", "RIGHTS")
+"""The placeholders of the options whose value is a comma-separated list."""
+
 
 class InvalidArguments(UsageError):
     """A usage error with its own exit status, because commands differ in the status that they use for usage errors.
@@ -52,7 +55,7 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
 
 
 class Parser(argparse.ArgumentParser):
-    """The parser of one command. Every command accepts ``--config``; the last one on the line wins.
+    """The parser of one command. Every command accepts ``--config``.
 
     The attribute ``read`` is the function that turns the command's words into arguments. A command replaces it if
     argparse would misread its words, such as message text that looks like an option. The replacement reorders the words
@@ -62,11 +65,15 @@ class Parser(argparse.ArgumentParser):
     usage_status = EX_USAGE
     """Exit status of a usage error. The sot-comm specification requires 1 for ``send`` and ``leave``."""
 
+    overridable: tuple[str, ...] = ()
+    """The options whose last value counts. Two different values of any other are a usage error, unless it appends."""
+
     read: Callable[[Parser, list[str]], argparse.Namespace]
 
     def __init__(self, *, allow_abbrev: bool = False, **settings: Any) -> None:
         super().__init__(formatter_class=Formatter, allow_abbrev=allow_abbrev, **settings)
         self.read = Parser.parse_intermixed
+        self._stored: list[tuple[argparse.Action, object]] = []  # each value of an option that keeps only one
         self.add(
             "--config", "read this config file", "file", metavar="FILE", type=self._file, default=argparse.SUPPRESS
         )
@@ -143,10 +150,28 @@ class Parser(argparse.ArgumentParser):
         protected = {f"{name}=--": f"{name}={LITERAL}--" for name in self._option_string_actions}
         head = [protected.get(word, word) for word in words[:end]]
         tail = [LITERAL + word if word == "--" else word for word in words[end:]]
+        self._stored.clear()
         given, extra = super().parse_known_args(head + tail)
         if extra:
             self.error(f"unrecognized arguments: {' '.join(extra)}")
+        self._check_nothing_dropped(given, words[:end])
         return given
+
+    def _check_nothing_dropped(self, given: argparse.Namespace, words: list[str]) -> None:
+        """Refuse a line on which an option has replaced an earlier one. *Errors*: UsageError."""
+        for action, value in self._stored:
+            name = action.option_strings[0]
+            if getattr(given, action.dest) != value and name not in self.overridable:
+                raise self.repeated(name)
+        for action in self._actions:
+            if isinstance(action, argparse.BooleanOptionalAction) and set(action.option_strings) <= set(words):
+                self.error(f"give {' or '.join(action.option_strings)}, not both")
+
+    def repeated(self, name: str) -> InvalidArguments:
+        """Build the error for an option that was given with different values."""
+        is_list = self._option_string_actions[name].metavar in LIST_METAVARS
+        hint = f"give one {name}, with commas between the values" if is_list else f"give one {name}"
+        return InvalidArguments(f"{self.prog}: {name} is given more than once", self.usage_status, hint)
 
     def parse_intermixed(self, words: list[str]) -> argparse.Namespace:
         """Parse words as :meth:`parse` does, but also accept options between the positional arguments.
@@ -194,6 +219,12 @@ class Parser(argparse.ArgumentParser):
             output.flush()
         except BrokenPipeError:
             output.silence()
+
+    def _get_values(self, action: argparse.Action, arg_strings: list[str]) -> Any:
+        value = super()._get_values(action, arg_strings)
+        if action.option_strings and isinstance(action, argparse._StoreAction):
+            self._stored.append((action, value))
+        return value
 
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
         return super()._get_value(action, arg_string.removeprefix(LITERAL))

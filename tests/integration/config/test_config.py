@@ -561,7 +561,7 @@ def write(world: World, name: str, text: str) -> str:
     return str(path)
 
 
-def test_config_is_taken_before_and_after_the_command_and_the_nearest_counts(world: World) -> None:
+def test_config_is_taken_before_and_after_the_command(world: World) -> None:
     one = write(world, "one.toml", "[message]\nmax_bytes = 1\n")
     two = write(world, "two.toml", "[message]\nmax_bytes = 2\n")
     for words, limit in {
@@ -569,7 +569,7 @@ def test_config_is_taken_before_and_after_the_command_and_the_nearest_counts(wor
         (f"--config={one}", "comm", "send", "@x", "abc"): 1,
         ("comm", "--config", one, "send", "@x", "abc"): 1,
         ("send", "--config", one, "@x", "abc"): 1,
-        ("--config", one, "send", "--config", two, "@x", "abc"): 2,
+        ("send", "@x", "abc", "--config", two): 2,
     }.items():
         done = world.sotbus("a", *words, env={"SOTBUS_CONFIG": "/nowhere"})
         assert f"has 3 bytes and the limit is {limit}" in done.stderr

@@ -25,7 +25,9 @@ def parsed(line):
         ("send --id -1 @b x", {"id": "-1"}),
         ("send --broadcast '--- a/file' --json", {"text": "--- a/file", "json": True}),
         ("ask b 'may I?' --wait 1m", {"text": "may I?", "wait": 60}),
-        ("--config a send --quiet --config b @b 'x y' --config=c", {"config": "c"}),
+        ("--config c send --quiet --config c @b 'x y' --config=c --quiet", {"config": "c", "quiet": True}),
+        ("setup --cluster a --cluster b", {"cluster": ["a", "b"]}),
+        ("run --to a -- prog --to b --to c", {"to": "a", "command": ["prog", "--to", "b", "--to", "c"]}),
         ("hooks install --config f claude", {"harness": "claude", "config": "f"}),
         ("status working tests --json", {"summary": ["tests"], "json": True}),
         ("status working --topics x", {"summary": (), "topics": "x"}),
@@ -157,6 +159,28 @@ def test_a_misplaced_target_or_a_missing_text_is_explained(line, problem, exampl
 )
 def test_options_may_stand_between_positional_arguments(line, usual):
     assert parsed(line) == parsed(usual)
+
+
+@pytest.mark.parametrize(
+    ("line", "problem"),
+    [
+        ("run --to lead --to human -- make", "--to is given more than once"),
+        ("track --to=lead 7 --to human", "--to is given"),
+        ("send --key a b text --key b", "--key is given"),
+        ("human --grep a feed --grep b", "--grep is given"),
+        ("log -n1 -n 2", "-n is given"),
+        ("poll --wait 1m --wait", "--wait is given"),
+        ("spawn --resume a --task x --task y", "--task is given"),
+        ("keys trust a.b --allow send --allow reply", "--allow is given"),
+        ("--config a list --config b", "--config is given"),
+        ("--config a comm --config b list", "--config is given"),
+        ("config --config a show --config b", "--config is given"),
+        ("setup --no-mcp --mcp", "--mcp or --no-mcp, not both"),
+    ],
+)
+def test_no_option_replaces_an_earlier_one(line, problem):
+    with pytest.raises(UsageError, match=problem):
+        parsed(line)
 
 
 def test_a_misspelt_option_after_a_quoted_text_is_called_unknown():
