@@ -448,9 +448,10 @@ def _read_whole(fd: int, name: str, max_bytes: int) -> str:
     try:
         return data.decode() if context.is_script else decode_text(data)  # sot-comm sends the bytes as they are
     except UndecodableTextError as error:
-        raise BadRequest(f"{name}: {error}; {NOTHING_SENT}", hint=FILE_HINT) from error
+        raise BadRequest(f"{name}: {error}; {NOTHING_SENT}", hint="" if error.is_cut else FILE_HINT) from error
     except UnicodeDecodeError as error:
-        raise BadRequest(f"{name} is not UTF-8 at byte {error.start + 1}; {NOTHING_SENT}", hint=FILE_HINT) from error
+        hint = message.advise_on_bytes(data)
+        raise BadRequest(f"{name} is not UTF-8 at byte {error.start + 1}; {NOTHING_SENT}", hint=hint) from error
 
 
 def _read_part(fd: int, name: str, slow_at: float) -> bytes:

@@ -29,19 +29,66 @@ SEPARATOR = " · "
 LOOKALIKE_CATEGORIES = ("Cf", "Pd", "Pe", "Pf", "Pi", "Po", "Ps", "Sk", "Sm", "Zl", "Zp", "Zs")
 """The Unicode categories of invisible characters, dashes, quotes, other punctuation, signs and spaces."""
 
+BINARY_BYTES = frozenset([*range(0x07), *range(0x0E, 0x1B), *range(0x1C, 0x20)])
+"""The control bytes that no text has, not even a terminal's output."""
+
+CONTINUATION_BYTES = bytes(range(0x80, 0xC0))
+"""The bytes that follow the first one of a character in UTF-8."""
+
+CUT_REASONS = ("unexpected end of data", "truncated data")
+"""The reasons that Python's decoders give for input that ends inside a character."""
+
 
 class UndecodableTextError(UnicodeDecodeError):
-    """Bytes that are not text in their encoding. The message names the line and the remedy, and quotes no content."""
+    """Bytes that are not text in their encoding. The message names the cause and the remedy, and quotes no content."""
 
     @property
     def line(self) -> int:
         """Return the number of the line with the first invalid byte, starting at 1."""
         return self.object[: self.start].decode(self.encoding).count("\n") + 1
 
+    @property
+    def is_binary(self) -> bool:
+        return self.encoding == "utf-8" and not BINARY_BYTES.isdisjoint(self.object)
+
+    @property
+    def is_cut(self) -> bool:
+        """Return whether the only fault is a part of a character at the start or at the end."""
+        rest = self.object.lstrip(CONTINUATION_BYTES) if self.encoding == "utf-8" else self.object
+        if self.is_binary or len(self.object) - len(rest) > 3:
+            return False
+        try:
+            rest.decode(self.encoding)
+        except UnicodeDecodeError as error:
+            return error.reason in CUT_REASONS
+        return True
+
     def __str__(self) -> str:
+        if self.is_binary:
+            return "it is binary data, and not UTF-8 text"
+        if self.is_cut:
+            return self._describe_cut()
         if self.encoding != "utf-8":
             return f"line {self.line} is not valid UTF-16; save it as UTF-8"
+        valid, invalid = self._count_non_ascii()
+        if valid > invalid:
+            return (
+                f"line {self.line} is not valid UTF-8, though most of the text is: a character there is cut or in "
+                "another encoding; correct it, or drop it with 'iconv -c -f UTF-8 -t UTF-8'"
+            )
         return f"line {self.line} is not valid UTF-8, and may be Windows-1252 (ANSI); save it as UTF-8"
+
+    def _describe_cut(self) -> str:
+        verb, tool = ("ends", "head") if self.reason in CUT_REASONS else ("begins", "tail")
+        cause = f"it {verb} inside a character, as after '{tool} -c'; cut between lines instead, with '{tool} -n'"
+        may_be_whole = self.encoding == "utf-8" and self._count_non_ascii() == (0, 1)  # like the last byte of "café"
+        return f"{cause}, or if nothing cut it, save it as UTF-8" if may_be_whole else cause
+
+    def _count_non_ascii(self) -> tuple[int, int]:
+        """Count the characters beyond ASCII that are valid UTF-8, and the invalid bytes."""
+        text = self.object.decode(errors="ignore")
+        valid = len(text) - len(text.encode("ascii", "ignore"))
+        return valid, len(self.object) - len(text.encode())
 
 
 def decode_text(data: bytes) -> str:

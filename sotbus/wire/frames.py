@@ -42,6 +42,14 @@ class JSONError(ValueError):
     """The bytes are not strict JSON. The message gives the reason without quoting them."""
 
 
+class JSONSyntaxError(JSONError):
+    """The text breaks JSON's grammar at the character ``position``."""
+
+    def __init__(self, problem: str, position: int) -> None:
+        super().__init__(f"not JSON: {problem.removesuffix(' at')} at character {position}")
+        self.position = position
+
+
 class NotTextError(JSONError):
     """The bytes are not UTF-8, or a string in them is not valid Unicode."""
 
@@ -56,7 +64,7 @@ def parse_json(data: bytes) -> Any:
     except JSONError:
         raise
     except json.JSONDecodeError as error:
-        raise JSONError(f"not JSON: {error.msg} at character {error.pos}") from None
+        raise JSONSyntaxError(error.msg, error.pos) from None
     except UnicodeDecodeError as error:
         raise NotTextError(f"not UTF-8 at byte {error.start}") from None
     except ValueError:  # a number with more digits than int() accepts

@@ -11,7 +11,7 @@ import time
 from functools import lru_cache
 
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
-from sotbus.machine.text import quoted
+from sotbus.machine.text import UndecodableTextError, quoted
 from sotbus.wire.compact_json import encode_json
 
 TYPE_CHECKING = False
@@ -70,10 +70,29 @@ def check_text(text: str, max_bytes: int = MAX_TEXT_BYTES) -> None:
         size = len(text) if text.isascii() else len(text.encode("utf-8"))
     except UnicodeEncodeError as error:
         raise BadRequest(
-            f"the text is not valid Unicode at character {error.start + 1}; nothing was sent", hint=FILE_HINT
+            f"the text is not valid Unicode at character {error.start + 1}; nothing was sent", hint=_advise_on(text)
         ) from error
     if size > max_bytes:
         raise too_large(size, max_bytes)
+
+
+def _advise_on(text: str) -> str:
+    """Return the hint for a text with surrogates, which stand for the invalid bytes of a command's argument."""
+    try:
+        return advise_on_bytes(text.encode("utf-8", "surrogateescape"))
+    except UnicodeEncodeError:
+        return FILE_HINT
+
+
+def advise_on_bytes(data: bytes) -> str:
+    """Return the hint for a text that is not UTF-8: the remedy if it was cut, or else the way to send a file."""
+    try:
+        data.decode()
+    except UnicodeDecodeError as error:
+        fault = UndecodableTextError(*error.args)
+        if fault.is_cut:
+            return str(fault)
+    return FILE_HINT
 
 
 def wrong_type(name: str, value: object, expected: object = "str") -> TypeError:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.errors import FILE_HINT, BadRequest, Refused, TooLarge
-from sotbus.machine.text import UndecodableTextError, decode_text, quoted
+from sotbus.machine.text import UndecodableTextError, decode_text, lookalike_note, quoted
 from sotbus.node.http.routes import JSON
 from sotbus.wire import frames
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES
@@ -117,6 +117,11 @@ def _is_ip_address(text: str) -> bool:
 BODY_S = 30.0
 """Timeout for receiving a request's body, in seconds."""
 
+CURLY_STRING_END = re.compile(r'(?P<quote>[\u201c\u201d])\s*(?:[,:]\s*"|}\s*$)')
+"""A curly quote where a string should end. The parser reads on, and fails at another character."""
+
+LOOKALIKE_HINT = 'retype it: JSON needs straight quotes (") and plain spaces, which word processors and chats replace'
+
 
 async def read_body(request: Request) -> dict[str, Any]:
     """Read a request's body as a JSON object. Return an empty dict if the body is missing or ``null``.
@@ -130,11 +135,19 @@ async def read_body(request: Request) -> dict[str, Any]:
     try:
         given = frames.parse_json(text.encode())
     except frames.JSONError as error:
+        if isinstance(error, frames.JSONSyntaxError) and (note := _find_lookalike(text, error.position)):
+            raise BadRequest(f"invalid request body: {error}{note}", hint=LOOKALIKE_HINT) from None
         hint = FILE_HINT if isinstance(error, frames.NotTextError) or "\0" in text else ""
         raise BadRequest(f"invalid request body: {error}", hint=hint) from None
     if not isinstance(given, dict | None):
         raise BadRequest(f"the body must be a JSON object, not {quoted(given)}")
     return given or {}
+
+
+def _find_lookalike(text: str, position: int) -> str:
+    """Name the character that only looks like JSON's punctuation, or return ``""``. One inside a string is valid."""
+    unclosed = CURLY_STRING_END.search(text)
+    return lookalike_note(text[position : position + 1] + (unclosed["quote"] if unclosed else ""))
 
 
 async def _received(request: Request) -> bytes:
@@ -167,4 +180,4 @@ def _decode(data: bytes, content_type: str) -> str:
         charset = header.get_content_charset("utf-8")
         if charset not in ("utf-8", "utf8"):
             raise Refused(f"send the body in UTF-8, not {quoted(charset)}", "unsupported_media_type") from None
-        raise BadRequest(f"invalid request body: {error}", hint=FILE_HINT) from None
+        raise BadRequest(f"invalid request body: {error}", hint="" if error.is_cut else FILE_HINT) from None

@@ -207,6 +207,19 @@ def test_encodings_of_a_body(place, service, content_type, encoding, text, statu
     assert texts(service.get("/v1/inbox")) == ([text] if status == 202 else [])
 
 
+def test_an_invalid_body_is_refused_with_its_cause(service):
+    for body, cause in [
+        ("{“to”: “a”, “text”: “hi”}", "left double quotation mark"),
+        ('{"to": "a”, "text": "hi"}', "right double quotation mark"),
+        ('{"to": "a", "text": "hi”}', "right double quotation mark"),
+        ('{"to":\xa0"a"}', "no-break space"),
+    ]:
+        refusal = service.post("/v1/messages", body.encode()).body
+        assert (cause in refusal["detail"], "straight quotes" in refusal["hint"]) == (True, True)
+    assert "quotation" not in service.post("/v1/messages", '{"text": "a “word”" "to": "a"}'.encode()).body["detail"]
+    assert "binary" in service.post("/v1/messages", b"\x89PNG\r\n\x1a\n").body["detail"]
+
+
 @pytest.mark.parametrize("body", [(), ("-d", ""), *(("-H", f"Content-Type: {JSON}", "-d", x) for x in ("", "null"))])
 def test_an_ack_needs_no_body(place, service, body):
     sent = place.send(place.name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sotbus.machine.text import MAX_QUOTED, bounded, quoted, seconds
+from sotbus.machine.text import MAX_QUOTED, UndecodableTextError, bounded, decode_text, quoted, seconds
 
 
 @pytest.mark.parametrize(
@@ -52,3 +52,26 @@ def test_a_non_string_value_is_truncated_too() -> None:
 )
 def test_a_computed_duration_is_rounded_for_display(length_s: float, expected: str) -> None:
     assert seconds(length_s) == expected
+
+
+LOG = "██ 40 %\nloss 0.3 ██".encode()
+
+
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        (LOG[1:], "begins inside a character.*'tail -n'$"),
+        (LOG[2:-1], "begins inside a character.*'tail -n'$"),
+        (LOG[:-2], "ends inside a character.*'head -n'$"),
+        ("loss".encode("utf-16")[:-1], "ends inside a character"),
+        ("café".encode("cp1252"), "ends inside a character.*save it as UTF-8"),
+        (LOG + b"\xe2\n" + LOG, "line 2 .* most of the text is.*iconv"),
+        (b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR", "binary"),
+        (b"\x1f\x8b\x08\0", "binary"),
+        ("“done”\n".encode("cp1252"), "line 1 .*Windows-1252"),
+        ("\x1b[1mgröße\x1b[0m".encode("cp1252"), "line 1 .*Windows-1252"),
+    ],
+)
+def test_undecodable_bytes_are_reported_with_their_cause(data: bytes, cause: str) -> None:
+    with pytest.raises(UndecodableTextError, match=cause):
+        decode_text(data)
