@@ -54,7 +54,7 @@ def start(client: Client, command: JobCommand) -> Job:
     *Errors*: SotbusError: the command was not started, unless ``outcome_unknown``.
     """
     try:
-        passes_stdin = inputs.passes_stdin(command.argv, command.stdin, client.notify)
+        stdin = inputs.open_stdin(command.argv, command.stdin, client.notify)
     except SotbusError as error:
         say_not_started(error)
         raise
@@ -63,9 +63,7 @@ def start(client: Client, command: JobCommand) -> Job:
     with ours, ours.makefile("rb") as answers:
         ours.settimeout(START_S)
         with theirs, ExitStack() as stack:
-            # The supervisor's own standard input is the socket.
-            if stdin := inputs.copy_stdin() if passes_stdin else None:
-                stack.callback(os.close, stdin)
+            stack.callback(os.close, stdin)  # the supervisor's own standard input is the socket
             script = [installation.python(), system.SCRIPT_OPTIONS, supervisor.__file__]
             quiet = subprocess.DEVNULL  # an agent waits until its command's output is closed
             subprocess.run(
@@ -73,7 +71,7 @@ def start(client: Client, command: JobCommand) -> Job:
                 stdin=theirs.fileno(),
                 stdout=quiet,
                 stderr=quiet,
-                pass_fds=[*descriptors, stdin] if stdin else descriptors,
+                pass_fds=[*descriptors, stdin],
                 env=command.environ,
                 check=False,
             )

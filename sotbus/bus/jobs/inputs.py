@@ -8,17 +8,23 @@ import re
 import select
 import shlex
 import stat
-import sys
-import termios
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.bus.jobs.interpreters import does_nothing, reads_script
 from sotbus.errors import BadRequest
-from sotbus.machine import PROC, system
+from sotbus.machine import system
+from sotbus.machine.standard_input import (
+    has_data,
+    is_file_at_start,
+    is_stream_of_neighbour,
+    is_unshared,
+    open_files,
+    pipe_name,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Sequence
 
 SCRIPT_S = 3.0
 """Seconds to wait for the first byte of a script. An agent's shell tool may leave a pipe open that never gets any."""
@@ -26,12 +32,18 @@ SCRIPT_S = 3.0
 NAMED = re.compile(r"(?:/fd/|[<>]&)(\d{1,9})")
 """A mention of a descriptor in a command's argument."""
 
+WITHHELD = (
+    "note: the job does not get this command's standard input, and its reads will fail; "
+    "add --stdin to pass the input, or '< /dev/null' for an empty one"
+)
 
-def passes_stdin(argv: Sequence[str], is_asked: bool, notify: Callable[[str], object]) -> bool:
-    """Return whether a command gets this process's standard input, and give a note if input is dropped.
+
+def open_stdin(argv: Sequence[str], is_asked: bool, notify: Callable[[str], object]) -> int:
+    """Return a new descriptor, above 2, to be a command's standard input. Give a note if input is withheld.
 
     It gets input that is meant for it: a file at its start, or a pipe that nobody else reads. The rest of a list that a
-    ``while read`` loop is working through stays with that loop.
+    ``while read`` loop is working through stays with that loop. A here-document in dash looks just the same, so
+    the command's reads then fail, as under ``nohup``: it must not take withheld input for an empty one.
 
     :param is_asked: whether ``--stdin`` was given.
 
@@ -41,9 +53,9 @@ def passes_stdin(argv: Sequence[str], is_asked: bool, notify: Callable[[str], ob
     is_idle = False
     if is_open and reads_script(argv):
         is_idle = not select.select([0], [], [], 0 if is_asked else SCRIPT_S)[0]
-        is_coming = is_idle and (is_asked or _is_stream_of_neighbour(0, 1))
-        if is_coming or _has_data():
-            return True
+        is_coming = is_idle and (is_asked or is_stream_of_neighbour(0, 1))
+        if is_coming or has_data():
+            return _copy_stdin()
     if does_nothing(argv):
         hint = "name a script file, or add a here-document: sotbus run -- bash <<'EOF' ..."
         raise BadRequest(
@@ -52,25 +64,31 @@ def passes_stdin(argv: Sequence[str], is_asked: bool, notify: Callable[[str], ob
         )
     if is_asked and os.isatty(0):
         raise BadRequest("a job cannot read from the terminal", hint="use --stdin with a pipe or with '< FILE'")
-    if is_asked or not is_open:
-        return is_open
-    if not (_has_data() or _is_stream_of_neighbour(0, 1)):
-        return False
-    if _is_file_at_start() or _is_own_pipe():
-        return True
-    notify("note: the job does not get this command's standard input; add --stdin to pass it, or '< /dev/null'")
-    return False
+    has_input = is_open and (is_asked or has_data() or is_stream_of_neighbour(0, 1))
+    if not has_input:
+        return _open(os.devnull, "rb")
+    is_own_pipe = stat.S_ISFIFO(os.fstat(0).st_mode) and is_unshared()
+    if is_asked or is_own_pipe or is_file_at_start():
+        return _copy_stdin()
+    notify(WITHHELD)
+    return _open(os.devnull, "wb")
 
 
-def copy_stdin() -> int:
+def _copy_stdin() -> int:
     """Return a new descriptor of standard input, above 2.
 
     A file at its start is opened again if possible, so that the job does not move the position of its caller.
     """
-    if _is_file_at_start():
-        with suppress(OSError), open("/dev/fd/0", "rb") as file:
-            return fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, 3)
+    if is_file_at_start():
+        with suppress(OSError):
+            return _open("/dev/fd/0", "rb")
     return fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, 3)
+
+
+def _open(path: str, mode: str) -> int:
+    """Open a file as a descriptor above 2, also if a standard stream is closed."""
+    with open(path, mode) as file:
+        return fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, 3)
 
 
 def other_descriptors(argv: Sequence[str], notify: Callable[[str], object]) -> list[int]:
@@ -103,30 +121,6 @@ def _is_inherited(fd: int) -> bool:
         return False
 
 
-def _has_data() -> bool:
-    """Return whether standard input is a file, pipe or socket with unread bytes."""
-    with suppress(OSError):
-        status = os.fstat(0)
-        if stat.S_ISREG(status.st_mode):
-            return status.st_size > os.lseek(0, 0, os.SEEK_CUR)
-        return int.from_bytes(fcntl.ioctl(0, termios.FIONREAD, bytes(4)), sys.byteorder) > 0
-    return False
-
-
-def _is_file_at_start() -> bool:
-    return stat.S_ISREG(os.fstat(0).st_mode) and os.lseek(0, 0, os.SEEK_CUR) == 0
-
-
-def _is_own_pipe() -> bool:
-    """Return whether standard input is a pipe that certainly is no other process's standard input too."""
-    pipe = [_pipe_name(0)]
-    is_visible = _open_files(os.getpid())[:1] == pipe and bool(_open_files(os.getppid()))
-    if not is_visible:  # as on macOS, or below sudo
-        return False
-    others = (pid for pid in system.own_pids(PROC) if pid != os.getpid())
-    return all(_open_files(pid)[:1] != pipe for pid in others)
-
-
 def _may_be_awaited(fd: int) -> bool:
     mode = os.fstat(fd).st_mode
     if not stat.S_ISFIFO(mode) or fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
@@ -136,7 +130,7 @@ def _may_be_awaited(fd: int) -> bool:
     if any(_is_inherited(own) and os.path.sameopenfile(fd, own) for own in (1, 2)):
         return True
     # The exception is "3> >(tee log)", a pipe that the shell has made for this command alone.
-    return _pipe_name(fd) in _open_files(os.getppid()) or not _is_stream_of_neighbour(fd, 0)
+    return pipe_name(fd) in open_files(os.getppid()) or not is_stream_of_neighbour(fd, 0)
 
 
 def _is_named_pipe(fd: int) -> bool:
@@ -144,31 +138,3 @@ def _is_named_pipe(fd: int) -> bool:
     reader, writer = os.pipe()
     with open(reader, "rb"), open(writer, "wb"):
         return os.fstat(fd).st_dev != os.fstat(reader).st_dev
-
-
-def _is_stream_of_neighbour(fd: int, stream: int) -> bool:
-    """Return whether a pipe is the standard input (0) or output (1) of another program of the same shell command."""
-    if not stat.S_ISFIFO(os.fstat(fd).st_mode):
-        return False
-    return any(_open_files(pid)[stream : stream + 1] == [_pipe_name(fd)] for pid in _neighbours())
-
-
-def _neighbours() -> Iterator[int]:
-    """Yield the siblings and children of this process. A shell may have started a child before it executed sotbus."""
-    parents = (str(os.getppid()), str(os.getpid()))
-    with suppress(OSError):
-        for pid in system.own_pids(PROC):
-            with suppress(OSError):
-                if pid != os.getpid() and (fields := system.stat_fields(pid, PROC)) and fields[1] in parents:
-                    yield pid
-
-
-def _pipe_name(fd: int) -> str:
-    return f"pipe:[{os.fstat(fd).st_ino}]"
-
-
-def _open_files(pid: int) -> list[str]:
-    try:
-        return system.open_files(pid, PROC)
-    except OSError:
-        return []

@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import threading
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
 from sotbus.bus.jobs import inputs, source
@@ -75,8 +75,12 @@ def submit(
         say_not_started(error)
         raise
     is_local, began = not source.cluster_of(kind), time.time()
-    has_input = is_local or _has_no_script(command) or inputs.passes_stdin(command.argv, command.stdin, client.notify)
-    name = source.join(kind, _run(command._replace(stdin=has_input), kind, scheduler, show))
+    with ExitStack() as stack:
+        stdin = None
+        if not (is_local or _has_no_script(command)):
+            stdin = inputs.open_stdin(command.argv, command.stdin, client.notify)
+            stack.callback(os.close, stdin)
+        name = source.join(kind, _run(command, stdin, kind, scheduler, show))
     request = track_request(client, name, command.name, command.to, command.expect_s)
     try:
         return node.call(request.replace(submitted=True, submitted_at=began))
@@ -108,10 +112,11 @@ def track_request(client: Client, job: str, name: str, to: str, expect_s: int) -
     return TrackRequest(job, bounded_name(name), to, handle=own_handle(client), expect_s=expect_s)
 
 
-def _run(command: JobCommand, kind: str, scheduler: GuardedScheduler, show: Callable[[str], object]) -> str:
+def _run(
+    command: JobCommand, stdin: int | None, kind: str, scheduler: GuardedScheduler, show: Callable[[str], object]
+) -> str:
     """Run a submitting command, and return the ID of its job. *Errors*: SotbusError."""
     program, errors, pipe = shlex.quote(command.argv[0]), bytearray(), subprocess.PIPE
-    stdin = None if command.stdin else subprocess.DEVNULL
     try:
         process = subprocess.Popen(
             command.argv,

@@ -156,6 +156,11 @@ def test_loop_keeps_its_list(nodes, shell, loop, program):
         until_text(nodes.base / name, "end\n")
 
 
+def test_job_cannot_take_withheld_input_for_an_empty_one(nodes, shell):
+    assert DROPPED in shell("{ run -- sh -c 'sort >out'; true; } <<EOF\nb\na\nEOF", "sh")[1]
+    until(lambda: "exit status 2" in nodes.command("jobs").stdout)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("program", ["bash", "zsh"])
 def test_descriptors_that_the_shell_opened_reach_the_command(nodes, shell, program):
