@@ -8,6 +8,7 @@ import sys
 
 from sotbus.cli import commands, context
 from sotbus.cli.message_text import check_first_word
+from sotbus.cli.piped_input import check_no_input
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 from sotbus.machine import system
 from sotbus.terminal.watchdog import interrupts, watchdog
@@ -93,6 +94,7 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
 
             sandbox.refuse_diagnosis()
         check_first_word(given)
+        check_no_input(given)
         run = getattr(__import__(f"sotbus.cli.{given.module}", fromlist=["run"]), f"run_{name}")
         if given.module not in BRIEF:
             gc.enable()

@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, NoReturn
 from sotbus.admin.link.own_boxes import OwnBoxes
 from sotbus.admin.link.remote_command import Call, Route, decode, ssh_line
 from sotbus.admin.setup.record import SetupRecord
-from sotbus.cli import context
+from sotbus.cli import commands, context
 from sotbus.cli.bridge import own_node
-from sotbus.cli.main import main
+from sotbus.cli.main import WITH_TEXT, main
+from sotbus.cli.piped_input import check_no_input
 from sotbus.config.loader import load_own, setup_record
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.machine import harnesses
+from sotbus.machine import harnesses, standard_input
 from sotbus.plugin.own_node import own_node_name
 from sotbus.terminal import caller
 from sotbus.terminal.watchdog import watchdog
@@ -33,8 +34,23 @@ def run_on(given: Namespace) -> int:
         return _answer(box, given.box, decode(given.command[0]))
     boxes = OwnBoxes(box, own_node(box))
     if not boxes.is_this_box(given.box):
+        _withhold_unused_input(given.command)
         _become_ssh(boxes.route(given.box), given.command)
     return _run_here(given.command)
+
+
+def _withhold_unused_input(words: list[str]) -> None:
+    """Keep ssh from reading input for a command whose text is in its arguments. *Errors*: UsageError.
+
+    ssh would use up the list of a ``while read`` loop, and only this box can tell that from input for the command.
+    """
+    has_own_text = words[0] in WITH_TEXT and words[0] != "on" and "-" not in words
+    if not has_own_text or os.isatty(0):
+        return
+    if standard_input.is_supplied():
+        check_no_input(commands.parse(words))
+    null = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(null, 0)
 
 
 def _answer(box: Box, host: str, call: Call) -> int:

@@ -140,6 +140,11 @@ def test_a_command_runs_there_with_pipes_or_the_terminal(federation, tmp_path):
         sent = on("human", "--json", "send", "train@gpu", "-", input=b"a\r\n~.\nb", capture_output=True)
         assert json.loads(sent.stdout)["outcome"] == "delivered"
         assert [line["msg"] for line in train.mail()] == ["a\r\n~.\nb"]
+        refused = on("send", "train", "please review", input=b"patch", capture_output=True)
+        assert (refused.returncode, b"would be dropped" in refused.stderr) == (1, True)
+        loop = f"while read word; do {shlex.join(SOTBUS)} on gpu send --from loop train@gpu $word; done"
+        subprocess.run(["sh", "-c", loop], env=environ, input=b"one\ntwo\n", check=True)
+        assert [line["msg"] for line in train.mail()] == ["one", "two"]
         failed = on("jobs", "cancel", capture_output=True, text=True)
         assert (failed.returncode, failed.stdout, "too old" in failed.stderr) == (2, "", False)
         assert "run 'sotbus on gpu jobs' to list jobs" in failed.stderr
