@@ -82,7 +82,9 @@ class UndecodableTextError(UnicodeDecodeError):
         verb, tool = ("ends", "head") if self.reason in CUT_REASONS else ("begins", "tail")
         cause = f"it {verb} inside a character, as after '{tool} -c'; cut between lines instead, with '{tool} -n'"
         may_be_whole = self.encoding == "utf-8" and self._count_non_ascii() == (0, 1)  # like the last byte of "café"
-        return f"{cause}, or if nothing cut it, save it as UTF-8" if may_be_whole else cause
+        if may_be_whole:
+            return f"{cause}; if nothing cut it, line {self.line} may be Windows-1252 (ANSI), so save it as UTF-8"
+        return cause
 
     def _count_non_ascii(self) -> tuple[int, int]:
         """Count the characters beyond ASCII that are valid UTF-8, and the invalid bytes."""
