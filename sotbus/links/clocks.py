@@ -22,9 +22,9 @@ MAX_LOSS = 0.1
 
 
 class _Reading(NamedTuple):
-    """A peer's time, or None if it gave none. It was read between ``asked_at`` and ``arrived_at``, on our clock."""
+    """A peer's time. It was read between ``asked_at`` and ``arrived_at``, on our clock."""
 
-    moment: Moment | None
+    moment: Moment
     asked_at: float
     arrived_at: float
 
@@ -36,8 +36,9 @@ class PeerClocks:
         self._readings: dict[str, _Reading] = {}
 
     def note(self, node: str, clock: object, asked_at: float) -> None:
-        """Keep the field ``clock`` of a response that has just arrived."""
-        self._readings[node] = _Reading(Moment.read(clock), asked_at, elapsed_s())
+        """Keep the field ``clock`` of a response that has just arrived, if it is valid."""
+        if moment := Moment.read(clock):
+            self._readings[node] = _Reading(moment, asked_at, elapsed_s())
 
     def is_due(self, node: str, fields: Mapping[str, Any]) -> bool:
         """Check whether a message with these fields needs a new reading."""
@@ -53,7 +54,7 @@ class PeerClocks:
         """Return a message's fields with its deadline on a peer's clocks, if those are known."""
         deadline = Moment.read(fields.get(UNTIL))
         reading = self._readings.get(node)
-        if deadline is None or reading is None or reading.moment is None:
+        if deadline is None or reading is None:
             return fields
         since_s = elapsed_s() - reading.arrived_at
         return {**fields, UNTIL: reading.moment.plus(since_s + deadline.left_s()).fields()}

@@ -62,7 +62,8 @@ class Greetings:
         if not self._here:
             return
         if response.ok or response.code == "unknown_op":
-            problem = self._check_release(peer, response) or self._check_names(peer, response)
+            release = str(response.payload.get("version") or "")
+            problem = self._check_names(peer, response) if can_link(release) else self._too_old(peer, release)
         elif response.subcode == subcodes.OUTDATED:
             problem = LinkProblem(str(response.error), OUTDATED, "upgrade sotbus on this box, and run 'sotbus setup'")
         else:
@@ -73,15 +74,19 @@ class Greetings:
         else:
             self.agreed.add(peer.name)
 
+    def note_too_old(self, peer: Peer, release: str) -> LinkProblem:
+        """Record that a peer's request has come from a release that is too old, and return the problem."""
+        if not self.is_too_old(peer.name):  # its response to ``hello`` may have named a release that its requests omit
+            self.agreed.discard(peer.name)
+            self.problems[peer.name] = self._too_old(peer, release)
+        return self.problems[peer.name]
+
     def forget(self, node: str) -> None:
         """Drop the result for a peer whose connection or entry has changed."""
         self.agreed.discard(node)
         self.problems.pop(node, None)
 
-    def _check_release(self, peer: Peer, hello: Response) -> LinkProblem | None:
-        release = str(hello.payload.get("version") or "")
-        if can_link(release):
-            return None
+    def _too_old(self, peer: Peer, release: str) -> LinkProblem:
         runs = bounded(release) or "an older release"
         why = f"sotbus must be upgraded on {peer.name}: it runs {runs}, and {self._here} needs {OLDEST_LINKED} or later"
         hint = f"upgrade sotbus on {peer.name}, and run 'sotbus setup' there"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-OLDEST_LINKED = "0.6"
+OLDEST_LINKED = "0.7"
 """The oldest release that a node links with. Raise it only when an older peer would misread something."""
 
 _NUMBERS = re.compile(r"\d{1,9}(?:\.\d{1,9})*", re.ASCII)

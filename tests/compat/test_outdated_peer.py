@@ -11,7 +11,7 @@ from support.nats_cluster import Cluster, address
 from support.tools import require_tool
 from support.world import until
 
-TOO_OLD = "a83383a"
+TOO_OLD = "eefc4f33"
 """The last release before ``OLDEST_LINKED``."""
 
 HUB, GPU, RIG = "ann.hub", "ann.gpu", "ann.rig"

@@ -52,7 +52,6 @@ def test_the_core_has_no_list_of_plugin_names_and_imports_no_plugin_by_name():
             importers.add(str(path.relative_to(ROOT / "sotbus")))
     assert lists == {
         "config/loader.py",  # the default of 'plugins'
-        "admin/setup/config_migrations.py",  # the tables of stored files
         "wire/address.py",  # the reserved words, which must be the same on every node
         "bus/jobs/descendants.py",  # the programs ssh and tmux, whether or not their plugins are installed
     }

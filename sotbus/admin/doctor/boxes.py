@@ -151,7 +151,7 @@ def _contacted(contact: BoxContact, asker: str, asker_report: BoxReport | None, 
     if contact.outcome == DOWN:
         return verdict
     is_spoke = contact.role != PEER
-    if contact.version:  # the first release states no rights
+    if contact.version:  # a box that refuses the greeting states no rights
         ends = LinkEnd(contact.node, contact.granted), LinkEnd(asker, contact.allow)
         _check_rights(verdict, *ends, contact.report, has_several and is_spoke)
     if contact.report is not None:

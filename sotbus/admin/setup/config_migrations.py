@@ -1,14 +1,13 @@
 """Merging a stored supplement into a host's config file, and thinning a host's file that is a copy of the common one.
 
-No setting that was in effect changes, and no new kind of key is written, since programs from before the upgrade may
-still run and would refuse it.
+No setting that was in effect changes.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import count
 from typing import Any
@@ -16,8 +15,8 @@ from typing import Any
 from sotbus.config import documents, migrations
 from sotbus.config.config_file import ConfigFile, value_at
 from sotbus.config.editing import Keys
-from sotbus.config.loader import DEFAULT_PLUGINS, KEYS, Config
-from sotbus.config.schema import FORMER_NAMES, PLUGIN
+from sotbus.config.loader import KEYS, Config
+from sotbus.config.schema import PLUGIN
 from sotbus.errors import ConfigError
 from sotbus.folder.folder import sync_folder
 from sotbus.folder.settings import COMMON_LEAF
@@ -27,12 +26,6 @@ MERGED_ENDING = ".merged"
 
 SETUP_DEFAULTS = {("wake", "text"), ("wake", "budget"), ("wake", "retry"), ("human", "inbox")}
 """The keys that setup gave their present default values. In a host's file they would hide an edit of the common one."""
-
-PLAIN_PLUGINS = frozenset([*DEFAULT_PLUGINS, "zmq", "ssh", "tmux", "slurm", "apprise"])
-"""The plugins of the releases with a supplement whose settings neither choose a lock nor name the node."""
-
-PLACES = ("box", "comm", "node", "topology", "plugins")
-"""The tables and keys by which a process finds and files mail. Those programs read only the host's file."""
 
 OUTDATED_COMMENTS = {
     r'# "sotbus setup" and "sotbus link" put most settings into .*\n# If a script has an older .*': (
@@ -57,25 +50,18 @@ def describe(config: Config) -> list[str]:
         lines += [f"leave out the unknown key {'.'.join(keys)}" for keys in _unknown_keys(config, supplement)]
     if _is_copy(config):
         lines.append(f"let {config.own_path} follow {COMMON_LEAF}, from which it was copied")
-        if kept := [".".join(keys) for keys in _copied_keys(config) if _is_place(keys)]:
-            lines.append(f"running programs need its copy of {', '.join(kept)}; after their restart, delete it there")
     if not lines or os.path.basename(config.common_path) != COMMON_LEAF:
         return lines
     common = _document(config, config.common_path)
-    if config.own_path in config.paths:
-        if inherited := list(_newly_inherited(config, common)):
-            lines.append(f"this host now also gets from {config.common_path}: {', '.join(inherited)}")
-    elif _creates_own_file(config) and any(_is_place(keys) for keys, _ in _settings(common)):
-        lines.append(f"restart agents and programs from before the upgrade, which would miss {config.common_path}")
+    if config.own_path in config.paths and (inherited := list(_newly_inherited(config, common))):
+        lines.append(f"this host now also gets from {config.common_path}: {', '.join(inherited)}")
     return lines
 
 
-def merge(config: Config, new_plugins: Sequence[str] = ()) -> list[str]:
+def merge(config: Config) -> list[str]:
     """Bring a host's stored files into today's form, and return :func:`describe`'s lines.
 
     Call this before editing a config, and then read the config again.
-
-    :param new_plugins: plugins that the edit will enable. They join those of the supplement.
 
     *Errors*: ConfigError.
     """
@@ -84,8 +70,7 @@ def merge(config: Config, new_plugins: Sequence[str] = ()) -> list[str]:
         if _is_copy(config):
             _thin_copy(config)
         if supplement := _find_supplement(config):
-            add = partial(add_supplement, config, new_plugins=new_plugins)
-            documents.edit(_target(config, supplement), add, suffix=".toml")
+            documents.edit(_target(config, supplement), partial(add_supplement, config), suffix=".toml")
             _correct_comments(config.own_path)
             os.rename(supplement.path, _backup_path(supplement))
             sync_folder(os.path.dirname(os.path.abspath(supplement.path)))
@@ -94,22 +79,20 @@ def merge(config: Config, new_plugins: Sequence[str] = ()) -> list[str]:
     return lines
 
 
-def add_supplement(config: Config, document: dict[str, Any], new_plugins: Sequence[str] = ()) -> None:
+def add_supplement(config: Config, document: dict[str, Any]) -> None:
     """Add the settings that a config has from its supplement to the content of its host's file."""
     supplement = _find_supplement(config)
     if supplement is None:
         return
     unknown = _unknown_keys(config, supplement)
-    plugins = list(dict.fromkeys((*config.listed_plugins, *supplement.names(("extra_plugins",)), *new_plugins)))
     for keys, value in _settings(supplement.document):
         is_known = not any(keys[: len(other)] == other for other in unknown)
         is_in_effect = config.source(keys) is supplement
         if keys == ("extra_plugins",) or not (is_known and is_in_effect) or _is_redundant(config, keys, value):
             continue
         documents.put(document, keys, value)
-    has_unlisted_table = not set(document.get(PLUGIN, ())) <= set(document.get("plugins", DEFAULT_PLUGINS))
-    if plugins != config.listed_plugins or has_unlisted_table:
-        document["plugins"] = plugins
+    if added := [name for name in supplement.names(("extra_plugins",)) if name not in config.listed_plugins]:
+        document["extra_plugins"] = list(dict.fromkeys((*added, *document.get("extra_plugins", ()))))
 
 
 def _find_supplement(config: Config) -> ConfigFile | None:
@@ -152,21 +135,8 @@ def _newly_inherited(config: Config, common: Mapping[str, Any]) -> Iterator[str]
             yield ".".join(keys)
 
 
-def _creates_own_file(config: Config) -> bool:
-    document: dict[str, Any] = {}
-    add_supplement(config, document)
-    return bool(document)
-
-
 def _is_copy(config: Config) -> bool:
     return any(file.path == config.own_path and _COPY_MARK.search(file.text) for file in config.files)
-
-
-def _is_place(keys: Keys) -> bool:
-    """Return whether a process needs a setting to find and file mail. A plugin may lock inboxes, or name the node."""
-    if keys[0] == PLUGIN:
-        return keys[1] not in PLAIN_PLUGINS or keys in FORMER_NAMES.values()
-    return keys[0] in PLACES
 
 
 def _copied_keys(config: Config) -> list[Keys]:
@@ -181,8 +151,7 @@ def _copied_keys(config: Config) -> list[Keys]:
 def _thin_copy(config: Config) -> None:
     def drop_copies(document: dict[str, Any]) -> None:
         for keys in _copied_keys(config):
-            if not _is_place(keys):
-                documents.discard(document, keys)
+            documents.discard(document, keys)
 
     text, _ = documents.edit_toml(documents.read(config.own_path), drop_copies)
     documents.write(config.own_path, _COPY_MARK.sub("", text))

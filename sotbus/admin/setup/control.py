@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -55,9 +55,9 @@ class NodeControl:
         self.config = loader.load_own(os.environ, self.box.declared_host, may_be_missing=True)
         self.client = assemble(self.box, os.environ, self.config, lambda _: None, Client)
 
-    def merge_stored_config(self, new_plugins: Sequence[str] = ()) -> list[str]:
+    def merge_stored_config(self) -> list[str]:
         """Prepare the config for an edit (:func:`sotbus.admin.setup.config_migrations.merge`); return its notes."""
-        notes = config_migrations.merge(self.config, new_plugins)
+        notes = config_migrations.merge(self.config)
         if notes:
             self.reload()
         return notes

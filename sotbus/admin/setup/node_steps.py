@@ -111,7 +111,7 @@ def install(
     inbox: str | None = inbox_name.planned(node)
     if inbox == node.config.human_inbox:
         inbox = None
-    _plan_merge(plan, node, plugins)
+    _plan_merge(plan, node)
     if keys or inbox or plugins or any(tables.values()) or clusters is not None:
         _plan_config(plan, node, _Changes(keys, inbox, tables, plugins, clusters))
     _plan_first_key(plan, node)
@@ -274,11 +274,11 @@ def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], w
     return wanted
 
 
-def _plan_merge(plan: SetupPlan, node: NodeControl, new_plugins: Sequence[str]) -> None:
+def _plan_merge(plan: SetupPlan, node: NodeControl) -> None:
     """Add the step that brings stored config files into today's form, if they need it."""
 
     def merge() -> str:
-        node.merge_stored_config(new_plugins)
+        node.merge_stored_config()
         return "merged"
 
     if lines := config_migrations.describe(node.config):

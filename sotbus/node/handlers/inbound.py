@@ -19,7 +19,6 @@ from sotbus.machine.text import bounded
 from sotbus.state.standstill import Standstill
 from sotbus.state.values import FILE_S, LINK_S, Caller
 from sotbus.wire import link_frames, subcodes
-from sotbus.wire.operations import HelloRequest
 from sotbus.wire.peer_operations import PeerSend
 from sotbus.wire.releases import can_link
 from sotbus.wire.response import refusal_payload
@@ -143,12 +142,8 @@ class NodeInbound:
                 charge.pay()
 
     async def _perform(self, request: LinkRequest, caller: Caller, age_s: float) -> dict[str, Any]:
-        began = trio.current_time()
-        await self._require_release(request, caller)
-        age_s += trio.current_time() - began
         peer, op, payload = caller.name, request.op, request.payload
-        if self._links.role(peer) != caller.kind:  # a reload came during the greeting
-            raise Busy(f"the entry for {peer} has just changed; nothing was done")
+        self._require_release(peer, request.release)
         # Replies and lists have no "to". Those that wait for a silent node must leave room for the others.
         mailbox = (peer, str(payload.get("to") or payload.get("asker") or op))
         waiting = self._filing[mailbox]
@@ -174,35 +169,21 @@ class NodeInbound:
             result = public.filter_result(request.op, result)
         return {"ok": True, **result}
 
-    async def _require_release(self, request: LinkRequest, caller: Caller) -> None:
-        """Check that a peer runs a release that this node links with. Greet it if its request does not show that.
+    def _require_release(self, peer: str, release: str) -> None:
+        """Check that a peer's request states a release that this node links with.
 
         *Errors*: Busy, after which the peer holds its mail. It would return that mail after ``peer_rejected``.
         """
-        peer = caller.name
-        was_too_old = self._links.greetings.is_too_old(peer)
-        if not can_link(request.release) and self._links.can_greet(peer):
-            await self._ask_release(request, caller)
-        if was_too_old:
-            self.greet(peer)  # it was upgraded, and the transport has not noticed its restart
-
-    async def _ask_release(self, request: LinkRequest, caller: Caller) -> None:
-        """Judge a peer by its response to ``hello``. *Errors*: Busy."""
-        peer, greetings = caller.name, self._links.greetings
-        is_hello = request.op == HelloRequest.op  # the first request of a node that has restarted
-        if is_hello or greetings.is_due(peer):
-            with suppress(SotbusError):
-                await self._links.greet(peer, caller.bound_s / 2)
-        if greetings.is_too_old(peer):
+        greetings = self._links.greetings
+        if can_link(release):
+            if greetings.is_too_old(peer):
+                self.greet(peer)  # it was upgraded, and the transport has not noticed its restart
+        elif self._links.can_greet(peer):
             self.counts["busy"] += 1
-            error = Busy(greetings.problems[peer].why, hint=f"upgrade sotbus on {peer}, and run 'sotbus setup' there")
+            problem = greetings.note_too_old(self._links.peers[peer], release)
+            error = Busy(problem.why, hint=f"upgrade sotbus on {peer}, and run 'sotbus setup' there")
             error.subcode = subcodes.OUTDATED
             raise error
-        if greetings.is_due(peer) and peer not in greetings.problems:
-            self.greet(peer)  # a transport that handles one request at a time cannot take the response before
-            if not is_hello:
-                self.counts["busy"] += 1
-                raise Busy(f"{peer} has not answered the greeting of {self._service.name} yet; nothing was done")
 
     def _caller(self, peer: str, role: str, left_s: float | None) -> Caller:
         """Build the Caller for a peer's request. ``left_s`` is how long the peer will wait, or None if unknown."""

@@ -74,7 +74,7 @@ class Oversight:
     async def ask(self, request: OverseeRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
         """Send a command's request to another box.
 
-        *Errors*: Refused with ``op_denied`` or ``unknown_op``, and Unavailable, each with a remedy; the operation's.
+        *Errors*: Refused with ``op_denied``, and Unavailable, each with a remedy; the operation's.
         """
         await self._check_on_host(caller, bound_s)
         peer = request.node if request.node in self._links.peers else self._spokes.hub
@@ -111,12 +111,8 @@ class Oversight:
     async def _explain(self, error: SotbusError, node: str, peer: str) -> SotbusError:
         """Return the error for the person. Its remedy is built here, and never taken from a peer's text."""
         failing = node if error.raised_by == node else peer
-        box = self._needs.box_name(failing)
         if error.subcode in (subcodes.NO_OVERSIGHT, subcodes.DIALS_ASKER):
             return self._not_granted(failing, self._here if failing == peer else peer, error.subcode)
-        if error.code == "unknown_op":
-            hint = f"upgrade sotbus on {box}, and run 'sotbus setup' there"
-            return Refused(f"{box} runs an older sotbus", error.code, hint=hint)
         if error.subcode == subcodes.SPOKE_AWAY:
             return self._not_reached(node, failed(peer, error).answer.detail, error, LinkReports(self._links))
         if not error.raised_by:

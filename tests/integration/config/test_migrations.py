@@ -54,7 +54,7 @@ def test_the_config_wins_plugins_are_appended_and_the_merge_changes_no_setting(h
     config_migrations.merge(config)
     assert settings(config.reread()) == settings(config)
     assert (home.supplement.exists(), home.merged.read_text()) == (False, stored)
-    assert "extra_plugins" not in home.config.read_text()
+    assert tomli.loads(home.config.read_text())["extra_plugins"] == ["ssh"]
     assert home.common.read_text() == text if main == "common" else "# mine" in home.config.read_text()
     assert config_migrations.merge(config.reread()) == []
 
@@ -96,20 +96,14 @@ def test_after_setup_a_host_that_had_a_copy_follows_the_common_file(home):
     home.write(home.common, "[wake]\nretry = false\n[mail]\nmax_unread = 6\n")
     config = loader.load_own(home.environ, "vm")
     assert (config.wake_retry, config.max_unread, config.max_held, config.node_autostart) == (False, 6, 9, True)
-    assert config.machine_id == "a" * 32
 
 
-@pytest.mark.parametrize(("stored", "has_own"), [(SETUP_WROTE, True), ("wake.budget = 30", False)])
-def test_running_programs_are_named_only_if_a_new_file_hides_their_paths(home, stored, has_own):
-    notes = config_migrations.merge(store(home, stored, common='comm.home = "/comm"'))
-    assert (home.config.exists(), "restart agents" in notes[-1]) == (has_own, has_own)
-
-
-def test_a_copy_keeps_and_names_only_what_running_programs_need(home):
+def test_a_copy_keeps_nothing_of_the_common_file(home):
     common = 'plugins = ["filesystem", "zmq"]\n[topology]\nhub = "vm"\n[plugin.zmq]\nlisten = "tcp://*:7782"\n'
-    notes = config_migrations.merge(store(home, SETUP_WROTE, COPY_MARK + common, common))
-    assert set(tomli.loads(home.config.read_text())) == {"plugins", "topology", "node"}
-    assert any("its copy of plugins, topology.hub;" in note for note in notes)
+    config = store(home, SETUP_WROTE, COPY_MARK + common, common)
+    config_migrations.merge(config)
+    assert tomli.loads(home.config.read_text()) == {"node": {"autostart": True}}
+    assert settings(config.reread()) == settings(config)
 
 
 def test_the_generated_comments_show_todays_defaults_after_the_merge(home):

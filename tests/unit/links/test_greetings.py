@@ -16,7 +16,7 @@ from sotbus.wire.releases import OLDEST_LINKED
 
 MAIL = FileRequest("a", "b", "text")
 RIGHT = {"ok": True, "role": "linked", "version": "1", "node": "u.GPU", "caller": "u.desk", "allow": []}
-OLD = RIGHT | {"version": "0.5.9"}
+OLD = RIGHT | {"version": "0.6.0"}
 
 
 class Far:
@@ -119,7 +119,7 @@ async def test_a_link_with_an_older_node_is_down_until_that_is_upgraded(hello, a
     assert link_statuses(far.links, LinkReports(far.links))[0].up
 
 
-@pytest.mark.parametrize("stated", [{}, {"release": "0.5.9"}])
+@pytest.mark.parametrize("stated", [{}, {"release": "0.6.9"}])
 @pytest.mark.parametrize("op", ["hello", "send", "comm.file"])
 async def test_the_first_request_of_an_older_node_is_answered_with_busy(op, stated):
     here = Receiver(Far(OLD))
@@ -128,31 +128,22 @@ async def test_the_first_request_of_an_older_node_is_answered_with_busy(op, stat
     assert "upgraded on u.gpu" in response["error"]
 
 
-async def test_a_peer_of_unknown_release_is_busy_until_it_answers_the_greeting():
-    far = Far(OutcomeUnknownError("lost"))
-    here = Receiver(far)
-    assert ((await here.take("send"))["code"], here.performed, here.greeted) == ("busy", [], ["u.gpu"])
-    far.hello = RIGHT | {"version": OLDEST_LINKED}
-    for _ in range(2):
-        await here.take("send")
-    assert (here.performed, far.asked) == (["send", "send"], ["hello", "hello"])
-
-
 async def test_a_peer_that_states_its_release_waits_for_no_greeting():
     far = Far(OutcomeUnknownError("lost"))
     response = await Receiver(far).inbound.answer("u.gpu", encode_request("send", {}))
     assert (decode_response(response), far.asked) == ({"ok": True}, [])
 
 
-@pytest.mark.parametrize("stated", [{}, {"release": "1"}])
-async def test_a_restart_with_another_release_is_noticed_although_the_transport_reports_none(stated):
+async def test_a_restart_with_another_release_is_noticed_although_the_transport_reports_none():
     far = Far(RIGHT)
     here = Receiver(far)
     await far.links.greet("u.gpu")
     far.hello = OLD
     assert [(await here.take(op))["code"] for op in ("hello", "send")] == ["busy", "busy"]
+    with pytest.raises(NotSentError, match=r"upgraded on u\.gpu: it runs 0\.6\.0"):
+        await far.links.ask("u.gpu", MAIL)
     far.hello = RIGHT
-    await here.take("hello", **stated)
+    await here.take("hello", release=OLDEST_LINKED)
     assert (here.performed, here.greeted) == (["hello"], ["u.gpu"])  # that greeting also sends the held mail
 
 
