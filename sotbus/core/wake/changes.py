@@ -30,6 +30,16 @@ class ReaderState(NamedTuple):
     unfinished_reads: int
 
 
+class _Measure(NamedTuple):
+    """A mailbox's size and modification time. The size stays if a message replaces a torn line of its length."""
+
+    size: int
+    written_ns: int
+
+
+_EMPTY = _Measure(0, 0)
+
+
 class Changes:
     """The detector of which sessions have got new mail or changed their mailboxes.
 
@@ -48,7 +58,7 @@ class Changes:
         self._paths: dict[str, tuple[str, ...]] = {}
         self._states: dict[str, ReaderState] = {}
         self._readers: dict[str, list[str]] = {}
-        self._sizes: dict[str, int] = {}
+        self._measured: dict[str, _Measure] = {}
         self._links: set[str] = set()  # a write through a symbolic link makes no event in the link's folder
         self._unsure: set[str] = set()  # the folders in which any file may have changed
         self._sweep_at = 0.0
@@ -90,15 +100,15 @@ class Changes:
         paths.update(self._written())
         polled = self._unwatched() if is_full else set()
         for path in (paths | polled) & self._readers.keys():
-            size = self._size(path, is_polled=path in polled)
-            if size != self._sizes.get(path):
-                self._sizes[path] = size
+            measure = self._measure(path, is_polled=path in polled)
+            if measure != self._measured.get(path):
+                self._measured[path] = measure
                 changed.update(self._readers[path])
         return {key for key in changed if self._has_any_mail(key)}
 
     def _has_any_mail(self, key: str) -> bool:
         """Check whether any of a session's mailboxes had lines, read or not, when it was last measured."""
-        return any(self._sizes.get(path) for path in self._paths[key])
+        return any(self._measured.get(path, _EMPTY).size for path in self._paths[key])
 
     def _current_version(self) -> object:
         return self._instances.version, self._mail.version()
@@ -133,7 +143,7 @@ class Changes:
 
     def _forget(self, path: str) -> None:
         """Drop what is known about a mailbox that no session reads any more."""
-        self._sizes.pop(path, None)
+        self._measured.pop(path, None)
         self._links.discard(path)
 
     def _written(self) -> set[str]:
@@ -162,21 +172,21 @@ class Changes:
             paths.update(path for path in self._readers if path.startswith(folders))
         return paths
 
-    def _size(self, path: str, *, is_polled: bool) -> int:
-        """Return a mailbox's size in bytes, or 0 after an error, and note whether it is a symbolic link."""
+    def _measure(self, path: str, *, is_polled: bool) -> _Measure:
+        """Measure a mailbox, which counts as empty after an error, and note whether it is a symbolic link."""
         self._links.discard(path)
         if is_polled:
             fresh = fresh_stat(path)  # stat(2) lags by up to 60 s on NFS, and 20 s on sshfs
             if fresh:
-                return fresh.st_size
+                return _Measure(fresh.st_size, fresh.st_mtime_ns)
         try:
             info = os.lstat(path)
             if stat.S_ISLNK(info.st_mode):
                 self._links.add(path)
                 info = os.stat(path)
         except OSError:
-            return 0
-        return info.st_size
+            return _EMPTY
+        return _Measure(info.st_size, info.st_mtime_ns)
 
 
 def _index_readers(paths: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:

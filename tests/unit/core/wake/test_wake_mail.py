@@ -173,6 +173,17 @@ def test_only_the_sessions_with_new_mail_are_reported(client, coherent, monkeypa
     assert len(checked) == (0 if coherent else 50)
 
 
+def test_mail_that_replaces_a_torn_line_of_its_length_is_reported(client, coherent):
+    sessions, inbox = Sessions(client, 1), client.folder.inbox("h0")
+    append(inbox)
+    Path(inbox).write_bytes(Path(inbox).read_bytes().replace(b"\n", b" "))
+    os.utime(inbox, (NOW, NOW))
+    sessions.changed()
+    os.truncate(inbox, 0)
+    append(inbox)
+    assert sessions.changed() == ["h0"]
+
+
 @pytest.mark.parametrize("coherent", [False], indirect=True)
 def test_another_boxs_mail_is_noticed_although_stat_gives_a_cached_size(client, coherent, monkeypatch):
     sessions, inbox = Sessions(client, 1), client.folder.inbox("h0")
