@@ -11,7 +11,7 @@ from sotbus.client.node import RELAY_ENDPOINT, NodeClient
 from sotbus.client.served_folder import OtherFolderError
 from sotbus.client.session import autostart
 from sotbus.config import loader as configuration
-from sotbus.errors import EX_FAILED, Refused, UsageError
+from sotbus.errors import EX_FAILED, Refused, SotbusError, UsageError
 from sotbus.folder.folder import Folder
 from sotbus.machine.box import Box
 from sotbus.machine.ssh_command import OTHER_HOST
@@ -56,6 +56,10 @@ def run_bridge(given: Namespace) -> int:
             connection = _start_and_connect(None)
     except (NoDaemonError, Refused) as error:
         return _failed(str(error))
+    except SotbusError as error:
+        if not given.transport:
+            raise
+        return _failed(str(error))  # the node that dials would take any other form for a refused login
     from sotbus.wire.bridge import join
 
     try:

@@ -184,6 +184,21 @@ def test_a_refused_login_is_not_repeated_until_the_user_helps(site):
     assert "check the host key" in site.wait_for("Host key verification failed")["hint"]
 
 
+@pytest.mark.slow
+def test_the_link_returns_by_itself_once_the_other_box_is_repaired(site):
+    site.login.write("flaky", '#!/bin/sh\nPYTHONPATH=~/broken exec ~/.local/bin/sotbus "$@"')
+    site.login.run("chmod +x ~/flaky")
+    site.link("--via ssh --roaming --remote-command '~/flaky'")
+    config = f".config/sotbus/{LOGIN}.toml"
+    site.login.run(f"cp ~/{config} ~/good")
+    for name, text, said in [("broken/sotbus/__init__.py", "import half", "half"), (config, "[", f"{LOGIN}.toml")]:
+        site.login.write(name, text)
+        site.restart()
+        site.wait_for(said)
+        site.login.run(f"rm -rf ~/broken; cp ~/good ~/{config}")
+        site.wait_for(": up")
+
+
 def test_a_login_that_needs_a_password_undoes_the_link_with_a_remedy(site):
     laptop = site.laptop
     site.login.run("rm ~/.ssh/authorized_keys")

@@ -35,6 +35,11 @@ _INTERRUPTED = re.compile(
 _LASTING = re.compile(r"Unable to negotiate|bad configuration options|Bad owner or permissions|environment variable")
 """The messages of a failure before the key exchange that will not end by itself."""
 
+_PYTHON_RAN = re.compile(
+    r"^Traceback \(most recent call last\)|^Fatal Python error|No module named |cannot import name |can't open file "
+)
+"""The messages of a Python whose packages are incomplete, as during a reinstall. They prove that the login worked."""
+
 _CONSEQUENCE = re.compile(
     r"UNKNOWN port 65535|_exchange_identification: Connection closed|stdio forwarding failed|^write: Broken pipe"
 )
@@ -74,7 +79,7 @@ def explain(destination: str, host: str, status: int | None, errors: str) -> Fai
         return Failure(f"{where} ended before the node there answered")
     if status != SSH_FAILED:  # some sites ask for a second factor after the login, and count each refusal
         said = f"sotbus did not start on {host} (exit status {status})" + (f": {_last(lines)}" if lines else "")
-        return Failure(said, "run 'sotbus doctor' there", is_login=True)
+        return Failure(said, "run 'sotbus doctor' there", is_login=not any(map(_PYTHON_RAN.search, lines)))
     return _explain_login(destination, where, login, phase, lines)
 
 

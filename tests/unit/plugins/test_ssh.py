@@ -42,6 +42,9 @@ def test_the_login_grants_nothing_but_the_stream_and_leaves_host_keys_alone():
     assert not any(word in " ".join(command) for word in ("HostKey", "KnownHosts", "CheckHostIP"))
 
 
+TRACEBACK = 'Traceback (most recent call last):\n  File "/venv/bin/sotbus", line 5, in <module>\nAttributeError: run'
+
+
 @pytest.mark.parametrize(
     ("status", "errors", "text", "hint", "is_login"),
     [
@@ -69,6 +72,13 @@ def test_the_login_grants_nothing_but_the_stream_and_leaves_host_keys_alone():
         (2, "sotbus bridge: unrecognized arguments: --transport ssh", "sotbus is too old", "install", False),
         (2, "sotbus: there is no command 'bridge'", "sotbus is too old", "install", False),
         (2, "sh: 1: Syntax error", "did not start on login1 (exit status 2): sh: 1: Syntax error", "doctor", True),
+        (1, f"{IN}{TRACEBACK}", "did not start on login1 (exit status 1): AttributeError", "doctor", False),
+        (1, OTHER + TRACEBACK, "AttributeError", "doctor", False),
+        (255, f"{KEYS}{TRACEBACK}\n{DENIED}", DENIED, "without a prompt", True),
+        (1, "/venv/bin/python: No module named sotbus", "No module named", "doctor", False),
+        (1, "cannot import name 'linux' from 'sotbus.machine'", "cannot import", "doctor", False),
+        (2, "python: can't open file '/venv/bin/sotbus': [Errno 2] No such file", "can't open", "doctor", False),
+        (1, "Fatal Python error: Failed to import encodings module", "Fatal", "doctor", False),
         (254, "bash: fork: retry: Resource temporarily unavailable", "another process", "ulimit -u", False),
         (1, "RuntimeError: can't start new thread", "another process", "ulimit -u", False),
         (255, f"{IN}exec request failed on channel 0", "another process", "ulimit -u", False),
