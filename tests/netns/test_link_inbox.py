@@ -109,6 +109,30 @@ def test_link_names_the_boxes_that_keep_an_inbox(network):
 
 
 @pytest.mark.slow
+def test_the_advice_for_a_box_that_only_the_hub_reaches_works(network):
+    laptop, gpu, desk = (network.shell(name) for name in ("laptop", "gpu", "desk"))
+    desk.box.filter(f"ip saddr {laptop.box.address} reject")
+    gpu.run(f"printf 'Host office\\n HostName {desk.box.address}\\nHost desk\\n Port 1\\n' >>~/.ssh/config")
+    desk.run("sotbus link gpu --yes")
+    gpu.run("sotbus link office --yes")
+    assert "run 'sotbus link desk --inbox'" in laptop.run("sotbus link gpu --inbox --yes")
+    laptop.run("sotbus link desk --inbox --yes")
+    send_to_person(desk, laptop)
+    assert set(destinations(laptop)) == {"ann.gpu"}
+
+    laptop.run("sotbus unlink gpu --yes")
+    assert inboxes(gpu, desk) == ["human", "human"]
+
+
+@pytest.mark.slow
+def test_a_linked_box_may_be_named_by_its_nickname(network):
+    laptop, gpu = network.shell("laptop"), network.shell("gpu")
+    laptop.run("sotbus link gpu --nickname big --yes && sotbus link big --inbox --yes")
+    assert inboxes(gpu) == ["human@ann.laptop"]
+    assert destinations(laptop) == {"ann.gpu": "gpu"}
+
+
+@pytest.mark.slow
 def test_a_job_on_a_box_that_only_ssh_reaches_reports_where_it_was_typed(network):
     laptop, _ = network.shell("laptop"), network.shell("gpu")
     laptop.run("sotbus link gpu --via ssh --roaming --yes")

@@ -14,7 +14,8 @@ from functools import cached_property, partial
 from sotbus.admin.link import addresses, endpoints, folder_owner, grants, inbox_state, pool_stamp, probes, transports
 from sotbus.admin.link.facts import Facts, may_reach, read_peers
 from sotbus.admin.link.memo import Memo, memo_path
-from sotbus.admin.link.own_boxes import ASK_S
+from sotbus.admin.link.own_boxes import ASK_S, OwnBoxes
+from sotbus.admin.link.remote_command import Route
 from sotbus.admin.setup import libraries, node_steps, node_variables
 from sotbus.admin.setup.control import NodeControl
 from sotbus.admin.setup.plan import SetupPlan
@@ -25,7 +26,7 @@ from sotbus.config import config_edit, documents, editing, key_file, loader, pee
 from sotbus.config.all_boxes import apply_grants
 from sotbus.config.loader import key_path
 from sotbus.config.pool import card_path
-from sotbus.errors import ConfigError, SotbusError
+from sotbus.errors import BadRequest, ConfigError, SotbusError
 from sotbus.folder.folder import remove_quietly
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.managers import acquire
@@ -388,6 +389,13 @@ class LocalBox:
         """Remove these nodes, and the settings that are then unused, once the hosts that leave have no cards."""
         self._begin()
         self._remove(names)
+
+    def find_route(self, name: str) -> Route | None:
+        """Return the route that ``sotbus on NAME`` takes, or None if it has none. Only for local callers."""
+        boxes = OwnBoxes(self.node.box, autostart.make_node_client(self.node.client))
+        with suppress(BadRequest):
+            return None if boxes.is_this_box(name) else boxes.route(name)
+        return None
 
     def may_log_in(self, entry: peers.Peer) -> bool:
         """Return whether the user may have an ssh login on a peer's box. Only for local callers."""

@@ -12,6 +12,7 @@ from sotbus.admin.link import endpoints, grants, inbox_rights, planning, probes,
 from sotbus.admin.link.facts import Change, Facts, may_reach
 from sotbus.admin.link.local import AUTOSTART, UNIT, LocalBox
 from sotbus.admin.link.planning import DialRoute, Options
+from sotbus.admin.link.remote_command import Route
 from sotbus.admin.link.side import Side
 from sotbus.admin.link.single_inbox import SingleInbox
 from sotbus.admin.link.transports import LinkTransport
@@ -21,6 +22,7 @@ from sotbus.config.peers import Peer
 from sotbus.config.pool_cards import require_removable
 from sotbus.errors import SotbusError
 from sotbus.folder.settings import HUB
+from sotbus.machine import ssh_command
 from sotbus.machine.text import counted
 from sotbus.wire.boxes import is_plain_word
 from sotbus.wire.resolve.nodes import may_select
@@ -59,9 +61,8 @@ class Pairing:
         here.do("require_control")
         if options.via not in ("", DEFAULT):
             self.local.transport(options.via)  # fail before the login
-        way = [destination, command]
-        named = self.stack.enter_context(ssh.connect(destination, command, say=self.say))
-        there = self._go_on(named, destination, command)
+        named, way = self._connect(destination, command, options)
+        there = self._go_on(named, *named.ssh) if named.ssh else named
         planning.check_distinct(here.facts, there.facts)
         if options.inbox and planning.are_foreign(here.facts, there.facts, options):
             raise inbox_rights.not_own(there.facts.name)
@@ -104,9 +105,33 @@ class Pairing:
                 changed.refresh_facts()
         self._remember(there)
 
+    def _connect(self, destination: str, command: str, options: Options) -> tuple[Side, list[str]]:
+        """Log in to the box that the user named. Also return the ssh destination and remote command of that login.
+
+        ``--inbox`` changes boxes that are linked already, whose names need not be ssh destinations. So if ssh does not
+        reach such a name, this takes the route of ``sotbus on``.
+        """
+        route = self.local.find_route(destination) if options.inbox and not options.via else None
+        if route and not route.onward and _is_same_login(destination, route.destination):
+            route = None
+        try:
+            connection = ssh.connect(destination, command, is_guess=route is not None, say=self.say)
+            return self.stack.enter_context(connection), [destination, command]
+        except SotbusError as error:
+            if route is None:
+                raise
+            self.say(f"  {error}")
+        if route.onward:
+            return self.stack.enter_context(ssh.connect_through_hub(route, self.say)), [
+                route.destination,
+                route.program,
+            ]
+        way = [route.destination, command or route.program]
+        return self.stack.enter_context(ssh.connect(*way, is_guess=route.is_guess, say=self.say)), way
+
     def _remember(self, spoke: Side) -> None:
         """Record the way to another spoke of this box's hub for ``sotbus on``, if it is the user's own."""
-        if all(side.facts.hub_entry and side.facts.hub_entry.same_user for side in (self.here, spoke)):
+        if spoke.ssh and all(side.facts.hub_entry and side.facts.hub_entry.same_user for side in (self.here, spoke)):
             self.here.do("remember", spoke.facts.name, spoke.ssh)
             self.here.do("commit")
 
@@ -186,6 +211,16 @@ class Pairing:
         differs = "key" if entry.public_key else "name"
         self.say(f"  the node there, {side.facts.name}, does not have the {differs} of {entry.name}")
         return self._try(entry, destination, command, onward=entry.host) if entry.via and not onward else None
+
+    def _try_through(self, hub: Side, entry: Peer) -> Side | None:
+        """Connect to a peer of ``hub`` by the route of ``sotbus on``. Return None, and say why, if that fails."""
+        destination, command = hub.ssh
+        route = Route(entry.host, hub.facts.host, destination, command, onward=entry.name)
+        try:
+            return self.stack.enter_context(ssh.connect_through_hub(route, self.say))
+        except SotbusError as error:
+            self.say(f"  {error}")
+            return None
 
     def _find_routes(
         self, first: Side, second: Side, options: Options, way: list[str] | None
@@ -403,7 +438,7 @@ class Pairing:
                 if not (entry := (there if home is self.here else self.here).facts.entry_called(node)):
                     continue  # it has left the hub, and got its inbox back then
                 side = self._reach(entry, self._ways_to(entry, there.ssh[1]))
-                side = side or self._try(entry, *there.ssh, onward=entry.host)
+                side = side or self._try_through(there, entry)
             if side is None:
                 self.say(
                     f"{node} will no longer reach your inbox on {home.facts.host}. On that box, set "
@@ -411,6 +446,12 @@ class Pairing:
                 )
             elif side.inbox().node == home.facts.name:
                 yield side
+
+
+def _is_same_login(first: str, second: str) -> bool:
+    """Check whether two ssh destinations mean one account. A refused login must not be repeated."""
+    one, other = ssh_command.settings(first), ssh_command.settings(second)
+    return all(one.get(name) == other.get(name) for name in ("user", "hostname", "port", "proxyjump", "proxycommand"))
 
 
 def _without(box: Facts, name: str) -> list[Peer]:

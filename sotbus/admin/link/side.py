@@ -21,7 +21,7 @@ class Side:
     :param call: a function that calls a method of the :class:`LocalBox`, given the method's name and arguments.
     :param title: the box's name in error messages.
     :param hosts: the names and IP addresses at which the box might be reachable, the best first.
-    :param ssh: the ssh destination and the remote command that reach the box; empty for the local box.
+    :param ssh: the ssh destination and remote command of the box; empty if it is local or behind its hub.
 
     ``client_address`` and ``server_address`` are the IP addresses of the ssh connection, as the remote box sees them.
     """

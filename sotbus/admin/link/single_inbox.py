@@ -115,7 +115,8 @@ class SingleInbox:
 
     def _require_read(self, side: Side, unread: int) -> None:
         if unread:
-            first = "" if side.facts.name in self._recorded else "link without --inbox, "
+            has_route = side.facts.name in self._recorded or not side.ssh
+            first = "" if has_route else "link without --inbox, "
             raise SotbusError(
                 f"the inbox on {side.facts.host} has {counted(unread, 'unread message')}, which --inbox would hide; "
                 "nothing was changed",

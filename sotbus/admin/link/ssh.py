@@ -23,6 +23,7 @@ from typing import IO, Any
 
 from sotbus.admin.link.local import LocalBox
 from sotbus.admin.link.pool import open_box
+from sotbus.admin.link.remote_command import Route, ssh_line
 from sotbus.admin.link.side import Side
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.machine import ssh_command
@@ -30,6 +31,7 @@ from sotbus.machine.box import Box
 from sotbus.machine.ssh_command import SSH_FAILED
 from sotbus.machine.text import bounded, quoted
 from sotbus.package import __version__
+from sotbus.wire.boxes import command_on
 from sotbus.wire.message import shown
 from sotbus.wire.releases import is_older
 
@@ -94,15 +96,27 @@ def connect(
     title = f"{onward} through {destination}" if onward else destination
     say(f"Connecting to {title} with ssh ...")
     with closing(_Connection(ssh, destination, onward or destination)) as connection:
-        greeting = connection.read_greeting(say)
-        connection.is_greeted = True
-        require_same_release("this box", __version__, title, str(greeting.get("release", "")))
-        connection.call(GREET, __version__)
+        greeting = connection.greet(title, say)
         client, _, server, *_ = [*str(greeting.get("connection")).split(), "", "", ""]
         side = Side(connection.call, title, [onward or settings.get("hostname", "")], [destination, command])
         side.hosts += [side.facts.host, server]
         side.client_address, side.server_address = client, server
         yield side
+
+
+@contextmanager
+def connect_through_hub(route: Route, say: Callable[[str], None]) -> Iterator[Side]:
+    """Do as :func:`connect` for a route with ``onward``: the hub logs in there by its own way, as for ``sotbus on``."""
+    title = f"{route.name} through {route.destination}"
+    say(f"Connecting to {title} with ssh ...")
+    with closing(_Connection(ssh_line(route, ["link", "--stdio"]), route.destination, route.name)) as connection:
+        try:
+            connection.greet(title, say)
+        except SotbusError as error:
+            if not connection.is_greeted:
+                error.hint = f"check that '{command_on(route.name, 'node')}' works without a prompt on {route.host}"
+            raise
+        yield Side(connection.call, title, [])
 
 
 def require_same_release(first: str, first_release: str, second: str, second_release: str) -> None:
@@ -142,7 +156,15 @@ class _Connection:
         self._errors = threading.Thread(target=_show_errors, args=(process.stderr, self._last_errors), daemon=True)
         self._errors.start()
 
-    def read_greeting(self, say: Callable[[str], None]) -> dict[str, Any]:
+    def greet(self, title: str, say: Callable[[str], None]) -> dict[str, Any]:
+        """Exchange greetings, check the far end's release, and return its greeting."""
+        greeting = self._read_greeting(say)
+        self.is_greeted = True
+        require_same_release("this box", __version__, title, str(greeting.get("release", "")))
+        self.call(GREET, __version__)
+        return greeting
+
+    def _read_greeting(self, say: Callable[[str], None]) -> dict[str, Any]:
         """Wait for the far end's first line. Only the time after the login is limited: the user may be typing."""
         where, check_at = self._destination, time.monotonic() + NOTICE_S
         with self._unsent:
