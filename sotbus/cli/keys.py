@@ -30,6 +30,7 @@ from sotbus.machine.text import suggest
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
 from sotbus.terminal import output
+from sotbus.terminal.watchdog import watchdog
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -360,18 +361,20 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.err(f"hint: {peer.name} still roams, since it has no ZeroMQ address; --address or --view ends that")
     if OVERSEE in (given.allow or ()) and peer.is_dialled_over_ssh:
         output.err(f"warning: whoever administers {peer.host} can now {oversight.EFFECT}")
-    if given.targets:
-        _warn_of_targets(peer)
     if peer.role == LINKED and here.role() != HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
     is_new = old is None or old.address != peer.address
-    return _done(here, servers=is_new and not (peer.public_key or peer.via))
+    status = _done(here, servers=is_new and not (peer.public_key or peer.via))
+    if given.targets:  # last, since it may wait for other boxes
+        _warn_of_targets(peer)
+    return status
 
 
 def _warn_of_targets(peer: Peer) -> None:
     from sotbus.admin.doctor.checks.targets import check_entry
     from sotbus.cli.doctor import place_here
 
+    watchdog.stop()
     if found := check_entry(place_here(), peer):
         output.err(f"warning: {found.text}; {found.remedy}")
 

@@ -138,19 +138,22 @@ def _rights(value: Any) -> tuple[str, ...]:
 def _targets(value: Any) -> tuple[str, ...]:
     if isinstance(value, list) and all(isinstance(item, str) and _is_target(item) for item in value):
         return tuple(value)
-    raise ValueError('a list of service names, session IDs and @handles, such as ["guard", "@reviewer"]')
+    raise ValueError(
+        'a list of service names, session IDs, @handles and NAME@BOX, such as ["guard", "@reviewer", "scope@desk"]'
+    )
 
 
 def _is_target(name: str) -> bool:
     if name.startswith("@"):
         return is_handle(name[1:])
-    if not UUID.match(name):
-        return is_service(name)
     try:
         address = parse_address(name)
     except BadRequest:
         return False
-    return isinstance(address.recipient, Instance) and not address.node
+    if isinstance(address.recipient, Instance):
+        return True
+    recipient = str(address.recipient)
+    return not UUID.match(recipient) and (is_service(recipient) or bool(address.node and is_handle(recipient)))
 
 
 def _hold(value: Any) -> str:
@@ -201,7 +204,7 @@ class Peer:
     )
     targets: tuple[str, ...] | None = field(
         default=None,
-        metadata=_key(_targets, "restrict the peer to these @handles, IDs and registered services"),
+        metadata=_key(_targets, "restrict the peer to these @handles, IDs, registered services and NAME@SPOKE"),
     )
     same_user: bool = field(default=False, metadata=_key(_flag, "the peer belongs to the same user as this node"))
     view: bool = field(default=True, metadata=_key(_flag, "also look up bare names and IDs on the peer"))

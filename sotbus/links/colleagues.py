@@ -12,7 +12,7 @@ from sotbus.config.peers import FORWARD, RELAYED, SEND
 from sotbus.errors import Refused
 from sotbus.links import rights
 from sotbus.machine.text import bounded
-from sotbus.wire.address import parse
+from sotbus.wire.address import parse, without_subagent
 from sotbus.wire.resolve.errors import NotFound, UnknownNode
 
 if TYPE_CHECKING:
@@ -76,14 +76,32 @@ def covered_spokes(links: Links, user: str) -> list[Peer]:
     return [peer for _, peer in sorted(links.peers.items()) if not why_not_covered(peer, user)]
 
 
+def open_spokes(links: Links, user: str, colleague: Peer) -> list[Peer]:
+    """Return the spokes of this hub on which a colleague's ``targets`` leave it any recipient."""
+    spokes = covered_spokes(links, user)
+    if colleague.targets is None:
+        return spokes
+    return [spoke for spoke in spokes if rights.list_targets_on(colleague, rights.as_known(spoke))]
+
+
+def is_open_to(colleague: Peer, spoke: Peer, recipient: str) -> bool:
+    """Check whether a colleague's ``targets`` let it write to ``recipient`` on a spoke.
+
+    The spoke does not know the targets, and the hub does not know its other names. So the spelling must be the same.
+    """
+    if colleague.targets is None:
+        return True
+    return without_subagent(recipient) in rights.list_targets_on(colleague, rights.as_known(spoke))
+
+
 def find_spoke(links: Links, user: str, colleague: Peer, address: Address) -> str:
     """Return the spoke of this hub to which a colleague's message goes. *Errors*: Refused, NotFound, UnknownNode."""
     rights.require(colleague, SEND)
+    for spoke in covered_spokes(links, user):
+        if spoke.is_called(address.node) and is_open_to(colleague, spoke, str(address.recipient)):
+            return spoke.name
     if colleague.targets is not None:
         raise NotFound(f"unknown recipient {bounded(str(address))}")
-    for spoke in covered_spokes(links, user):
-        if spoke.is_called(address.node):
-            return spoke.name
     raise UnknownNode(f"unknown node {address.node}", hint="run 'sotbus recipients' to list addresses")
 
 

@@ -17,7 +17,7 @@ from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.label import USER, clean
 from sotbus.wire.message import NOTICE_SENDER, PERSON
 from sotbus.wire.resolve.local import ANY_BOX, HANDLE, INSTANCE, REMOTE, SERVICE
-from sotbus.wire.resolve.nodes import may_select
+from sotbus.wire.resolve.nodes import KnownNode, may_select, select
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -182,8 +182,19 @@ def may_respond(
     return crossing.peer == peer.name and is_node and crossing.was_for(got, str(sender.recipient))
 
 
-def may_reach(peer: Peer, kind: str, key: str, *aliases: str) -> bool:
-    """Return whether a peer's ``targets`` setting allows it to reach a recipient.
+def as_known(peer: Peer) -> KnownNode:
+    """Return the names by which a target may mean a peer's box."""
+    return KnownNode(peer.user, peer.host, peer.nickname or "")
+
+
+def list_targets_on(peer: Peer, node: KnownNode) -> set[str]:
+    """Return the recipients that a peer's ``targets`` name together with this node, as ``scope@desk`` does."""
+    addresses = (parse(target) for target in peer.targets or () if not target.startswith("@"))
+    return {str(address.recipient) for address in addresses if address.node and select(address.node, [node])}
+
+
+def may_reach(peer: Peer, node: KnownNode, kind: str, key: str, *aliases: str) -> bool:
+    """Return whether a peer's ``targets`` setting allows it to reach a recipient on ``node``.
 
     A subagent is allowed if its parent session is.
 
@@ -194,4 +205,6 @@ def may_reach(peer: Peer, kind: str, key: str, *aliases: str) -> bool:
         return True
     names = {f"@{key}" if kind == HANDLE else key.partition("/")[0], *aliases}
     listed = {target if target.startswith("@") else target.lower() for target in peer.targets}
+    for name in list_targets_on(peer, node):
+        listed |= {f"@{name}", name.lower()}
     return any((name if name.startswith("@") else name.lower()) in listed for name in names)

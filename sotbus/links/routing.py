@@ -370,15 +370,13 @@ class Router:
         if peer.targets is None:
             return True
         agents = snapshot.agents
+        here = self.recipients.own
         if kind == HANDLE:
-            return rights.may_reach(peer, kind, key, Entry.find_or_empty(agents, key).instance)
+            return rights.may_reach(peer, here, kind, key, Entry.find_or_empty(agents, key).instance)
         session = key.partition("/")[0]
-        held = (
-            name
-            for name in peer.targets
-            if name[0] == "@" and Entry.find_or_empty(agents, name[1:]).instance == session
-        )
-        return rights.may_reach(peer, kind, key, *held)
+        handles = {name[1:] for name in peer.targets if name[0] == "@"} | rights.list_targets_on(peer, here)
+        held = (f"@{name}" for name in handles if Entry.find_or_empty(agents, name).instance == session)
+        return rights.may_reach(peer, here, kind, key, *held)
 
     def _find(self, target: Target, hop: Hop, snapshot: RegistrySnapshot) -> ResolveResult:
         if isinstance(target, AtHandle):
@@ -411,7 +409,7 @@ class Router:
             if (peer := self.links.way_back(replied_to.via, replied_to.node)) is not None:
                 return ResolveResult(remote(Address(parse(replied_to.sender).recipient, replied_to.node), peer))
             why = f"no link can carry a reply to {replied_to.node}"
-            hint = "run 'sotbus link' to enable replies, or use 'sotbus send @HANDLE TEXT'"
+            hint = "run 'sotbus link', whose plan says how to enable replies, or use 'sotbus send @HANDLE TEXT'"
             error = Unavailable(f"{why}; nothing was sent", hint=hint)
             error.subcode = subcodes.NO_WAY_BACK
             return ResolveResult(error)

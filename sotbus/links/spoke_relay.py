@@ -66,15 +66,18 @@ class SpokeRelay:
         if lacks := lacking_options(spoke):
             raise Unavailable(f"on its hub, run 'sotbus keys trust {node} {lacks}'")
         found = await list_spoke(self._links, spoke, deadline, wanted, states=states)
-        return found if caller.targets is None else Listing(found.answer, _within_targets(caller, found.rows))
+        return found if caller.targets is None else Listing(found.answer, _within_targets(caller, spoke, found.rows))
 
     async def matches(self, caller: Peer, name: str, deadline: float) -> Recipients:
         """Return the other spokes' matches for a name that ``caller`` may send to; see :class:`PeerSpokeMatches`."""
-        spokes = [node for node, spoke in other_spokes(self._links, caller).items() if not lacking_options(spoke)]
+        spokes = {
+            node: spoke for node, spoke in other_spokes(self._links, caller).items() if not lacking_options(spoke)
+        }
         found = Recipients(recipients=[], nodes=[])
-        for listing in await ask_own_boxes(self._links, spokes, name, deadline):
-            rows = _within_targets(caller, listing.rows)
-            is_blocking = listing.answer.status != OK and rights.may_reach(caller, HANDLE, name)
+        for listing in await ask_own_boxes(self._links, list(spokes), name, deadline):
+            spoke = spokes[listing.answer.node]
+            rows = _within_targets(caller, spoke, listing.rows)
+            is_blocking = listing.answer.status != OK and rights.may_reach(caller, rights.as_known(spoke), HANDLE, name)
             if rows or is_blocking:
                 found.recipients.extend(rows)
                 found.nodes.append(listing.answer)
@@ -82,8 +85,12 @@ class SpokeRelay:
 
     def last_seen(self, caller: Peer, name: str) -> Recipients:
         """Return the other spokes that were last seen to have a name that ``caller`` may send to."""
-        spokes = [node for node in other_spokes(self._links, caller) if self._links.known_names.had(node, name)]
-        shown = spokes if rights.may_reach(caller, HANDLE, name) else []
+        shown = [
+            node
+            for node, spoke in other_spokes(self._links, caller).items()
+            if self._links.known_names.had(node, name)
+            and rights.may_reach(caller, rights.as_known(spoke), HANDLE, name)
+        ]
         return Recipients(recipients=[], nodes=[NodeAnswer(node=node, status=OK) for node in shown])
 
 
@@ -141,8 +148,8 @@ def lacking_options(peer: Peer) -> str:
     return " ".join(option for option, is_set in needed.items() if not is_set)
 
 
-def _within_targets(caller: Peer, rows: list[Listed]) -> list[Listed]:
-    """Return the rows that the caller's ``targets`` name. A session and its handles match together."""
+def _within_targets(caller: Peer, spoke: Peer, rows: list[Listed]) -> list[Listed]:
+    """Return the rows of a spoke that the caller's ``targets`` name. A session and its handles match together."""
     aliases: dict[str, list[str]] = {}
     for row in rows:
         if row.kind == HANDLE:
@@ -151,6 +158,6 @@ def _within_targets(caller: Peer, rows: list[Listed]) -> list[Listed]:
     def is_target(row: Listed) -> bool:
         name = row.address.partition("@")[0]
         others = [row.instance] if row.kind == HANDLE else aliases.get(name.partition("/")[0], [])
-        return rights.may_reach(caller, row.kind, name, *others)
+        return rights.may_reach(caller, rights.as_known(spoke), row.kind, name, *others)
 
     return [row for row in rows if is_target(row)]

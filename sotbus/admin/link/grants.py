@@ -97,7 +97,7 @@ def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
     yield from _ungranted_rows(box, entries, after)
     for entry in granted:
         if entry.targets is not None:
-            yield "", f"{entry.name} has 'targets', so it still reaches only those recipients on this box"
+            yield "", f"{entry.name} has 'targets', so it still reaches only those recipients"
     if granted_keys(after):
         for peer in after if granted else entries:
             yield from _left_out_rows(box, peer)

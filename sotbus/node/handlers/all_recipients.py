@@ -11,13 +11,13 @@ from sotbus.config.peers import FORWARD, LIST
 from sotbus.errors import Refused, SotbusError
 from sotbus.links import public, rights
 from sotbus.links.colleague_listing import fetch_page
-from sotbus.links.colleagues import covered_spokes, missing_grant
+from sotbus.links.colleagues import is_open_to, missing_grant, open_spokes
 from sotbus.links.listing import OK, UNREACHABLE, Listing
 from sotbus.links.spoke_relay import list_spoke
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
 from sotbus.state.paging import Paging
-from sotbus.wire.listing import Filter
+from sotbus.wire.listing import EVERYBODY, Filter
 from sotbus.wire.results import NodeAnswer, Recipients
 
 if TYPE_CHECKING:
@@ -76,9 +76,7 @@ class AllRecipients:
 
     async def _list_boxes(self, colleague: Peer, only: str, wanted: Filter, deadline: float) -> list[Listing]:
         here = self._links.here
-        spokes = {}
-        if colleague.targets is None:
-            spokes = {spoke.name: spoke for spoke in covered_spokes(self._links, self._user)}
+        spokes = {spoke.name: spoke for spoke in open_spokes(self._links, self._user, colleague)}
         nodes = [node for node in (here, *spokes) if only.lower() in ("", node.lower())]
         found: dict[str, Listing] = {}
 
@@ -87,7 +85,7 @@ class AllRecipients:
                 if node == here:
                     found[node] = await self._list_hub(colleague, deadline, wanted)
                 else:
-                    found[node] = await self._list_spoke(spokes[node], deadline, wanted)
+                    found[node] = await self._list_spoke(colleague, spokes[node], deadline, wanted)
             except SotbusError:
                 found[node] = Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=NO_LIST), [])
 
@@ -98,9 +96,12 @@ class AllRecipients:
             listing.answer.mark(roams=node in spokes and spokes[node].roams)
         return [found[node] for node in nodes]
 
-    async def _list_spoke(self, spoke: Peer, deadline: float, wanted: Filter) -> Listing:
-        whole = await list_spoke(self._links, spoke, deadline, public.widen_filter(wanted), states=True)
-        rows, omitted = wanted.apply(public.filter_rows(whole.rows))
+    async def _list_spoke(self, colleague: Peer, spoke: Peer, deadline: float, wanted: Filter) -> Listing:
+        is_limited = colleague.targets is not None  # it must not learn even the number of hidden recipients
+        fetched = EVERYBODY if is_limited else public.widen_filter(wanted)
+        whole = await list_spoke(self._links, spoke, deadline, fetched, states=True)
+        visible = [row for row in whole.rows if is_open_to(colleague, spoke, row.address.partition("@")[0])]
+        rows, omitted = wanted.apply(public.filter_rows(visible))
         return Listing(whole.answer, rows, whole.omitted + omitted)
 
     async def _list_hub(self, colleague: Peer, deadline: float, wanted: Filter) -> Listing:

@@ -209,6 +209,36 @@ def test_the_hubs_entry_limits_a_colleague_on_all_boxes(federation, lab):
     assert sorted(lab.bob_gpu.texts()) == ["allowed", "answer"]
 
 
+@pytest.mark.slow
+def test_a_target_with_a_box_opens_one_recipient_of_a_spoke(federation, lab):
+    federation.start()
+    web, train = lab.ann_ws.agent("web"), lab.bob_gpu.agent("train")
+    closed = lab.bob_gpu.agent("closed")
+    lab.bob_gpu.service("guard")
+    lab.bob_fs.agent("open")
+
+    def limit(targets):
+        done = lab.bob_fs.command("keys", "trust", "ann.fs", "--targets", targets)
+        assert done.returncode == 0, done.stderr
+        return done.stderr
+
+    assert "--targets train@gpu,guard@gpu,@open'" in limit("@train,guard,@open")
+    for nobody in ("trian@gpu", "train@gup", "train@fs", U):
+        assert f"cannot reach {nobody}" in limit(nobody)
+    assert limit("train@gpu,guard@bob.gpu,open@fs") == ""
+
+    assert addresses(web) == {"web", "train@bob.gpu", "guard@bob.gpu", "open@bob.fs"}
+    converse(web, "train@bob.gpu", train)
+    assert {web.send(to)["outcome"] for to in ("guard@bob.gpu", "open@bob.fs")} == {"delivered"}
+    hidden = ("closed@bob.gpu", closed.address, "open@bob.gpu", "train@bob.fs", "train@bob.none")
+    assert {web.send(to)["error"] for to in hidden} == {"not_found"}
+    web.ok("send", "--all", "--colleagues", "to all")
+    assert ([line["msg"] for line in train.mail()], closed.mail()) == (["to all"], [])
+
+    lab.bob_fs.grant_all_boxes()
+    assert "--all-boxes" in limit("train@gpu")
+
+
 def test_ann_and_ann_lee_are_two_people(federation, lab):
     lee_fs, lee_ws = person(federation, "ann.lee", "fs", "ws")
     federation.join_people(lab.ann_fs, lab.bob_fs, lee_fs)

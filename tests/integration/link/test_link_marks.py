@@ -49,6 +49,12 @@ def test_a_bare_target_gets_a_warning_before_its_program_has_run_and_no_right(ho
     assert entry.targets == ("gpuq", "@review")
 
 
+@pytest.mark.quick
+@pytest.mark.parametrize("target", ["@review", "scope@desk"])
+def test_a_target_that_names_nobody_gets_a_warning(home, target):
+    assert f"cannot reach {target}" in home.run(*TRUST, *ENTRY, "--targets", target)
+
+
 @pytest.mark.slow
 def test_a_registered_service_and_the_inbox_get_no_warning(home):
     home.run("setup", "--yes")

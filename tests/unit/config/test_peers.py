@@ -461,7 +461,7 @@ def test_an_entry_with_every_key_is_written_and_read_back(path):
         (f'{ENTRY}allow = ["send", "admin"]\n', 3, "a list of any of"),
         (f"{ENTRY}allow = [[1]]\n", 3, "a list of any of"),
         (f'{ENTRY}allow = []\ntargets = ["svc:guard"]\n', 4, "a list of service names"),
-        (f'{ENTRY}allow = []\ntargets = ["guard@lab"]\n', 4, "a list of service names"),
+        (f'{ENTRY}allow = []\ntargets = ["@guard@lab"]\n', 4, "a list of service names"),
         (f'{ENTRY}targets = ["guard"]\n', 3, "no effect without allow"),
         (f"{ENTRY}default_route = true\n", 3, "no effect without allow"),
         (f'{ENTRY}same_user = "yes"\n', 3, "true or false"),

@@ -63,7 +63,7 @@ async def test_the_recipients_of_a_spoke(router, monkeypatch):
 
 async def test_all_boxes_for_a_colleague():
     roster = Mock(for_peer=AsyncMock(return_value=Mock(recipients=ROWS, more=False, omitted=0)))
-    boxes = AllRecipients(Mock(here="u.hub"), roster, "u")
+    boxes = AllRecipients(Mock(here="u.hub", peers={}), roster, "u")
     colleague = Peer("bob", "hub", all_boxes=True, allow=("list",), targets=("s0",))
     await fetch(lambda skip: boxes.answer(PeerAllRecipients("u.hub", skip=skip), colleague, 60))
     assert roster.for_peer.call_count == 1
