@@ -6,12 +6,15 @@ A reply reaches the mailbox before ``ask`` can mark it there. A reader of the sa
 from __future__ import annotations
 
 from collections import deque
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 import trio
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from sotbus.bus.values import Message
 
 SETTLE_S = 5.0
@@ -25,11 +28,11 @@ RETURNED_KEPT = 1024
 class Ask:
     """A call of ``ask`` or ``gather`` in progress, with the IDs of the questions whose replies it waits for.
 
-    While ``is_sending``, it has questions whose IDs the node has not yet reported.
+    ``sends`` counts its sends in progress, whose questions' IDs the node has not yet reported.
     """
 
     question_ids: set[str] = field(default_factory=set)
-    is_sending: bool = True
+    sends: int = 0
 
 
 class Asks:
@@ -52,20 +55,25 @@ class Asks:
             self._returned.appendleft(reply.id)
         self._changed.unpark_all()
 
+    @contextmanager
+    def sending(self, ask: Ask) -> Iterator[None]:
+        """Enclose a send of a call, up to the recording of its questions' IDs."""
+        ask.sends += 1
+        try:
+            yield
+        finally:
+            ask.sends -= 1
+            self._changed.unpark_all()
+
     def note_sent(self, ask: Ask, question_id: str, chosen_id: str | None) -> None:
         """Record the ID of a call's only question. It differs from the caller's choice if a key made it a repeat."""
         if chosen_id is not None and self.first_id(chosen_id) != question_id:
             self._repeats.appendleft((chosen_id, question_id))
         ask.question_ids.add(question_id)
-        self.note_all_sent(ask)
 
     def first_id(self, message_id: str) -> str:
         """Return the ID of the question that a recent call with this ID has repeated, or else ``message_id``."""
         return next((first for chosen, first in self._repeats if chosen == message_id), message_id)
-
-    def note_all_sent(self, ask: Ask) -> None:
-        ask.is_sending = False
-        self._changed.unpark_all()
 
     def note_answered(self, ask: Ask, reply: Message) -> None:
         """Record a reply that a call will return, once its other questions are answered too."""
@@ -88,4 +96,4 @@ class Asks:
 
 def _may_await(asks: set[Ask], reply: Message) -> bool:
     """Check whether a reply may be for one of these calls. It can arrive before the call knows its question's ID."""
-    return any(ask.is_sending or reply.re in ask.question_ids for ask in asks)
+    return any(ask.sends or reply.re in ask.question_ids for ask in asks)

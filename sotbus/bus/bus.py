@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import time
 import weakref
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
@@ -52,6 +53,7 @@ from sotbus.bus.values import (
     make_sent,
     parse_message,
 )
+from sotbus.client.asking import SentQuestion, question_s
 from sotbus.client.connection import is_stopping
 from sotbus.client.fan_out import gather_replies, send_copies
 from sotbus.client.kept import KeptConnections, ReplyWaits
@@ -64,7 +66,7 @@ from sotbus.client.session.mail import Mailboxes, mailboxes, merged
 from sotbus.client.session.outbox import touch
 from sotbus.client.session.record import own_record_path
 from sotbus.client.session.selection import select
-from sotbus.client.waiting import POLL_S, SHORTEST_WAIT_S, Answer, Awaited, is_renewable, no_reply_note
+from sotbus.client.waiting import POLL_S, no_reply_note
 from sotbus.client.watch import MailWatch
 from sotbus.errors import BadRequest, FolderError, MountHung, NeedsNode, NotJoined, Refused, SotbusError
 from sotbus.folder.registry.handles import is_handle
@@ -80,10 +82,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
     from contextlib import AbstractAsyncContextManager
 
-    from sotbus.client.fan_out import Response
+    from sotbus.client.fan_out import Response, TakeCopy
     from sotbus.client.session.client import Client
-    from sotbus.wire.fan_out import Copies, CopyResult
-    from sotbus.wire.fields import Request
+    from sotbus.wire.fan_out import CopyResult
     from sotbus.wire.results import SendResult
 
     Filings = list[tuple[str, SotbusError | None]]
@@ -235,13 +236,8 @@ def build_question(
     _check_texts(address=address)
     wait_s = _read_wait(wait_s)
     request = _request(address, text, id, key, expires_s, False, None)
-    request.wait_s = _question_s(wait_s)
+    request.wait_s = question_s(wait_s)
     return request
-
-
-def _question_s(wait_s: float) -> float:
-    """Convert the time of a wait for the node, to which 0 means that the message is no question."""
-    return float(min(max(wait_s, SHORTEST_WAIT_S), MAX_WHOLE_S))
 
 
 def _whole_seconds(name: str, length_s: float | None) -> int:
@@ -446,13 +442,12 @@ class Bus(Replier):
         """Send a question and wait for its reply. If there is one, the caller must accept it or end ``ask``."""
         self._check_open()
         reply = None
+        send = partial(self._send_question, ask, hold=hold)
         self._asks.begin(ask)
         try:
-            end = trio.current_time() + request.wait_s
-            answer = await self._send_and_wait(ask, request, hold)
-            while answer.needs_repeat:
-                request = request.replace(wait_s=_question_s(end - trio.current_time()))
-                answer = await self._send_and_wait(ask, request, hold)
+            asked_at = time.monotonic()
+            question = SentQuestion(request, await send(request), asked_at)
+            answer = await question.wait_for_answer(self._replies.first, send)
             if answer.line:
                 reply = parse_message(answer.line.encode(), "")
         finally:
@@ -460,17 +455,13 @@ class Bus(Replier):
                 self._asks.end(ask)
         return reply
 
-    async def _send_and_wait(self, ask: Ask, request: SendRequest, hold: bool) -> Answer:
-        sent = await self._submit_question(request, hold)
-        self._asks.note_sent(ask, sent.id, request.id)
-        if sent.reply:
-            return Answer(sent.reply)
-        note = no_reply_note(sent, is_anonymous=not self.handle)
-        if note:
+    async def _send_question(self, ask: Ask, request: SendRequest, *, hold: bool) -> SendResult:
+        with self._asks.sending(ask):
+            sent = await self._submit_question(request, hold)
+            self._asks.note_sent(ask, sent.id, request.id)
+        if note := no_reply_note(sent, is_anonymous=not self.handle):
             self._reading.notify(note)
-        renewable = is_renewable(sent.id, request.id, request.key, request.expires_s)
-        awaited = Awaited(sent.id, sender=self._script, expires_s=request.expires_s, is_renewable=renewable)
-        return await self._replies.first(awaited, 0 if note else request.wait_s)
+        return sent
 
     async def _submit_question(self, request: SendRequest, hold: bool) -> SendResult:
         """Send a question. If the node that this bus has used is away, spend some of the wait on its return."""
@@ -485,7 +476,7 @@ class Bus(Replier):
                     raise
             await trio.sleep(POLL_S)
             self._check_open()
-            request.wait_s = _question_s(end - trio.current_time())
+            request.wait_s = question_s(end - trio.current_time())
 
     async def _accept_reply(self, ask: Ask, reply: Message) -> None:
         """Mark a reply as returned, and end its call."""
@@ -554,18 +545,20 @@ class Bus(Replier):
         """
         wait_s = _read_wait(wait_s)
         options = _request("", text, None, key, expires_s, False, None)
-        options.wait_s = _question_s(wait_s)
+        options.wait_s = question_s(wait_s)
         request = self._request_for_many(topic, node, colleagues, options, hold)
         ts = stamp(self._reading.clock())
         outcomes: Outcomes = []
         ask = Ask()
 
-        async def call(request: Request[Copies]) -> Copies:
-            page = await self._kept.call(request)
-            ask.question_ids.update(copy.sent.id for copy in page.results if copy.sent)
-            if not page.run:
-                self._asks.note_all_sent(ask)
-            return page
+        async def send(request: SendManyRequest, take_copy: TakeCopy) -> None:
+            def note(copy: CopyResult) -> None:
+                if copy.sent is not None:
+                    ask.question_ids.add(copy.sent.id)
+                take_copy(copy)
+
+            with self._asks.sending(ask):
+                await send_copies(self._kept.call, request, note)
 
         async def take(response: Response) -> None:
             reply = parse_message(response.line.encode(), "") if response.line else None
@@ -577,7 +570,7 @@ class Bus(Replier):
 
         self._asks.begin(ask)
         try:
-            await gather_replies(call, self._replies, request, wait_s, take)
+            await gather_replies(send, self._replies, request, wait_s, take)
         finally:
             self._asks.end(ask)
         return outcomes

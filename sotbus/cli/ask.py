@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 
+from sotbus.bus.mailer import Mailer
 from sotbus.cli import poll_page
 from sotbus.cli.context import open_client
 from sotbus.cli.conversations import format_line, print_body, whole_text
-from sotbus.cli.send import Results, choose_sender, read_text, send_request
+from sotbus.cli.send import Results, build_request, choose_sender, read_text, send_request
 from sotbus.client import waiting
+from sotbus.client.asking import SentQuestion
 from sotbus.client.questions import FINISHED, describe_fate, has_turn_ended
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.foreground import Foreground
@@ -65,6 +67,7 @@ def run_ask(given: Namespace) -> int:
         choose_sender(client, given)
         text = read_text(client, given)
         foreground = Foreground(client)
+        asked_at = time.monotonic()
         sent = _send(client, given, text, wait_s, notes)
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
@@ -72,24 +75,21 @@ def run_ask(given: Namespace) -> int:
         notes.add(f"held as {sent.id}: {sent.waits}")
     if sent.recipient is not None:
         notes.add(sent.recipient.note)
+    request = build_request(given, given.targets[0], text, wait_s=wait_s)
+    question = SentQuestion(request, sent, asked_at, yields=is_agent(client, given))
     try:
-        end = time.monotonic() + wait_s
-        line = _wait_for_reply(client, given, sent, wait_s)
-        while line is None:
-            left_s = max(end - time.monotonic(), waiting.SHORTEST_WAIT_S)
-            sent = _send(client, given, text, left_s, notes)
-            line = _wait_for_reply(client, given, sent, left_s)
+        line = _wait_for_reply(client, given, question)
     except SotbusError as error:
         notes.flush()
         if error.code == TURN_ENDED:
-            report_turn_end(client, given, given.targets[0], sent)
+            report_turn_end(client, given, given.targets[0], question.sent)
             if not client.as_person:
                 output.err(f"hint: {advise_after_silence(given)}")
             return EX_TRY_AGAIN
         output.report(error)
         if given.json:
             more = {"state": error.state} if isinstance(error, Unanswered) else {}
-            output.json_error(error, id=sent.id, **more)
+            output.json_error(error, id=question.sent.id, **more)
         return error.exit_status
     if given.body:
         status = print_text(client, given, line)
@@ -127,45 +127,34 @@ def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Not
     return sent
 
 
-def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: float) -> str | None:
-    """Return the first reply as a stored line, ``""`` if it was pruned, or None if the question must be sent again.
-
-    *Errors*: SotbusError.
-    """
-    is_anonymous = given.sender is not None
-    note = waiting.no_reply_note(sent, is_anonymous=is_anonymous)
+def _wait_for_reply(client: Client, given: Namespace, question: SentQuestion) -> str:
+    """Return the first reply as a stored line, or ``""`` if it was pruned. *Errors*: SotbusError."""
     watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
     node = make_node_client(client)
-    awaited = waiting.Awaited(
-        sent.id,
-        yields=is_agent(client, given),
-        sender=given.sender,
-        expires_s=given.expires or 0,
-        is_renewable=waiting.is_renewable(sent.id, given.id, given.key, given.expires),
-    )
     try:
         pin_code()
-        answer = waiting.reply_to(node, awaited, 0 if note else wait_s)
+        answer = question.block_for_answer(node, Mailer(client).send)
     except KeyboardInterrupt:
-        if fate := describe_fate(waiting.withdraw(node, awaited)):
+        if fate := describe_fate(waiting.withdraw(node, question.awaited)):
             output.err(output.shown(f"Stopped waiting for {given.targets[0]}. {fate}"))
         raise
     except SotbusError as error:
         if error.code == MUTUAL_ASK:
             error.exit_status = EX_TRY_AGAIN
         raise
-    if answer.line is not None or answer.needs_repeat:
+    if answer.line is not None:
         return answer.line
     if has_turn_ended(answer.receipt):
         raise Unanswered(FINISHED, TURN_ENDED, answer.receipt)
     fate = describe_fate(answer.receipt)
-    if note:
+    sent = question.sent
+    if note := question.no_way_back:
         raise Unanswered(f"{note}. {fate}" if fate else note, "no_reply", answer.receipt)
     if fate:
         why = f"No answer from {given.targets[0]} after {duration(wait_time(given))}. {fate}"
     elif given.expires:
         why = f"no reply yet to {sent.id}; a service may still begin it until it expires"
-    elif is_anonymous:
+    elif given.sender is not None:
         why = f"no reply yet to {sent.id}; {waiting.LATER_IN_FEED}"
     else:
         why = f"no reply yet; run 'sotbus message {sent.id}' to check its status"

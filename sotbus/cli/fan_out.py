@@ -18,7 +18,7 @@ from sotbus.cli.send import (
     read_text,
     wants_state,
 )
-from sotbus.client.fan_out import gather_replies, no_recipient, send_copies_blocking
+from sotbus.client.fan_out import gather_replies, no_recipient, send_copies, send_copies_blocking
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.foreground import Foreground
 from sotbus.client.waiting import no_reply_note
@@ -257,7 +257,8 @@ def _gather(client: Client, given: Namespace, answers: Answers, request: SendMan
         with closing(ReplyWaits(node, in_thread)) as replies:
             yields = ask.is_agent(client, given)
             wait_s = ask.wait_time(given)
-            await gather_replies(call, replies, request, wait_s, answers.add, answers.note_sent, yields=yields)
+            send = partial(send_copies, call)
+            await gather_replies(send, replies, request, wait_s, answers.add, answers.note_sent, yields=yields)
 
     watchdog.stop()  # the watchdog would treat the wait for replies as a hung file system
     pin_code()

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import time
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from sotbus.client.asking import SentQuestion, question_s
 from sotbus.client.questions import describe_fate, has_turn_ended
-from sotbus.client.waiting import Awaited, is_temporary, no_reply_note
+from sotbus.client.waiting import is_temporary, run_blocking
 from sotbus.errors import Refused, SotbusError
-from sotbus.wire.fan_out import CopiesRequest
+from sotbus.wire.fan_out import CopiesRequest, CopyResult
+from sotbus.wire.sending import SendRequest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sotbus.client.kept import ReplyWaits
-    from sotbus.wire.fan_out import Copies, CopyResult, SendManyRequest
+    from sotbus.wire.fan_out import Copies, SendManyRequest
     from sotbus.wire.fields import Request
+    from sotbus.wire.sending import SendResult
 
     CallNode = Callable[[Request[Copies]], Awaitable[Copies]]
+    TakeCopy = Callable[[CopyResult], object]
+    SendCopies = Callable[[SendManyRequest, TakeCopy], Awaitable[None]]
 
 NO_REPLY = "no_reply"
 """The error code for a question whose reply no link can carry."""
@@ -44,7 +50,7 @@ def no_recipient(request: SendManyRequest, *, is_person: bool = False) -> Refuse
     return Refused(f"{why}; nothing was sent", "not_found", hint=hint)
 
 
-async def send_copies(call: CallNode, request: SendManyRequest, take: Callable[[CopyResult], object]) -> None:
+async def send_copies(call: CallNode, request: SendManyRequest, take: TakeCopy) -> None:
     """Send a message to many, and pass the result for each recipient and each unasked box to ``take`` as it comes.
 
     *Errors*: SotbusError. Nothing was sent, unless it has ``outcome_unknown``.
@@ -67,16 +73,13 @@ async def send_copies(call: CallNode, request: SendManyRequest, take: Callable[[
             raise Refused(why, error.code, outcome_unknown=True) from error
 
 
-def send_copies_blocking(
-    call: Callable[[Request[Copies]], Copies], request: SendManyRequest, take: Callable[[CopyResult], object]
-) -> None:
+def send_copies_blocking(call: Callable[[Request[Copies]], Copies], request: SendManyRequest, take: TakeCopy) -> None:
     """Run :func:`send_copies` with blocking calls."""
 
     async def call_now(request: Request[Copies]) -> Copies:
         return call(request)
 
-    with suppress(StopIteration):  # nothing suspends, so the first step runs to the end
-        send_copies(call_now, request, take).send(None)
+    run_blocking(send_copies(call_now, request, take))
 
 
 class Response(NamedTuple):
@@ -94,17 +97,18 @@ class Response(NamedTuple):
 
 
 async def gather_replies(
-    call: CallNode,
+    send: SendCopies,
     replies: ReplyWaits,
     request: SendManyRequest,
     wait_s: float,
     take: Callable[[Response], Awaitable[object]],
-    on_sent: Callable[[CopyResult], object] = lambda _: None,
+    on_sent: TakeCopy = lambda _: None,
     *,
     yields: bool = False,
 ) -> None:
     """Ask many, and pass the response of each recipient and each unasked box to ``take`` as it comes.
 
+    :param send: does as :func:`send_copies`.
     :param wait_s: the seconds from now after which a recipient counts as silent.
     :param on_sent: gets each copy that was sent, before the wait for its reply.
     :param yields: see :class:`FirstReplyRequest`.
@@ -113,25 +117,33 @@ async def gather_replies(
     """
     import trio  # slow, and a command that only sends does without it
 
-    end = trio.current_time() + wait_s
-    sender = request.message.get("sender")
+    asked_at = time.monotonic()
+    options = SendRequest(**request.message)
+
+    async def send_again(copy: CopyResult, message: SendRequest) -> SendResult:
+        results: list[CopyResult] = []
+        await send(request.replace(message=message.payload(), to=copy.to, retry_to=copy.retry_to), results.append)
+        [result] = results
+        if result.sent is None:
+            raise result.refusal()
+        return result.sent
 
     async def wait_for_reply(copy: CopyResult) -> Response:
         if copy.sent is None:
             return Response(copy, error=copy.refusal())
-        awaited = Awaited(copy.sent.id, yields=yields, sender=sender, expires_s=request.message.get("expires_s", 0))
-        note = no_reply_note(copy.sent, is_anonymous=sender is not None)
-        left_s = 0 if note else max(LAST_LOOK_S, end - trio.current_time())
+        left_s = question_s(max(LAST_LOOK_S, asked_at + wait_s - time.monotonic()))
+        question = SentQuestion(options.replace(wait_s=left_s), copy.sent, asked_at, yields=yields)
         try:
-            answer = await replies.first(awaited, left_s)
+            answer = await question.wait_for_answer(replies.first, partial(send_again, copy))
         except SotbusError as error:
-            return Response(copy, error=error)
+            return Response(CopyResult(to=copy.to, sent=question.sent), error=error)
+        latest = CopyResult(to=copy.to, sent=question.sent)
         if answer.line is not None:
-            return Response(copy, answer.line)
+            return Response(latest, answer.line)
         fate = describe_fate(answer.receipt)
-        if note:
-            return Response(copy, error=Refused(f"{note}. {fate}" if fate else note, NO_REPLY))
-        return Response(copy, fate=fate, has_turn_ended=has_turn_ended(answer.receipt))
+        if note := question.no_way_back:
+            return Response(latest, error=Refused(f"{note}. {fate}" if fate else note, NO_REPLY))
+        return Response(latest, fate=fate, has_turn_ended=has_turn_ended(answer.receipt))
 
     async def follow(copy: CopyResult) -> None:
         await take(await wait_for_reply(copy))
@@ -145,7 +157,7 @@ async def gather_replies(
     try:
         async with trio.open_nursery() as nursery:
             try:
-                await send_copies(call, request, begin)
+                await send(request, begin)
             except SotbusError as error:
                 failure = error
     except BaseExceptionGroup as group:  # callers expect Ctrl-C or a broken pipe as it is

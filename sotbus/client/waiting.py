@@ -13,7 +13,7 @@ from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED, WILL_NOT_RUN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Coroutine
     from typing import Any, TypeVar
 
     from sotbus.client.node import NodeClient
@@ -37,9 +37,6 @@ POLL_S = 0.5
 Replies are normally awaited with a long poll instead. They are polled for only while the node is down or busy.
 """
 
-SHORTEST_WAIT_S = 0.001
-"""The least wait that a question can state, in seconds. To the node, 0 means that a message is no question."""
-
 FETCH_ATTEMPTS = 5
 """Number of attempts to fetch a reply that is known to exist, if the node is briefly unavailable."""
 
@@ -52,21 +49,12 @@ def is_temporary(error: SotbusError) -> bool:
     return error.code in (NeedsNode.code, Busy.code) or error.outcome_unknown or type(error) is NoResponse
 
 
-def is_renewable(sent_id: str, chosen_id: str | None, key: str | None, expires_s: float | None) -> bool:
-    """Check whether a question's key may have found an earlier request, which a repeat replaces if it will not run.
-
-    The node replaces such a request by itself only if it knows that at the time of the send. It does not while the
-    service's box is unreachable, or the earlier wait is still ending.
-    """
-    return bool(key) and not expires_s and sent_id != chosen_id
-
-
 class Awaited:
     """A sent message, and who waits for it.
 
     :param yields: see :class:`FirstReplyRequest`, also for ``sender`` and ``is_asker``.
     :param expires_s: the seconds from now after which it has expired, or 0. Its receipt is checked then.
-    :param is_renewable: see :func:`is_renewable`. The asker sends it again if its :class:`Answer` says so.
+    :param is_renewable: the asker sends it again if it will not run, so its receipt is checked early.
     """
 
     def __init__(
@@ -81,7 +69,6 @@ class Awaited:
     ) -> None:
         self.id = message_id
         self.sender = sender
-        self.is_renewable = is_renewable
         self._hold_s = FIRST_CHECK_S if is_renewable else LONG_POLL_S
         self._yields = yields
         self.is_asker = is_asker
@@ -105,13 +92,13 @@ class Answer:
 
     :param line: the first reply as it is stored; ``""`` if it was pruned, and None if there is none.
     :param receipt: without a reply, the question's receipt after its withdrawal, unless that has failed.
-    :param needs_repeat: the request will not run, and there is time left to send it again with its key.
+    :param will_not_run: the request has ended before the wait, unbegun. ``line`` is an error reply that says so.
     """
 
-    def __init__(self, line: str | None, receipt: Receipt | None = None, *, needs_repeat: bool = False) -> None:
+    def __init__(self, line: str | None, receipt: Receipt | None = None, *, will_not_run: bool = False) -> None:
         self.line = line
         self.receipt = receipt
-        self.needs_repeat = needs_repeat
+        self.will_not_run = will_not_run
 
 
 class AfterSend:
@@ -210,11 +197,16 @@ def wait_for(node: NodeClient, awaited: Awaited, state: str, wait_s: float) -> R
     async def sleep(length_s: float) -> None:
         time.sleep(length_s)
 
+    return run_blocking(until_state(call, sleep, awaited, state, wait_s))
+
+
+def run_blocking(work: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends, without an event loop."""
     try:
-        until_state(call, sleep, awaited, state, wait_s).send(None)
-    except StopIteration as done:  # nothing suspends, so the first step runs to the end
-        receipt: Receipt | None = done.value
-    return receipt
+        work.send(None)
+    except StopIteration as done:
+        result: T = done.value
+    return result
 
 
 def reply_to(node: NodeClient, awaited: Awaited, wait_s: float) -> Answer:
@@ -257,9 +249,7 @@ def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_
     if receipt.state == RETURNED:
         raise _describe_return(awaited.id, receipt.facts[0])
     if receipt.state == WILL_NOT_RUN and is_early:
-        if awaited.is_renewable:
-            return Answer(None, receipt, needs_repeat=True)
-        return Answer(build_not_run_reply(receipt))
+        return Answer(build_not_run_reply(receipt), will_not_run=True)
     return Answer(None, receipt)
 
 

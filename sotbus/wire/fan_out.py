@@ -14,6 +14,7 @@ class CopyResult(Result):
     """The outcome for the recipient ``to``: ``sent``, or else the code ``error`` with its ``detail``.
 
     If the code is ``UNASKED``, ``to`` names a box, and ``roams`` says whether that is often offline.
+    A question with a key has ``retry_to``, the recipient to which that key applies.
     """
 
     to: str
@@ -24,6 +25,7 @@ class CopyResult(Result):
     outcome_unknown: bool = False
     retry_after_s: int = 0
     roams: bool = False
+    retry_to: str = ""
 
     def refusal(self) -> Refused:
         """Return the error as an exception."""
@@ -49,12 +51,15 @@ class SendManyRequest(Request[Copies], op="send_many", is_mail=True):
     :param message: the payload of a ``send`` request with an empty ``to``, and without ``id`` and ``re``.
     :param node: only on the matching nodes.
     :param colleagues: also on other users' nodes.
+    :param to: send only the copy for this address again. It and ``retry_to`` are from that copy's result.
     """
 
     message: dict[str, "Any"]
     topic: str | None = None
     node: str = ""
     colleagues: bool = False
+    to: str = ""
+    retry_to: str = ""
 
 
 class CopiesRequest(Request[Copies], op="copies"):

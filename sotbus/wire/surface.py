@@ -9,6 +9,7 @@ from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
 from sotbus.machine.times import whole_seconds
 from sotbus.wire import operations, results
+from sotbus.wire.fan_out import CopyResult
 from sotbus.wire.fields import TYPE_NAMES
 from sotbus.wire.message import MAX_ID_BYTES
 
@@ -154,8 +155,8 @@ _OWN_DETAILS = {
 }  # fmt: skip
 """Replacements of ``_DETAILS``, by result class, for the fields that have another meaning in a message."""
 
-_BETWEEN_NODES = {(results.Receipt, "recipient"), (results.Recipients, "topic")}
-"""Fields that only nodes exchange, and that clients never receive."""
+_UNPUBLISHED = {(results.Receipt, "recipient"), (results.Recipients, "topic"), (CopyResult, "retry_to")}
+"""Fields that the clients of MCP and HTTP never receive."""
 
 
 def json_schema(kind: Any) -> Schema:
@@ -164,7 +165,7 @@ def json_schema(kind: Any) -> Schema:
         return {"type": _TYPES[kind]}
     if inner := get_args(kind):
         return {"type": "array", "items": json_schema(inner[0])} if get_origin(kind) is list else json_schema(inner[0])
-    fields = {name: field for name, field in kind.fields.items() if (kind, name) not in _BETWEEN_NODES}
+    fields = {name: field for name, field in kind.fields.items() if (kind, name) not in _UNPUBLISHED}
     details = _DETAILS | _OWN_DETAILS.get(kind, {})
     properties = {name: json_schema(field) | details.get(name, {}) for name, field in fields.items()}
     required = [name for name in properties if name not in kind.defaults]

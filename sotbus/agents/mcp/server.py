@@ -26,14 +26,12 @@ from sotbus.client.kept import ReplyWaits
 from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.record import load_own_record
 from sotbus.client.session.register import register_session, sync
-from sotbus.client.waiting import Awaited, no_reply_note
 from sotbus.errors import BadRequest, NotJoined, SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import ancestry, environ_at_start
 from sotbus.machine.text import quoted
 from sotbus.package import __version__
 from sotbus.wire.message import shown
-from sotbus.wire.results import SendResult
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping
@@ -41,7 +39,9 @@ if TYPE_CHECKING:
     from mcp.server.context import ServerRequestContext
     from mcp_types import CallToolRequestParams, CallToolResult, ListToolsResult
 
+    from sotbus.client.asking import SentQuestion
     from sotbus.client.session.client import Client
+    from sotbus.wire.sending import SendRequest, SendResult
 
     OpenClient = Callable[[Mapping[str, str]], Client]
 
@@ -146,8 +146,8 @@ class McpServer:
                     await self._shown.wait()
                 found, call = await self._run(run)
                 after = self._after(call)
-            if call.wait_s:
-                found = await self._await_reply(call, found)
+            if call.question is not None:
+                found = await self._await_reply(call, call.question)
                 after = self._after(call)
         except (SotbusError, OSError) as error:
             return _error_result(error)
@@ -156,19 +156,21 @@ class McpServer:
         text = types.TextContent(type="text", text=escaped(found))
         return types.CallToolResult(content=[text], structured_content=structured)
 
-    async def _await_reply(self, call: Call, sent: dict[str, Any]) -> dict[str, Any]:
+    async def _await_reply(self, call: Call, question: SentQuestion) -> dict[str, Any]:
         """Wait for the reply to the message that the ``ask`` tool has sent, and return the tool's result."""
-        note = no_reply_note(SendResult(**sent))
+
+        async def send(request: SendRequest) -> SendResult:
+            return await self._run(partial(call.submit, request))
+
         foreground = Foreground(call.client)
-        awaited = Awaited(sent["id"], yields=True, expires_s=call.given.get("expires_s", 0))
         try:
             with closing(ReplyWaits(call.node, self._run)) as replies:
-                answer = await replies.first(awaited, 0 if note else call.wait_s)
+                answer = await question.wait_for_answer(replies.first, send)
         except SotbusError as error:  # not an error result, because the message was sent
-            return {**sent, "reply": None, "note": f"{error}; {error.hint}"}
+            return {**question.sent, "reply": None, "note": "; ".join(filter(None, (str(error), error.hint)))}
         if answer.line is None:
-            return unanswered(sent, note, answer.receipt)
-        return await self._run(partial(answered, call, sent, answer.line, foreground))
+            return unanswered(question.sent, question.no_way_back, answer.receipt)
+        return await self._run(partial(answered, call, question.sent, answer.line, foreground))
 
     async def _run(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)

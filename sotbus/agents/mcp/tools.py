@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.agents.mcp import mail
 from sotbus.bus.blocking import pass_over
 from sotbus.bus.mailer import Mailer
+from sotbus.client.asking import SentQuestion
 from sotbus.client.fan_out import no_recipient, send_copies_blocking
 from sotbus.client.questions import FINISHED, describe_fate, has_turn_ended
 from sotbus.client.session import advice
@@ -42,7 +44,7 @@ class Call:
     :param tool: the agent program's ID for this tool call, from which the node may identify the calling subagent.
     :param on_written: callbacks that mark messages as read once the result has been written to the agent.
     :param later: requests to the node that are made after those callbacks.
-    :param wait_s: the seconds to wait for a reply to the message that the tool sent.
+    :param question: the question that the tool has sent, whose answer is then awaited.
     """
 
     client: Client
@@ -50,7 +52,7 @@ class Call:
     tool: str = ""
     on_written: list[Callable[[], None]] = field(default_factory=list)
     later: list[Callable[[], object]] = field(default_factory=list)
-    wait_s: float = 0
+    question: SentQuestion | None = None
 
     @property
     def node(self) -> NodeClient:
@@ -72,9 +74,22 @@ class Call:
 
     def send(self) -> SendResult:
         """Send the message in the call's arguments. *Errors*: SotbusError."""
-        check_text(self.given["text"], self.client.settings.max_text_bytes)  # the node would accept an empty reply
+        return self.submit(self._request())
+
+    def ask(self) -> SendResult:
+        """Send the question in the call's arguments. *Errors*: SotbusError."""
+        wait_s = self.given.pop("wait", ASK_S)
+        request = self._request().replace(wait_s=wait_s)
+        asked_at = time.monotonic()
+        sent = self.submit(request)
+        self.question = SentQuestion(request, sent, asked_at, yields=True)
+        return sent
+
+    def submit(self, request: SendRequest) -> SendResult:
+        """Send a message. *Errors*: SotbusError."""
+        check_text(request.text, self.client.settings.max_text_bytes)  # the node would accept an empty reply
         mailer = Mailer(self.client, registers=True)
-        sent = mailer.send(self._request())
+        sent = mailer.send(request)
         mailer.touch()
         return sent
 
@@ -90,7 +105,7 @@ class Call:
     def _request(self) -> SendRequest:
         if self.client.session.subagent and not self.tool:  # with a tool use's ID, the node finds the subagent itself
             self.given["child"] = self.child
-        return SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, wait_s=self.wait_s, **self.given)
+        return SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, **self.given)
 
 
 @dataclass(frozen=True)
@@ -139,11 +154,6 @@ def _track(call: Call) -> dict[str, Any]:
 def _topics(call: Call) -> dict[str, Any]:
     _, topics = set_topics(call.client, call.given["topics"])
     return {"topics": topics}
-
-
-def _ask(call: Call) -> SendResult:
-    call.wait_s = call.given.pop("wait", ASK_S)
-    return call.send()
 
 
 def unanswered(sent: dict[str, Any], no_way_back: str, receipt: Receipt | None) -> dict[str, Any]:
@@ -210,7 +220,7 @@ TOOLS = (
     Tool(OPERATIONS["list"], _list),
     Tool(OPERATIONS["inbox"], _inbox, has_mail=True),
     Tool(SEND, _send),
-    Tool(OPERATIONS["ask"], _ask, has_mail=True),
+    Tool(OPERATIONS["ask"], Call.ask, has_mail=True),
     Tool(OPERATIONS["reply"], lambda call: _with_advice(call, call.send())),
     Tool(OPERATIONS["ack"], _ack),
     Tool(OPERATIONS["message"], lambda call: call.node.call(MessageRequest(**call.given, child=call.child))),

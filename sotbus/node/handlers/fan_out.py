@@ -118,12 +118,15 @@ class FanOutService:
             del self._sends[fan_out.name]
 
     async def _send_copies(self, fan_out: FanOut) -> None:
+        if fan_out.request.to:
+            fan_out.results.append(await self._send_copy(fan_out, fan_out.request.to, fan_out.request.retry_to))
+            return
         room = trio.CapacityLimiter(AT_ONCE)
         room_by_box: defaultdict[str, trio.CapacityLimiter] = defaultdict(partial(trio.CapacityLimiter, PER_BOX))
 
         async def send(addressee: Addressee) -> None:
             async with room_by_box[addressee.address.partition("@")[2]], room:
-                fan_out.results.append(await self._send_copy(fan_out, addressee))
+                fan_out.results.append(await self._send_copy(fan_out, addressee.address, addressee.retry_name))
 
         def choose(addressee: Addressee) -> None:
             nursery.start_soon(send, addressee)
@@ -138,13 +141,15 @@ class FanOutService:
                 return
         fan_out.results += map(_describe_unasked, unasked)
 
-    async def _send_copy(self, fan_out: FanOut, addressee: Addressee) -> CopyResult:
-        to = addressee.address
+    async def _send_copy(self, fan_out: FanOut, to: str, retry_to: str) -> CopyResult:
         deadline = trio.current_time() + FEDERATED_S
-        copy = replace(fan_out.template, to=to, retry_to=addressee.retry_name, deadline=deadline)
+        copy = replace(fan_out.template, to=to, retry_to=retry_to, deadline=deadline)
         try:
             with trio.move_on_at(copy.deadline + GRACE_S):
-                return CopyResult(to=to, sent=await self._agents.submit(copy, fan_out.options.expect_s))
+                result = CopyResult(to=to, sent=await self._agents.submit(copy, fan_out.options.expect_s))
+                if copy.key and copy.wait_s:
+                    result["retry_to"] = retry_to
+                return result
             raise hung(FEDERATED_S)
         except SotbusError as error:
             return _describe_failure(to, error)

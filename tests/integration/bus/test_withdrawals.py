@@ -12,8 +12,9 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from support.federation import NFS4, Federation
+from support.mcp_client import CLIENT
 from support.paths import SUPPORT
-from support.world import WAIT_S, until
+from support.world import ENTRY, WAIT_S, until
 
 from sotbus import aio, sync
 from sotbus.client.kept import ReplyWaits
@@ -71,7 +72,7 @@ class Stage:
 
     def open(self):
         with at(self.site):
-            return sync.open_bus(self.name)
+            return sync.open_bus(self.name, expertise=[self.name])
 
     @contextmanager
     def serving(self, client):
@@ -202,6 +203,49 @@ def test_a_retry_becomes_a_new_request_once_it_learns_that_the_first_will_not_ru
         sites["hub"].start()
         with stage.serving(client):
             assert retry.result() == "did move 3"
+    assert stage.begun.count("move 3") == 1
+
+
+def gather_by_bus(sites, client, stage, wait_s):
+    [outcome] = client.gather(stage.name, "move 3", wait_s, key="k")
+    assert outcome.reply is None or (outcome.reply.re, outcome.error) == (outcome.sent.id, None)
+    return outcome.reply and outcome.reply.text
+
+
+def gather_by_command(sites, client, stage, wait_s):
+    done = sites["desk"].command(*ASK, "--body", "--key", "k", "--wait", f"{wait_s}s", "--topic", stage.name, "move 3")
+    return done.stdout.strip() or None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gather", [gather_by_bus, gather_by_command])
+def test_a_copy_is_sent_again_if_another_wait_with_its_key_has_withdrawn_it(sites, client, stage, gather):
+    with ThreadPoolExecutor() as threads:
+        patient = threads.submit(gather, sites, client, stage, WAIT_S)
+        until(lambda: is_filed(stage, "move 3"))
+        assert gather(sites, client, stage, SHORT_S) is None
+        with stage.serving(client):
+            assert patient.result() == "did move 3"
+    assert stage.begun.count("move 3") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stage", ["rig"], indirect=True)
+def test_mcp_asks_again_if_another_wait_with_its_key_has_withdrawn_its_question(sites, client, stage, tmp_path):
+    agent = sites["desk"].agent("asker")
+    calls, ended, out = (tmp_path / name for name in ("calls", "ended", "out"))
+    calls.write_text(json.dumps([["ask", {"to": stage.address, "text": "move 3", "idempotency_key": "k"}, None]]))
+    script = 'exec "$0" -c "$1" "$2" <"$3" >"$4"'
+    agent.leave_command(
+        ended, tmp_path / "errors", "sh", "-c", script, sys.executable, CLIENT, *map(str, (ENTRY, calls, out))
+    )
+    until(lambda: is_filed(stage, "move 3"))
+    first = agent.json("ask", "--key", "k", "--wait", f"{SHORT_S}s", stage.address, "move 3")
+    assert first["state"] == "will not run"
+    with stage.serving(client):
+        until(lambda: ended.exists() and ended.read_text())
+    [result] = json.loads(out.read_text())
+    assert (result["reply"]["text"], result["reply"]["re"]) == ("did move 3", result["id"])
     assert stage.begun.count("move 3") == 1
 
 
