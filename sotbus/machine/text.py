@@ -80,11 +80,13 @@ class UndecodableTextError(UnicodeDecodeError):
 
     def _describe_cut(self) -> str:
         verb, tool = ("ends", "head") if self.reason in CUT_REASONS else ("begins", "tail")
-        cause = f"it {verb} inside a character, as after '{tool} -c'; cut between lines instead, with '{tool} -n'"
+        cause = f"it {verb} inside a character, as after '{tool} -c'"
+        remedy = f"cut between lines instead, with '{tool} -n'"
         may_be_whole = self.encoding == "utf-8" and self._count_non_ascii() == (0, 1)  # like the last byte of "café"
         if may_be_whole:
-            return f"{cause}; if nothing cut it, line {self.line} may be Windows-1252 (ANSI), so save it as UTF-8"
-        return cause
+            other = "it is Windows-1252 (ANSI), and must be saved as UTF-8"
+            return f"line {self.line} is not valid UTF-8: either {cause} ({remedy}), or {other}"
+        return f"{cause}; {remedy}"
 
     def _count_non_ascii(self) -> tuple[int, int]:
         """Count the characters beyond ASCII that are valid UTF-8, and the invalid bytes."""

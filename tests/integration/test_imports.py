@@ -81,7 +81,7 @@ class Cold:
     def run(self, *words: str, under: tuple[str, ...] = ()) -> tuple[str, set[str]]:
         """The command's output, and the modules that it has imported."""
         command = (*under, sys.executable, "-S", "-X", "importtime", "-c", COMMAND, *words)
-        given = json.dumps(self.fields)
+        given = json.dumps(self.fields) if "hook" in words or "-" in words else ""
         status, out, errors = self.session.agent.command(*command, stdin=given, TEST_COLD="1", **self.environ)
         assert status == 0, errors
         assert "sotbus hook:" not in errors

@@ -64,7 +64,7 @@ LOG = "██ 40 %\nloss 0.3 ██".encode()
         (LOG[2:-1], "begins inside a character.*'tail -n'$"),
         (LOG[:-2], "ends inside a character.*'head -n'$"),
         ("loss".encode("utf-16")[:-1], "ends inside a character"),
-        ("café".encode("cp1252"), "ends inside a character.*save it as UTF-8"),
+        ("café".encode("cp1252"), "ends inside a character.*Windows-1252"),
         (LOG + b"\xe2\n" + LOG, "line 2 .* most of the text is.*iconv"),
         (b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR", "binary"),
         (b"\x1f\x8b\x08\0", "binary"),
