@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from sotbus.cli.message_text import FORMS, NOTES, AmbiguousText
 from sotbus.errors import EX_FAILED, EX_USAGE
 from sotbus.machine import standard_input
@@ -23,8 +25,21 @@ def check_no_input(given: Namespace) -> None:
     command = f"human {given.action}" if given.subcommand == "human" else given.subcommand
     takes_text = command in (*FORMS, "spawn")
     is_text_piped = getattr(given, "text", "") is None
-    if takes_text and not is_text_piped and not given.script and standard_input.is_supplied():
+    if not takes_text or is_text_piped or given.script:
+        return
+    if standard_input.is_supplied() and not _is_hook_event():
         raise _refusal(given, command)
+
+
+def _is_hook_event() -> bool:
+    """Return whether the input is piped by an agent program itself, which gives each of its hooks the event as JSON."""
+    from sotbus.machine.processes import read_process
+
+    try:
+        parent = read_process(os.getppid())
+    except OSError:
+        return False
+    return parent is not None and bool(parent.harness) and not standard_input.is_file_at_start()
 
 
 def _refusal(given: Namespace, command: str) -> AmbiguousText:

@@ -7,12 +7,15 @@ import socket
 import subprocess
 
 import pytest
+from support.agent_world import conversation, desk
 from support.agents import OWN
 from support.tools import require_tool
 from support.world import WAIT_S
 
 from sotbus.cli.main import main
 from sotbus.machine import standard_input
+
+__all__ = ["desk"]
 
 SHELLS = ["bash", "sh", "zsh"]
 
@@ -94,6 +97,13 @@ def test_an_idle_pipe_or_a_socket_is_no_input(shell):
         assert shell("exec say socket", stdin=hook) == ("", ["pipe", "socket"])
 
 
+def test_an_agents_hook_may_send_but_its_pipeline_is_refused(desk):
+    agent = desk.claude(conversation(1)).agent
+    send = [*OWN, "send", "sender", "done"]
+    assert agent.command(*send, stdin='{"hook_event_name": "Stop"}')[0] == 0
+    assert "would be dropped" in agent.command("bash", "-c", f"echo patch | {shlex.join(send)}")[2]
+
+
 @pytest.mark.parametrize(
     ("line", "status", "form"),
     [
@@ -110,5 +120,6 @@ def test_an_idle_pipe_or_a_socket_is_no_input(shell):
 )
 def test_every_command_with_a_text_names_its_form(line, status, form, monkeypatch, capfd):
     monkeypatch.setattr(standard_input, "is_supplied", lambda: True)
+    monkeypatch.setattr(standard_input, "is_file_at_start", lambda: True)
     assert main(line.split()) == status
     assert form in capfd.readouterr().err
