@@ -124,7 +124,7 @@ def whole_seconds(text: str) -> int:
 
 
 def time_s(text: str, now_s: float) -> float:
-    """Parse a point in time into Unix time, clamped to the years 1970 to 9999. *Errors*: ValueError.
+    """Parse a past point in time into Unix time, at the earliest 0. *Errors*: ValueError, also for a future one.
 
     Accepts a day, a time of day or both (local unless there is an offset), ``@SECONDS`` since the epoch, and a duration
     before ``now_s``. That covers every form in which a command prints a time.
@@ -147,11 +147,16 @@ def time_s(text: str, now_s: float) -> float:
             raise ValueError(f"{quoted(text)} is not a valid time; expected {_EXAMPLES}") from None
         if ":" in word and not word.lower().endswith(" ago"):
             raise ValueError(f"{quoted(text)} is ambiguous; add ' ago' for a duration, or give {_EXAMPLES}")
-    return min(max(found_s, 0), LAST_S)
+    if found_s > now_s:
+        raise ValueError(f"{quoted(text)} is in the future; it is now {local_minute(now_s)}")
+    return max(found_s, 0)
 
 
 def _moment_s(word: str, now_s: float) -> float | None:
-    """Parse a day, a time of day or both into Unix time. Return None if the text is none of these."""
+    """Parse a day, a time of day or both into Unix time. Return None if the text is none of these.
+
+    A text that fits several days, such as ``23:00`` or ``monday``, means the last such time up to ``now_s``.
+    """
     import re
     from datetime import datetime
 
@@ -166,32 +171,33 @@ def _moment_s(word: str, now_s: float) -> float | None:
         offset = found[2] if found else None
         zone = _parse(re.sub("z|utc|gmt", "Z", offset), ["%z"]).tzinfo if offset else None
         rest = " ".join(re.sub(_TIME_OF_DAY, "", lower, count=1).split())
-        day = _day(rest or ("today" if found else ""), datetime.fromtimestamp(now_s, zone).date())
-        return datetime.combine(day, clock.time(), zone).timestamp()
+        if not (found or rest):
+            return None
+        days = _list_days(rest, datetime.fromtimestamp(now_s, zone).date())
+        moments = [datetime.combine(day, clock.time(), zone).timestamp() for day in days]
+        return max((moment_s for moment_s in moments if moment_s <= now_s), default=min(moments))
     except (ValueError, OverflowError):
         return None
 
 
-def _day(text: str, today: date) -> date:
-    """Parse a day. A weekday, or a date without a year, is the last such day up to ``today``. *Errors*: ValueError."""
+def _list_days(text: str, today: date) -> list[date]:
+    """Return the recent days that a text may mean. An empty one fits every day. *Errors*: ValueError."""
     from datetime import timedelta
 
+    week = [today - timedelta(days=days_ago) for days_ago in range(8)]
+    if not text:
+        return week
     if text == "today":
-        return today
+        return [today]
     if text == "yesterday":
-        return today - timedelta(days=1)
-    for days_ago in range(7):
-        day = today - timedelta(days=days_ago)
-        if text in (f"{day:%a}".lower(), f"{day:%A}".lower()):
-            return day
+        return [week[1]]
+    days = [day for day in week if text in (f"{day:%a}".lower(), f"{day:%A}".lower())]
     for year in (today.year, today.year - 1):
         try:
-            day = _parse(f"{text} {year}", _DATE_FORMATS).date()
+            days.append(_parse(f"{text} {year}", _DATE_FORMATS).date())
         except ValueError:
             continue
-        if day <= today:
-            return day
-    return _parse(text, _DATE_FORMATS).date()
+    return days or [_parse(text, _DATE_FORMATS).date()]
 
 
 def _parse(text: str, formats: Iterable[str]) -> datetime:

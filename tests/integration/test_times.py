@@ -73,18 +73,18 @@ def test_whole_seconds_never_round_to_zero_which_means_no_limit():
 
 TIMES = {
     "2027-01-05": "2027-01-04T23:00:00Z",
-    "2027-07-05": "2027-07-04T22:00:00Z",
+    "2026-07-05": "2026-07-04T22:00:00Z",
     "20270101": "2026-12-31T23:00:00Z",
-    "2027-01-05 17:30": "2027-01-05T16:30:00Z",
-    "2027-01-05T17:00:00Z": "2027-01-05T17:00:00Z",
-    "2027-01-05t17:00:00.250z": "2027-01-05T17:00:00Z",
-    "2027-01-05T17:00:00-05:00": "2027-01-05T22:00:00Z",
+    "2027-01-04 17:30": "2027-01-04T16:30:00Z",
+    "2027-01-04T17:00:00Z": "2027-01-04T17:00:00Z",
+    "2027-01-04t17:00:00.250z": "2027-01-04T17:00:00Z",
+    "2027-01-04T17:00:00-05:00": "2027-01-04T22:00:00Z",
     "2027-01-05T17:00:00,123456789+05:30": "2027-01-05T11:30:00Z",
     "2027-01-05 17:00:00 +0200": "2027-01-05T15:00:00Z",
-    "2027-01-05 17:00 UTC": "2027-01-05T17:00:00Z",
+    "2027-01-04 17:00 UTC": "2027-01-04T17:00:00Z",
     "today": "2027-01-04T23:00:00Z",
     "yesterday": "2027-01-03T23:00:00Z",
-    "@1799164801": "2027-01-05T16:00:01Z",
+    "@1799164799": "2027-01-05T15:59:59Z",
     "1h30m ago": "2027-01-05T14:30:00Z",
     "01:30:00 ago": "2027-01-05T14:30:00Z",
     "09:32": "2027-01-05T08:32:00Z",
@@ -94,7 +94,13 @@ TIMES = {
     "2:15 PM": "2027-01-05T13:15:00Z",
     "noon": "2027-01-05T11:00:00Z",
     "09:32 UTC": "2027-01-05T09:32:00Z",
-    "09:32+09:00": "2027-01-06T00:32:00Z",
+    "09:32+09:00": "2027-01-05T00:32:00Z",
+    "17:00": "2027-01-05T16:00:00Z",
+    "17:01": "2027-01-04T16:01:00Z",
+    "23:00": "2027-01-04T22:00:00Z",
+    "11pm": "2027-01-04T22:00:00Z",
+    "Tuesday 23:00": "2026-12-29T22:00:00Z",
+    "Jan 5 23:00": "2026-01-05T22:00:00Z",
     "Yesterday 17:00": "2027-01-04T16:00:00Z",
     "5pm yesterday": "2027-01-04T16:00:00Z",
     "monday": "2027-01-03T23:00:00Z",
@@ -113,7 +119,6 @@ TIMES = {
     "31536000": "2026-01-05T16:00:00Z",
     "999999999d": "1970-01-01T00:00:00Z",
     "0001-01-01T00:00:00Z": "1970-01-01T00:00:00Z",
-    "9999-12-31T23:59:59-05:00": "9999-12-31T23:59:59Z",
 }
 
 
@@ -155,10 +160,23 @@ def test_invalid_or_ambiguous_time(text):
         times.time_s(text, NOW)
 
 
+@pytest.mark.parametrize(
+    "text", ["2027-01-06", "today 23:00", "2027-01-05 17:01", "6 Jan 2027", "@1799164801", "9999-12-31T23:59:59-05:00"]
+)
+def test_a_future_time_is_refused(central_europe, text):
+    with pytest.raises(ValueError, match="in the future"):
+        times.time_s(text, NOW)
+
+
+def test_last_night_is_local_time_when_the_clocks_have_changed(central_europe):
+    morning_s = times.time_s("2026-10-25 09:00", NOW)
+    assert message.stamp(times.time_s("23:00", morning_s)) == "2026-10-24T21:00:00Z"
+
+
 def test_a_printed_time_can_be_pasted(central_europe):
-    at_s = NOW + 180 * times.DAY_S
+    at_s = NOW - 185 * times.DAY_S
     printed = [times.local_stamp(message.stamp(at_s)), times.local_minute(at_s)]
-    assert printed == ["2027-07-04T18:00:00+02:00", "2027-07-04 18:00 +0200"]
+    assert printed == ["2026-07-04T18:00:00+02:00", "2026-07-04 18:00 +0200"]
     assert [times.time_s(text, NOW) for text in printed] == [at_s, at_s]
 
 
@@ -184,7 +202,7 @@ def test_people_see_local_time_and_programs_see_utc(world, count):
 
 def test_commands_take_these_forms(world, central_europe):
     world.sotbus("a", "join")
-    stamps = ["2026-12-31T22:59:59Z", "2026-12-31T23:00:00Z", "2027-01-05T16:00:00Z"]
+    stamps = ["2019-12-31T22:59:59Z", "2019-12-31T23:00:00Z", "2020-01-05T16:00:00Z"]
     world.inbox("a-vm").write_text(
         "".join(json.dumps({"from": "b", "to": "a-vm", "msg": "x", "ts": ts}) + "\n" for ts in stamps)
     )
@@ -193,7 +211,7 @@ def test_commands_take_these_forms(world, central_europe):
         lines = world.sotbus("a", "log", "--json", "--since", text).stdout.splitlines()
         return [json.loads(line)["message"]["ts"] for line in lines]
 
-    assert since("20270101") == stamps[1:]
-    assert since(subprocess.check_output(["date", "-Is", "-d", f"@{NOW}"], text=True)) == stamps[2:]
+    assert since("20200101") == stamps[1:]
+    assert since(subprocess.check_output(["date", "-Is", "-d", stamps[2]], text=True)) == stamps[2:]
     assert len(world.sotbus("a", "poll", "--json", "--wait", "1h30m").stdout.splitlines()) == 3
     assert "0.5 days" in world.sotbus("a", "prune", "--rows", "--older", "12h").stdout
