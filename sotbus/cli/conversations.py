@@ -86,6 +86,7 @@ def _print_message(client: Client, given: Namespace) -> int:
 def _find_text(client: Client, message_id: str) -> str:
     """Return the whole text of a message in one of the caller's threads. *Errors*: SotbusError."""
     from sotbus.bus.values import parse_message
+    from sotbus.wire.quotations import find_notice, unquote_text
     from sotbus.wire.resolve.errors import NotFound
 
     thread = filter(None, (parse_message(line.encode(), "") for line in make_node_client(client).thread(message_id)))
@@ -93,7 +94,8 @@ def _find_text(client: Client, message_id: str) -> str:
     found = max(matches, key=lambda match: match.id == message_id, default=None)
     if found is None:
         raise NotFound(f"the text of {bounded(message_id)} is no longer stored; its mailbox was pruned")
-    return whole_text(client, found)
+    text = whole_text(client, found)
+    return unquote_text(text) if find_notice(dict(found.raw)) else text
 
 
 def whole_text(client: Client, found: Message) -> str:

@@ -36,9 +36,6 @@ if TYPE_CHECKING:
 RECALL = "recall"
 """The kind of notice which says that a passed-on message was read on its first box. It is not filed."""
 
-REPLY_OPTIONS = ("exp", "quiet", "error")
-"""The fields that the person's reply keeps on its way back through this node."""
-
 
 class PassingOn:
     """The keeper of the person's mailbox on this box. Trio thread only.
@@ -129,7 +126,7 @@ class PassingOn:
         if quoted is None:
             return None
         sender = self._person.make_sender(reply.sender.identity)
-        options = {key: reply.fields[key] for key in REPLY_OPTIONS if key in reply.fields}
+        options = quotations.pick_fields(reply.fields, quotations.SENT_FIELDS)
         fields = Outgoing.fields_of(sender, quoted) | options
         new = Outgoing(sender, f"re:{quoted_id}", reply.text, fields, reply.deadline, replied_to=quoted, may_hold=True)
         new.key = reply.id or reply.assigned_id
@@ -152,7 +149,8 @@ def _quote(new: Outgoing) -> tuple[str, dict[str, object]]:
     """Build the notice for a message."""
     sender = new.sender
     name = sender.label or sender.handle or sender.remote_handle or str(sender.recipient)
-    fields: dict[str, object] = {"kind": quotations.ANSWER, "name": name}
+    fields = quotations.pick_fields(new.fields, quotations.QUOTED_FIELDS)
+    fields.update(kind=quotations.ANSWER, name=name)
     if sender.kind != ANONYMOUS:
         fields["author"] = str(Address(sender.recipient, sender.node))
         fields["same_user"] = not sender.is_remote or new.fields.get("same_user") is True

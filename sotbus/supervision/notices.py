@@ -29,6 +29,7 @@ from sotbus.state.messages.lines import new_ulid
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.tasks import CRASH_RETRY_S, Step
 from sotbus.state.values import FEDERATED_S, Outgoing, Sender
+from sotbus.wire import quotations
 from sotbus.wire.address import Name
 from sotbus.wire.message import NOTICE_SENDER, OWN_WORDS
 from sotbus.wire.resolve.errors import Ambiguous, Gone
@@ -75,6 +76,9 @@ PASSED_ON, MOVES = "passed_on", "moves"
 
 PASS_ON_S = 2.0
 """Seconds for which such a notice waits, so that a waiting ``ask`` or ``poll`` can show the message first."""
+
+CUT = " [cut]"
+"""The end of a notice that was too long."""
 
 THREADS = 4
 
@@ -136,7 +140,7 @@ _MARK_SENT = "UPDATE notices SET state = ?, why = '' WHERE message_id = ?"
 class Notices:
     """The node's outgoing notices. Methods that are not async block on the disk, except :meth:`look_now`.
 
-    :param max_bytes: the size limit of a message's text. A longer notice is cut.
+    :param max_bytes: the size limit of a message's text. A longer notice is cut, unless it quotes a message.
 
     *Errors*: StoreError.
     """
@@ -162,7 +166,9 @@ class Notices:
         fields = {key: value for key, value in fields.items() if key != OWN_WORDS}  # a copy has its original's fields
         if isinstance(text, OwnWords):
             fields[OWN_WORDS] = True
-        now, text = time.time(), text.encode()[: self._max_bytes].decode(errors="ignore")
+        if len(text.encode()) > self._max_bytes and not quotations.is_quotation(fields):
+            text = text.encode()[: max(0, self._max_bytes - len(CUT))].decode(errors="ignore") + CUT[: self._max_bytes]
+        now = time.time()
         target, message_id = self.target_for(recipient), new_ulid(now, self._node)
         values = (None, recipient, target, message_id, text, json.dumps(fields), now, PENDING, "", "")
         row = database.execute(f"INSERT INTO notices ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", values)
@@ -388,7 +394,10 @@ class Notices:
 
     def _outgoing(self, notice: Notice) -> Outgoing:
         to = self.address(notice)
-        fields = {**Outgoing.fields_of(self._sender, None), "notice": json.loads(notice.fields)}
+        structured = json.loads(notice.fields)
+        fields = {**Outgoing.fields_of(self._sender, None), "notice": structured}
+        if quotations.is_quotation(structured):
+            fields |= quotations.pick_fields(structured, quotations.SENT_FIELDS)
         new = Outgoing(self._sender, to, notice.text, fields, trio.current_time() + FEDERATED_S)
         new.key = new.assigned_id = notice.message_id
         new.has_failed = bool(notice.why)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from sotbus.wire import message
@@ -11,10 +12,34 @@ ANSWER = "answer"
 
 QUOTE = "> "
 
+SENT_FIELDS = ("exp", "quiet", "error")
+"""The fields of a message that the notice which quotes it has too."""
+
+QUOTED_FIELDS = (*SENT_FIELDS, "thread", "re", message.ASK, message.MANY, message.TOPIC, message.HELD_FOR)
+"""The fields of a message that are kept among its notice's structured fields, where no node acts on them."""
+
 
 def quote(heading: str, text: str) -> str:
-    """Build the notice's text. The message's lines are quoted, so that none can pose as the node's words."""
-    return "\n".join([heading, *(QUOTE + line for line in text.splitlines())])
+    """Build the notice's text. The message's lines are quoted, so that none can pose as the node's words.
+
+    Empty lines stay empty, so that any text of the maximum size fits a frame.
+    """
+    return "\n".join([heading, *(line and QUOTE + line for line in text.split("\n"))])
+
+
+def unquote_text(quotation: str) -> str:
+    """Return exactly the text that was given to :func:`quote`."""
+    _, *lines = quotation.split("\n")
+    return "\n".join(line.removeprefix(QUOTE) for line in lines)
+
+
+def is_quotation(notice: object) -> bool:
+    """Check whether a notice with these structured fields quotes a message."""
+    return isinstance(notice, dict) and notice.get("kind") == ANSWER
+
+
+def pick_fields(fields: Mapping[str, object], keys: Iterable[str]) -> dict[str, object]:
+    return {key: fields[key] for key in keys if key in fields}
 
 
 def find_notice(value: dict[str, Any]) -> dict[str, Any]:
@@ -22,8 +47,8 @@ def find_notice(value: dict[str, Any]) -> dict[str, Any]:
     fields = value.get("sotbus")
     if not (isinstance(fields, dict) and message.is_from_node(fields) and message.is_from_own_user(fields)):
         return {}
-    notice = fields.get("notice")
-    return notice if isinstance(notice, dict) and notice.get("kind") == ANSWER and "author" in notice else {}
+    notice: Any = fields.get("notice")
+    return notice if is_quotation(notice) and "author" in notice else {}
 
 
 def unquote(value: dict[str, Any]) -> dict[str, Any]:
@@ -32,9 +57,9 @@ def unquote(value: dict[str, Any]) -> dict[str, Any]:
     if not notice:
         return value
     author, _, node = str(notice["author"]).rpartition("@")
-    fields = {key: field for key, field in value["sotbus"].items() if key != "notice"}
+    fields = pick_fields(notice, QUOTED_FIELDS) | value["sotbus"]
+    del fields["notice"]
     fields["origin"] = {"id": author, "node": node, "label": notice.get("name"), "attested": True}
     fields["same_user"] = notice.get("same_user") is True
-    _, *lines = str(value.get("msg")).split("\n")
-    text = "\n".join(line.removeprefix(QUOTE) for line in lines)
+    text = unquote_text(str(value.get("msg")))
     return value | {"from": str(notice["author"]), "msg": text, "sotbus": fields}

@@ -29,6 +29,7 @@ from sotbus.state.store.store import NOT_FILED
 from sotbus.state.values import CLAIMED, Dispatch
 from sotbus.wire.deadline import UNTIL
 from sotbus.wire.message import check_text
+from sotbus.wire.quotations import is_quotation, unquote_text
 from sotbus.wire.resolve.local import HANDLE, HERE, REMOTE
 
 if TYPE_CHECKING:
@@ -188,9 +189,12 @@ class Pipeline:
         return self.dispatcher.held
 
     def _check_text(self, new: Outgoing) -> None:
-        is_empty_reply = new.replied_to is not None and not new.text
-        if not is_empty_reply:  # that is allowed, as when a handler has nothing to say
-            check_text(new.text, self.router.view.client.settings.max_text_bytes)
+        is_own = not new.sender.is_remote or new.fields.get("same_user") is True
+        is_passed_on = is_own and is_quotation(new.fields.get("notice"))
+        text = unquote_text(new.text) if is_passed_on else new.text
+        may_be_empty = is_passed_on or new.replied_to is not None  # as when a handler has nothing to say
+        if text or not may_be_empty:
+            check_text(text, self.router.view.client.settings.max_text_bytes)
 
     # Recognise a repeat
 

@@ -4,6 +4,8 @@ import json
 import re
 import shlex
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 
 import pytest
@@ -17,7 +19,7 @@ from support.tmux import end_server
 from support.tools import new_pid_namespace, require_tool
 from support.world import until
 
-from sotbus.wire.message import is_from_person
+from sotbus.wire.message import MAX_TEXT_BYTES, is_from_person
 
 __all__ = ["federation"]
 
@@ -354,6 +356,35 @@ def test_an_answer_is_shown_on_the_asking_box_and_can_be_answered_in_the_inbox(l
         thread = laptop.type(f"sotbus thread {shown_id(passed_on)}")
         assert "] web" in thread
         assert f"sotbus on ann.{here} thread {reply['re']}" in thread
+
+
+READER = """import pathlib, sotbus.sync
+with sotbus.sync.open_bus("reader") as bus:
+    bus.serve(lambda request: pathlib.Path(request.text).read_bytes().decode())
+"""
+
+
+@pytest.mark.slow
+def test_an_answer_reaches_the_inbox_with_its_text_and_fields(lab):
+    desk, laptop = lab["desk"], lab["laptop"]
+    table = "1,2\r\n" * 40_000 + "> x\ry\u2028z\n\n"
+    texts = {"table": table.ljust(MAX_TEXT_BYTES - 2, "x"), "blank": "\n" * MAX_TEXT_BYTES, "empty": ""}
+    for name, text in texts.items():
+        (desk.base / name).write_bytes(text.encode())
+    with subprocess.Popen([sys.executable, "-c", READER], env=desk.environ(), cwd=desk.base) as service:
+        try:
+            until(lambda: "reader" in desk.command("service").stdout)
+            sent = [desk.command("human", "send", "--json", "reader", name).stdout for name in (*texts, "missing")]
+            until(lambda: laptop.command("human", "log", "--json").stdout.count("\n") == len(sent))
+        finally:
+            service.kill()
+    shown = [json.loads(line) for line in laptop.command("human", "--json").stdout.splitlines()]
+    assert [message["text"] for message in shown[:-1]] == list(texts.values())
+    assert [message["re"] for message in shown] == [json.loads(line)["id"] for line in sent]
+    assert [message.get("error") for message in shown] == [None, None, None, True]
+    with Terminal(laptop) as terminal:
+        terminal.type(f"sotbus message {shown[0]['id']} --body >{shlex.quote(str(laptop.base / 'body'))}")
+    assert (laptop.base / "body").read_bytes() == texts["table"].encode()
 
 
 @pytest.mark.slow
