@@ -202,6 +202,9 @@ class System(Protocol):
     def holds_lock(self, fd: int) -> bool:
         """Return whether a lock, as of flock(2), is held through a descriptor; False if unknown. Never raises."""
 
+    def resident_bytes(self) -> int:
+        """Return the memory that this process occupies now."""
+
     def allow_open_files(self) -> None:
         """Raise this process's limit of open files as far as the system allows. Never raises."""
 

@@ -301,6 +301,11 @@ def holds_lock(fd: int) -> bool:
     return b"\nlock:" in _read_if_there(f"/proc/self/fdinfo/{fd}")
 
 
+def resident_bytes() -> int:
+    with open(f"{PROC}/self/statm", "rb") as file:
+        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
 def allow_open_files() -> None:
     import resource
 

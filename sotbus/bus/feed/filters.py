@@ -35,12 +35,18 @@ def build_filter(
     sender: NameMatcher | None,
     party: NameMatcher | None = None,
 ) -> MailFilter:
-    """Return the test of all filters that are given. ``party`` matches a sender or a recipient."""
+    """Return the test of all filters that are given. ``party`` matches a sender or a recipient.
+
+    With ``grep``, the test must run in the main thread, and may raise CostlyPattern.
+    """
     tests: list[Callable[[FeedEntry], object]] = []
     if since:
         tests.append(lambda entry: entry.ts >= since)
     if grep is not None:
-        tests.append(lambda entry: grep.search(message.as_written(str(message.message_text(entry.value)))))
+        from sotbus.bus.feed.bounded_pattern import BoundedPattern
+
+        pattern = BoundedPattern(grep)
+        tests.append(lambda entry: pattern.is_in(message.as_written(str(message.message_text(entry.value)))))
     if threads:
         tests.append(lambda entry: entry.thread in threads)
     if sender is not None:
