@@ -15,6 +15,7 @@ from sotbus.cli.reading import DEFAULT_COUNT, MailView, choose_count, format_sin
 from sotbus.client.own_boxes import Answer, list_boxes
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED
+from sotbus.machine import system
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import bounded
 from sotbus.terminal import caller, output
@@ -38,7 +39,7 @@ WAITING_ROWS = 5000
 
 
 def run_feed(client: Client, given: Namespace) -> int:
-    """Print the feed. The exit status is 1 if a mailbox could not be read, or the one box of ``--node``."""
+    """Print the feed. The exit status is 1 if a mailbox or the one box of ``--node`` fails, or a box refuses."""
     folds = caller.sees_output() and not (given.json or given.unfold or given.thread)
     printer = FeedPrinter(as_json=given.json, folds=folds, follows=given.follow)
     feed = Feed(client, given.node, printer)
@@ -94,7 +95,7 @@ class Feed:
         self._others: dict[str, BoxFeed] = {}
         self._missing: set[str] = set()
         self._new_rows: Queue[FeedRow] = Queue(WAITING_ROWS)
-        self._began = time.time()
+        self._began = system.elapsed_s()
 
     def _list_all(self) -> list[OwnBox]:
         listed = self.view.ask(OwnBoxesRequest())
@@ -194,6 +195,8 @@ class Feed:
             if error is not None and name not in self._missing:
                 self._missing.add(name)
                 gone.append(Answer(other.box, error=error))
+                if other.has_refused:
+                    self.view.problems.add(str(error))
             elif error is None and name in self._missing:
                 self._missing.remove(name)
                 self._printer.note(f"note: {other.box.box} is included again")

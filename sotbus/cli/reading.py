@@ -51,12 +51,19 @@ class MailView:
 
     :param notify: gets each warning and note; by default they are printed.
     :param needs_node: fail if the node does not answer, instead of going on without what only it knows.
+    :param without_node: the words that say what is missing then.
     """
 
     def __init__(
-        self, client: Client, notify: Callable[[str], None] | None = None, *, needs_node: bool = False
+        self,
+        client: Client,
+        notify: Callable[[str], None] | None = None,
+        *,
+        needs_node: bool = False,
+        without_node: str = WITHOUT_NODE,
     ) -> None:
         self._needs_node = needs_node
+        self._without_node = without_node
         self._notify = notify or (lambda text: output.err(output.shown(text)))
         self.client = client
         self.problems: set[str] = set()
@@ -73,7 +80,7 @@ class MailView:
         if named is None:
             scope = scopes.find_own_scope(self.client, waits=waits)
         else:
-            scope = scopes.find_named_scope(self.client, named)
+            scope = scopes.find_named_scope(self.client, named, has_services=not context.is_script)
         if context.is_script:
             return scopes.Scope(scope.polled)
         if named is not None:
@@ -90,13 +97,20 @@ class MailView:
         """Return the reader of everybody's mail, which may start the node. *Errors*: Refused in a container."""
         if is_contained(self.client):
             raise Refused("the feed is not available in a container", "op_denied", hint="run the command on the host")
+        self._node = make_node_client(self.client, starts=starts)
+        self._reads_store = True
+        return BoxReader(self._list_folders(), self.ask, self._warn, self.ask)
+
+    def open_mailboxes(self) -> BoxReader:
+        """Return the reader of everybody's mailboxes, without the mail in the node's store."""
+        return BoxReader(self._list_folders(), lambda _: None, self._warn)
+
+    def _list_folders(self) -> dict[str, Client]:
         state, is_announced = find_state_folder(self.client)
         folders = {HANDLE: self.client}
         if is_announced or not is_foreign_state(self.client, state):
             folders |= {kind: self.client.with_folder(StateMail(state, kind)) for kind in FOLDERS}
-        self._node = make_node_client(self.client, starts=starts)
-        self._reads_store = True
-        return BoxReader(folders, self.ask, self._warn, self.ask)
+        return folders
 
     def read_thread(self, typed: str) -> list[FeedEntry | None]:
         """Return a thread, oldest first, with None for each pruned message. *Errors*: SotbusError.
@@ -124,11 +138,13 @@ class MailView:
         entries = (parse_stored(StoredLine(line=line, to="")) for page in pages for line in page.lines)
         return [entry and entry._replace(state=states.get(entry.id, "")) for entry in entries]
 
-    def search_box(self, reader: BoxReader, query: FeedQuery) -> Iterator[FeedEvent]:
+    def search_box(
+        self, reader: BoxReader, query: FeedQuery, position: dict[str, Any] | None = None
+    ) -> Iterator[FeedEvent]:
         """Search everybody's mail for the feed; see :meth:`BoxSearch.run`."""
         from sotbus.bus.feed.search import BoxSearch  # slow to import
 
-        return BoxSearch(query, reader, self.naming.here, self._find_name, self._find_bearers).run()
+        return BoxSearch(query, reader, self.naming.here, self._find_name, self._find_bearers).run(position)
 
     def build_filter(self, given: Namespace, reader: MailReader) -> MailFilter:
         """Return the test of the command's filters."""
@@ -193,7 +209,7 @@ class MailView:
         self.stop_starting()
         if not self._is_silent:
             why = f"{error}; {error.hint}" if error.hint else str(error)
-            self._notify(f"note: until the node answers, {WITHOUT_NODE}: {why}")
+            self._notify(f"note: until the node answers, {self._without_node}: {why}")
         self._is_silent = True
 
     def _find_name(self, instance: str) -> str:

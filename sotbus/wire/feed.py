@@ -1,10 +1,15 @@
 """The search of a box's mail for the feed: its query, the events that it yields, and their pages (docs/protocol.md)."""
 
+from typing import Any
+
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.results import PastMessage
 
 REQUEST, RESPONSE = "request", "response"
 """The parts that a message may have in a run of requests: a question or a program's message, and a program's reply."""
+
+EX_COSTLY_PATTERN = 3
+"""The exit status of a search's process whose pattern has exceeded its limits."""
 
 
 class FeedQuery(Result):
@@ -17,7 +22,8 @@ class FeedQuery(Result):
     ``threads`` has the IDs of one thread, which may differ between boxes. ``ending`` selects by an ID or its ending.
 
     ``most`` limits the result to the last messages. With ``folds``, those that may belong to a run of requests do not
-    count. ``cut`` limits the characters of each text. With ``follows``, the search goes on with new mail.
+    count. ``cut`` limits the characters of each text. With ``follows``, the search goes on with new mail, whatever
+    its date. With ``resumes`` too, it gives the mail after the position of an earlier search in place of past mail.
     """
 
     reader: str = ""
@@ -33,6 +39,7 @@ class FeedQuery(Result):
     folds: bool = False
     cut: int = 0
     follows: bool = False
+    resumes: bool = False
 
     def replace(self, **changes: object) -> "FeedQuery":
         """Return a copy with some fields changed."""
@@ -61,12 +68,16 @@ class FeedEvent(Result):
     """One step of a search. It has one of these fields.
 
     ``mark`` is a time on the box's clock, in seconds since the epoch: the mail up to then has been given. The first
-    one ends the past mail. ``problem`` says what could not be read, and ``note`` what was left out on purpose.
+    one ends the past mail. If the query follows, a mark comes with the items of ``position`` that have changed, which
+    only that box can interpret.
+
+    ``problem`` says what could not be read, and ``note`` what was left out on purpose.
     After an ``error``, which may have a ``hint``, the search has ended.
     """
 
     row: FeedRow | None = None
     mark: float = 0.0
+    position: dict[str, "Any"] = {}
     problem: str = ""
     note: str = ""
     error: str = ""
@@ -85,6 +96,9 @@ class FeedPage(Result):
 
 class FeedRequest(Request[FeedPage], op="feed"):
     """A request for the first page of a ``query``, given as JSON, or for the next page of a ``search``.
+
+    With both, ``query`` is the next piece of the position at which that search resumes. The position is a line of JSON,
+    and may be longer than a request.
 
     Each page is given once, so after any failure the caller must begin a new search.
     """

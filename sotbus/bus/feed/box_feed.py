@@ -6,10 +6,11 @@ import json
 import threading
 import time
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.own_boxes import ask_box
 from sotbus.errors import BadRequest, SotbusError
+from sotbus.machine import system
 from sotbus.wire.feed import FeedEvent, FeedQuery, FeedRequest
 from sotbus.wire.message import stamp
 
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
     from sotbus.wire.feed import FeedPage, FeedRow
     from sotbus.wire.oversight import OwnBox
 
-OVERLAP_S = 60.0
-"""Seconds before the last mark at which a search resumes. A message may be stored that long after its time stamp."""
+PIECE_CHARACTERS = 256 * 1024
+"""Maximum length of a piece of a position. Quoting can double it, and a request is limited to 1 MiB."""
 
 FIRST_RETRY_S, LAST_RETRY_S = 0.5, 4.0
 """Seconds between two attempts to reach a box. They double from the first number to the last."""
@@ -34,12 +35,20 @@ def make_query(here: str, boxes: Sequence[OwnBox], nicknames: Mapping[str, str])
     return FeedQuery(reader=here, boxes=[box.node for box in known], nicknames={**nicknames, **names})
 
 
-def read_events(ask: Callable[[FeedRequest], FeedPage], query: FeedQuery) -> Iterator[FeedEvent]:
-    """Have a box search its mail, and yield the events. *Errors*: SotbusError."""
-    request = FeedRequest(query=json.dumps(query))
+def read_events(
+    ask: Callable[[FeedRequest], FeedPage], query: FeedQuery, position: Mapping[str, Any] | None = None
+) -> Iterator[FeedEvent]:
+    """Have a box search its mail, and yield the events. *Errors*: SotbusError.
+
+    :param position: where an earlier search that followed has stopped, to go on from there.
+    """
+    page = ask(FeedRequest(query=json.dumps(query.replace(resumes=True) if position else query)))
+    text = json.dumps(position) + "\n" if position else ""
+    for start in range(0, len(text), PIECE_CHARACTERS):
+        if page.search:
+            page = ask(FeedRequest(query=text[start : start + PIECE_CHARACTERS], search=page.search))
     rest = ""
     while True:
-        page = ask(request)
         *lines, rest = (rest + page.text).split("\n")
         for line in lines:
             try:
@@ -51,7 +60,7 @@ def read_events(ask: Callable[[FeedRequest], FeedPage], query: FeedQuery) -> Ite
             yield event
         if not page.search:
             return
-        request = FeedRequest(search=page.search)
+        page = ask(FeedRequest(search=page.search))
 
 
 class BoxFeed:
@@ -62,8 +71,8 @@ class BoxFeed:
 
     :param take_past: gets each row until ``has_past`` is set, in the thread. It may raise SotbusError.
     :param take_new: gets each later row, if the query follows. After an outage, some come again.
-    :param began: when the following began, in seconds since the epoch. A box that is reached only later gives its
-        mail from then on, in place of its last messages.
+    :param began: when the following began, in seconds since this box's boot. A box that is reached only later gives
+        its mail from then on, in place of its last messages.
     """
 
     def __init__(
@@ -83,17 +92,23 @@ class BoxFeed:
         self._query = query
         self._take_past = take_past
         self._take_new = take_new
-        self._resume_s = began - OVERLAP_S if query.most else 0.0
+        self._began = began
+        self._position: dict[str, Any] = {}
 
     def start(self) -> None:
         """Begin with the past mail, or without it if ``has_past`` is set already."""
         threading.Thread(target=self._run, name=f"feed of {self.box.box}", daemon=True).start()
 
+    @property
+    def has_refused(self) -> bool:
+        """Whether the box has refused the query itself, as for its pattern. It is not asked again."""
+        return self.error is not None and self.error.code == BadRequest.code
+
     def _run(self) -> None:
         delay_s = FIRST_RETRY_S
         while True:
             try:
-                for event in read_events(self._ask, self._choose_query()):
+                for event in read_events(self._ask, self._choose_query(), self._position):
                     self.error = None
                     delay_s = FIRST_RETRY_S
                     self._take(event)
@@ -101,25 +116,28 @@ class BoxFeed:
                 self.error = error
             finally:
                 self.has_past.set()
-            is_hopeless = self.error is not None and self.error.code == BadRequest.code
-            if is_hopeless or not self._query.follows:
+            if self.has_refused or not self._query.follows:
                 return
             time.sleep(delay_s)
             delay_s = min(2 * delay_s, LAST_RETRY_S)
 
     def _choose_query(self) -> FeedQuery:
-        if not self.has_past.is_set():
+        if self._position or not self.has_past.is_set():
             return self._query
-        return self._query.replace(most=None, since=max(self._query.since, stamp(self._resume_s)))
+        began = stamp(self._read_clock() - (system.elapsed_s() - self._began))
+        since = began if self._query.most else min(self._query.since, began)
+        return self._query.replace(most=None, since=since)
+
+    def _read_clock(self) -> float:
+        """Return the time on the box's clock, which may differ from this one's. *Errors*: SotbusError."""
+        return max((event.mark for event in read_events(self._ask, FeedQuery(most=1, cut=1))), default=0.0)
 
     def _take(self, event: FeedEvent) -> None:
         if event.row is not None:
             take = self._take_new if self.has_past.is_set() else self._take_past
             take(event.row)
         elif event.mark:
-            if not self.has_past.is_set():
-                self._resume_s = event.mark  # older mail was left out on purpose
-            self._resume_s = max(self._resume_s, event.mark - OVERLAP_S)
+            self._position.update(event.position)
             self.has_past.set()
         else:
             self.remarks.append(event)

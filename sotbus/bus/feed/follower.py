@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
-from itertools import takewhile
-from typing import TYPE_CHECKING, NamedTuple
+import zlib
+from contextlib import closing
+from itertools import chain, takewhile
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.bus.feed.entry import STORE, parse_filed, parse_stored, read_text
 from sotbus.bus.feed.mailbox_files import SUFFIX, messages_backwards
 from sotbus.bus.feed.reader import with_places
+from sotbus.bus.feed.sorter import Sorter
 from sotbus.client.watch import FolderWatch
 from sotbus.errors import InboxBusy, SotbusError
-from sotbus.folder.mailbox.blocks import end_of_last_line, lines_between
+from sotbus.folder.mailbox.blocks import end_of_last_line, line_before, lines_between
 from sotbus.wire import message
 from sotbus.wire.history import AWAY, KEPT, NO_END, StoredMailRequest
 
@@ -31,20 +35,35 @@ REMEMBERED = 50_000
 
 
 class _Position(NamedTuple):
-    """The part of a mailbox file that has been seen, and the time of its last write."""
+    """The part of a mailbox file that has been seen, and the time of its last write.
+
+    :param last_line: the checksum of the line before ``end``, if that has been read.
+    """
 
     inode: int
     end: int
     written_s: float
+    last_line: int | None = None
+
+    def is_at_end(self, status: os.stat_result) -> bool:
+        return (self.inode, self.end, self.written_s) == (status.st_ino, status.st_size, status.st_mtime)
 
 
 class FeedFollower:
-    """A reader of the mail that arrives after its creation. It blocks. *Errors*: SotbusError."""
+    """A reader of the mail that arrives after its creation, or after a position. It blocks. *Errors*: SotbusError.
 
-    def __init__(self, reader: BoxReader) -> None:
-        self._sources: list[_FolderTail | _StoreTail] = [_FolderTail(reader, folder) for folder in reader.folders]
-        self._sources += [_StoreTail(reader, kind) for kind in (KEPT, AWAY)]  # last: it has the questions to replies
+    :param position: the merged results of :meth:`take_changes` of an earlier follower of this box.
+    """
+
+    def __init__(self, reader: BoxReader, position: dict[str, Any] | None = None) -> None:
+        self._sources: list[_FolderTail | _StoreTail] = [_FolderTail(reader, each, position) for each in reader.folders]
+        # The store is last, since it has the questions to replies.
+        self._sources += [_StoreTail(reader, kind, position) for kind in (KEPT, AWAY)]
         self._seen: dict[str, None] = {}
+
+    def take_changes(self) -> dict[str, Any]:
+        """Return the items of the position that are new since the last call, as JSON values."""
+        return dict(chain.from_iterable(source.take_changes() for source in self._sources))
 
     def note_seen(self, entry: FeedEntry) -> bool:
         """Remember a message, so that :meth:`read_new` leaves it out. Return whether it was new."""
@@ -55,26 +74,49 @@ class FeedFollower:
             del self._seen[next(iter(self._seen))]
         return is_new
 
-    def read_new(self) -> list[FeedEntry]:
-        """Return the messages that have arrived since the last call, oldest first."""
-        placed = [pair for source in self._sources for pair in with_places(source.read_new())]
-        placed.sort(key=lambda pair: (pair[0], pair[1].kind == STORE))
-        return [entry._replace(place=place) for place, entry in placed if self.note_seen(entry)]
+    def read_new(self) -> Iterator[FeedEntry]:
+        """Yield the messages that have arrived since the last call, oldest first. After an outage they may be many."""
+        placed = (pair for source in self._sources for pair in with_places(source.read_new()))
+        first = next(placed, None)
+        if first is None:
+            return
+        with closing(Sorter(None)) as found:
+            for number, (place, entry) in enumerate(chain([first], placed)):
+                found.add(f"{place} {number:012}", entry)
+            yield from filter(self.note_seen, found)
 
 
 class _FolderTail:
     """The new lines of a folder's mailboxes. With inotify, only those that were written are looked at."""
 
-    def __init__(self, reader: BoxReader, folder: MailFolder) -> None:
+    def __init__(self, reader: BoxReader, folder: MailFolder, position: dict[str, Any] | None) -> None:
         self._reader = reader
         self._folder = folder
+        self._prefix = f"{folder.kind}/"
         self._watch = FolderWatch(folder.path, folder.client.box)
         self._watch.written()  # before the listing, so that no write falls between the two
-        self._positions = {stem: _position(status, status.st_size) for stem, status in folder.scan()}
-        self._last_lines: dict[str, int] = {}
         self._written: set[str] = set()
-        self._must_scan = False
-        self._scanned_at = time.monotonic()
+        if position is None:
+            self._positions = {
+                stem: _Position(status.st_ino, status.st_size, status.st_mtime) for stem, status in folder.scan()
+            }
+            self._changed = set(self._positions)
+            self._must_scan = False
+            self._scanned_at = time.monotonic()
+        else:
+            self._positions = {
+                key.removeprefix(self._prefix): _Position(*seen)
+                for key, seen in position.items()
+                if key.startswith(self._prefix)
+            }
+            self._changed = set()
+            self._must_scan = True
+            self._scanned_at = -math.inf
+
+    def take_changes(self) -> list[tuple[str, Any]]:
+        changes = [(self._prefix + stem, self._positions[stem]) for stem in self._changed if stem in self._positions]
+        self._changed.clear()
+        return changes
 
     def read_new(self) -> Iterator[FeedEntry]:
         self._note_writes()
@@ -95,7 +137,8 @@ class _FolderTail:
             self._written |= {os.path.basename(path).removesuffix(SUFFIX) for path in paths if path.endswith(SUFFIX)}
         if self._must_scan and time.monotonic() >= self._scanned_at + SCAN_S:
             for stem, status in self._folder.scan():
-                if self._positions.get(stem) != _position(status, status.st_size):
+                seen = self._positions.get(stem)
+                if seen is None or not seen.is_at_end(status):
                     self._written.add(stem)
             self._must_scan = False
             self._scanned_at = time.monotonic()
@@ -105,46 +148,69 @@ class _FolderTail:
             if mailbox is None:
                 self._positions.pop(stem, None)
                 return
-            offset = _resume_at(mailbox, self._positions.get(stem), self._last_lines.get(stem))
+            offset = _resume_at(mailbox, self._positions.get(stem))
             for line in lines_between(mailbox.fd, offset, mailbox.end):
                 if (entry := parse_filed(line, self._folder.kind, stem, offset)) is not None:
                     yield entry
                 offset += len(line) + 1
-                self._last_lines[stem] = hash(line)
-            self._positions[stem] = _position(mailbox.status, mailbox.end)
+            status = mailbox.status
+            self._positions[stem] = _Position(
+                status.st_ino, mailbox.end, status.st_mtime, _checksum_line_before(mailbox, mailbox.end)
+            )
+            self._changed.add(stem)
 
 
-def _position(status: os.stat_result, end: int) -> _Position:
-    return _Position(status.st_ino, end, status.st_mtime)
+def _checksum_line_before(mailbox: OpenMailbox, end: int) -> int:
+    return zlib.crc32(line_before(mailbox.fd, end)[1])
 
 
-def _resume_at(mailbox: OpenMailbox, seen: _Position | None, last_line: int | None) -> int:
-    """Return the offset at which a mailbox's new lines begin.
-
-    :param last_line: the hash of the last line that was read from it, if any was.
-    """
+def _resume_at(mailbox: OpenMailbox, seen: _Position | None) -> int:
+    """Return the offset at which a mailbox's new lines begin."""
     if seen is None:
         return 0
     if seen.inode == mailbox.status.st_ino and seen.end <= mailbox.status.st_size:
-        return end_of_last_line(mailbox.fd, seen.end)  # the listing may have seen half a line
-    # A prune has rewritten the file, and moved the lines that it kept.
+        end = end_of_last_line(mailbox.fd, seen.end)  # the listing may have seen half a line
+        if seen.last_line is None or seen.last_line == _checksum_line_before(mailbox, end):  # an inode can be reused
+            return end
+    return _find_after_prune(mailbox, seen)
+
+
+def _find_after_prune(mailbox: OpenMailbox, seen: _Position) -> int:
+    """Return the end of the last line that was seen, in a file whose lines have moved.
+
+    Unless its checksum shows that line, it is the one whose date comes closest to the last write without passing it.
+    Earlier dates may follow it, if the clock was set back.
+    """
     written = message.stamp(seen.written_s)
+    closest_ts = ""
+    closest_end = 0
     for offset, line in messages_backwards(mailbox.fd, mailbox.end):
+        end = offset + len(line) + 1
+        if zlib.crc32(line) == seen.last_line:
+            return end
         ts = read_text(message.parse(line) or {}, "ts")
-        is_old = ts <= written if last_line is None else ts < written
-        if hash(line) == last_line or (ts and is_old):
-            return offset + len(line) + 1
-    return 0
+        if closest_ts < ts <= written:
+            closest_ts = ts
+            closest_end = end
+    return closest_end
 
 
 class _StoreTail:
     """The new mail of one kind in the node's store. A message may be returned again while an earlier one is sent."""
 
-    def __init__(self, reader: BoxReader, kind: str) -> None:
+    def __init__(self, reader: BoxReader, kind: str, position: dict[str, Any] | None) -> None:
         self._reader = reader
         self._kind = kind
+        self._key = f"{STORE}/{kind}"
         self._since = message.stamp()
-        self._position = self._find_end()
+        self._taken: float | None = (position or {}).get(self._key)
+        self._position = self._find_end() if self._taken is None else self._taken
+
+    def take_changes(self) -> list[tuple[str, Any]]:
+        if self._position == self._taken:
+            return []
+        self._taken = self._position
+        return [(self._key, self._position)]
 
     def _find_end(self) -> float | None:
         """Return a position after which all future mail lies, or None if the node cannot be asked."""

@@ -12,11 +12,12 @@ from sotbus.client.session import record as records
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.job_identity import list_agent_variables
 from sotbus.client.session.mail import PERSON_CLAIM, Mailbox, Mailboxes, named_inbox, own_mailboxes, read_claim
-from sotbus.client.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
+from sotbus.client.session.mailboxes import HANDLE, INSTANCE, SERVICE, list_mailboxes
 from sotbus.client.state_folder import StateMail, find_state_folder, is_foreign_state
 from sotbus.errors import BadHandle, NotHere, NotJoined, Refused, RegistryUnreadable, SotbusError
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import bounded
+from sotbus.wire.address import is_service
 from sotbus.wire.boxes import command_on
 from sotbus.wire.history import Bearers, BearersRequest
 from sotbus.wire.message import shown
@@ -78,18 +79,24 @@ def find_own_scope(client: Client, *, waits: bool = False) -> Scope:
     return Scope(polled, _list_related(client, records.load_own_record(client)))
 
 
-def find_named_scope(client: Client, named: str) -> Scope:
-    """Return the scope of the session that has a name, or had it last. ``@NAME`` is only an inbox.
+def find_named_scope(client: Client, named: str, *, has_services: bool) -> Scope:
+    """Return the scope of the service or session that has a name, or had it last. ``@NAME`` is only an inbox.
+
+    :param has_services: false for sot-comm, which has none. As in a send, a registered one hides any other name.
 
     *Errors*: those of :func:`named_inbox`.
     """
+    if has_services and (service := find_service_mailbox(client, named)):
+        return Scope(Mailboxes([service]))
     try:
         inbox = named_inbox(client, named)
     except (NotHere, BadHandle):
         bearers = [] if named.startswith("@") else ask_for_bearers(client, named).sessions
-        if not bearers:
-            raise
-        return _for_label(client, bearers[0])
+        if bearers:
+            return _for_label(client, bearers[0])
+        if has_services and (service := find_service_mailbox(client, named, or_released=True)):
+            return Scope(Mailboxes([service]))
+        raise
     if named.startswith("@"):
         return Scope(Mailboxes([inbox]))
     entry = _find_entry(client, inbox.key)
@@ -103,6 +110,18 @@ def find_named_scope(client: Client, named: str) -> Scope:
             command = command_on(entry.host, f"log {inbox.key}")
             client.notify(shown(f"note: its replies and notices are on {entry.host}; run '{command}'"))
     return _for_session(client, [inbox], inbox.key, instance)
+
+
+def find_service_mailbox(client: Client, name: str, *, or_released: bool = False) -> Mailbox | None:
+    """Return the mailbox of the registered service with a name. The person's inbox is none. *Errors*: OSError."""
+    state = _find_state(client)
+    if not (state and is_service(name)):
+        return None
+    claim = read_claim(state, name)
+    is_released = claim == ""
+    if claim in (None, PERSON_CLAIM) or (is_released and not or_released):
+        return None
+    return Mailbox(client.with_folder(StateMail(state, SERVICE)), name.lower())
 
 
 def _for_label(client: Client, bearer: Bearer) -> Scope:

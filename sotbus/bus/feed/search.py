@@ -82,7 +82,7 @@ class BoxSearch:
         self._numbers = count()
         self._naming = Naming(here, find_name, self._find_nickname, reader=query.reader, locate=self._locate)
         self._filter = build_filter(
-            since=query.since,
+            since="",  # the reader applies it, to the past mail only
             grep=None if query.grep is None else re.compile(query.grep),
             threads=query.threads,
             sender=self._build_matcher(query.sender),
@@ -90,10 +90,12 @@ class BoxSearch:
         )
         self._sieve = self._filter.sieve if query.ending is None else sift_ending(query.ending)
 
-    def run(self) -> Generator[FeedEvent]:
+    def run(self, position: dict[str, Any] | None = None) -> Generator[FeedEvent]:
         """Yield the past mail, oldest first, and a mark. If the query follows, go on with new mail and marks.
 
         The caller waits ``LOOK_S`` after each mark.
+
+        :param position: that of an earlier search which followed. The mail after it takes the place of the past mail.
         """
         began = time.time()
         if not self._query.follows:
@@ -102,14 +104,15 @@ class BoxSearch:
             return
         from sotbus.bus.feed.follower import FeedFollower  # slow to import
 
-        follower = FeedFollower(self._reader)
-        yield from self._read_past(follower.note_seen)
-        yield FeedEvent(mark=began)
+        follower = FeedFollower(self._reader, position)
+        if position is None:
+            yield from self._read_past(follower.note_seen)
+            yield FeedEvent(mark=began, position=follower.take_changes())
         while True:
             looked = time.time()
             vars(self).pop("_agents", None)  # sessions have joined since
             yield from map(self._make_event, filter(self._is_wanted, follower.read_new()))
-            yield FeedEvent(mark=looked)
+            yield FeedEvent(mark=looked, position=follower.take_changes())
 
     def _read_past(self, is_first_copy: Callable[[FeedEntry], bool]) -> Iterator[FeedEvent]:
         query = self._query

@@ -66,11 +66,15 @@ class FeedService:
         deadline = trio.current_time() + bound_s
         if request.search:
             await self._serve(lambda: None, caller, bound_s)
+            if request.query:
+                return await self._workers.write(request.search, request.query, deadline - trio.current_time())
             return await self._workers.read(request.search, deadline - trio.current_time())
         query = await self._serve(partial(_read_query, request.query), caller, bound_s)
         if not query.reader:
             nicknames = {node: self._nickname(node) for node in self._links.peers}
             query.update(reader=self._receipts.node, nicknames=nicknames)
+        if query.resumes:  # it has no output before it has its position
+            return await self._workers.begin(json.dumps(query), 0)
         is_filtered = query.threads or {query.grep, query.sender, query.party, query.ending} != {None}
         if not (is_filtered or query.follows):
             with trio.move_on_after(min(QUICK_S, bound_s / 2)), suppress(TooLongError):

@@ -6,7 +6,6 @@ A long search in the node would hold the interpreter's lock and delay sends, and
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 from contextlib import suppress
@@ -14,9 +13,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.errors import BadRequest, Busy, SotbusError
+from sotbus.bus.feed.bounded_pattern import CostlyPattern
+from sotbus.errors import Busy, SotbusError
 from sotbus.machine.files import error_reason
-from sotbus.wire.feed import FeedPage
+from sotbus.wire.feed import EX_COSTLY_PATTERN, FeedPage
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -45,6 +45,7 @@ class _Worker:
 
     def __init__(self, process: trio.Process) -> None:
         self.process = process
+        self.to_input, self.input = trio.open_memory_channel[bytes](0)
         self.lease = trio.CancelScope(deadline=trio.current_time() + IDLE_S)
 
 
@@ -74,7 +75,7 @@ class FeedWorkers:
         return await self.read(token, bound_s)
 
     async def _keep(self, token: str, query: str) -> None:
-        """Give a worker its query, and end it with its lease or with the node."""
+        """Give a worker its query and further input, and end it with its lease or with the node."""
         worker = self._workers[token]
         process = worker.process
         assert process.stdin is not None
@@ -83,6 +84,8 @@ class FeedWorkers:
             with worker.lease:
                 with suppress(trio.BrokenResourceError):  # the next page says that it has ended
                     await process.stdin.send_all(f"{query}\n".encode())
+                    async for piece in worker.input:
+                        await process.stdin.send_all(piece)
                 await trio.sleep_forever()
         finally:
             del self._workers[token]
@@ -91,12 +94,24 @@ class FeedWorkers:
             await trio.aclose_forcefully(process.stdout)
             await process.wait()
 
-    async def read(self, token: str, bound_s: float) -> FeedPage:
-        """Return the next page of a search."""
+    async def write(self, token: str, piece: str, bound_s: float) -> FeedPage:
+        """Give a search a piece of the position at which it resumes, and return an empty page."""
+        worker = self._renew(token)
+        with trio.move_on_after(bound_s / 2):
+            await worker.to_input.send(piece.encode(errors="replace"))
+            return FeedPage(text="", search=token)
+        raise SotbusError("the search of its mail was interrupted", hint=AGAIN)
+
+    def _renew(self, token: str) -> _Worker:
         worker = self._workers.get(token)
         if worker is None:
             raise SotbusError("the search of its mail has ended, as after a restart of its node", hint=AGAIN)
         worker.lease.deadline = trio.current_time() + IDLE_S
+        return worker
+
+    async def read(self, token: str, bound_s: float) -> FeedPage:
+        """Return the next page of a search."""
+        worker = self._renew(token)
         assert worker.process.stdout is not None
         text = bytearray()
         with trio.move_on_after(min(PAGE_S, bound_s / 2)) as wait:
@@ -116,7 +131,7 @@ class FeedWorkers:
 
 
 def _check_status(status: int) -> None:
-    if status == -signal.SIGVTALRM:
-        raise BadRequest("the pattern takes too long on one of its messages", hint="give --grep a simpler pattern")
+    if status == EX_COSTLY_PATTERN:
+        raise CostlyPattern
     if status:
         raise SotbusError(f"the search of its mail ended with status {status}", hint="see its node's log")

@@ -39,6 +39,12 @@ STATES = frozenset(
     {FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, UNKNOWN, WILL_NOT_RUN, MAY_HAVE_BEGUN, TURN_ENDED}
 )
 
+KEPT_STEP_S = 1e-5
+"""Minimum difference between the times of two kept replies, in seconds."""
+
+SET_BACK_S = 86_400
+"""Seconds by which a kept reply's time may be ahead of the clock. With no limit, one wrong date would stop expiry."""
+
 MAX_KEPT = 100
 """Maximum number of replies per thread that are kept in the store because their recipient has no mailbox."""
 
@@ -151,11 +157,18 @@ class Receipts:
             count, is_kept = database.execute(query, (reply_id, thread)).fetchone()
             if not is_kept and count < MAX_KEPT:
                 sql = "INSERT INTO kept_replies (message_id, re, thread, line, at) VALUES (?, ?, ?, ?, ?)"
-                at = self._clock()  # read here, so that the times rise in the order of the commits
+                at = self._choose_kept_at(database)
                 database.execute(sql, (reply_id, re, thread, line, at))
             return bool(is_kept) or count < MAX_KEPT
 
         return self._store.change(work)
+
+    def _choose_kept_at(self, database: sqlite3.Connection) -> float:
+        """Return the time of a new kept reply. It is also its position, so it rises even if the clock was set back."""
+        now = self._clock()
+        query = "SELECT ifnull(max(at), 0) FROM kept_replies WHERE at < ?"
+        (latest,) = database.execute(query, (now + SET_BACK_S,)).fetchone()
+        return max(now, float(latest) + KEPT_STEP_S)
 
     def kept(self, thread: str) -> list[bytes]:
         """Return a thread's replies that are kept in the store for lack of a mailbox, as lines, oldest first."""

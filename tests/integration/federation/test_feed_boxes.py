@@ -2,6 +2,7 @@
 
 import json
 import signal
+import time
 from functools import partial
 
 import psutil
@@ -12,11 +13,12 @@ from support.feed import append_plain, exchange, feed, following, notes, said, t
 from support.world import until
 from support.zmq_ends import reserved
 
-from sotbus.bus.feed.box_feed import read_events
+from sotbus.bus.feed.box_feed import PIECE_CHARACTERS, read_events
 from sotbus.client.node import NodeClient
 from sotbus.errors import SotbusError
 from sotbus.node.handlers.feed_workers import PAGE_BYTES
 from sotbus.wire.feed import FeedQuery, FeedRequest
+from sotbus.wire.message import stamp
 
 
 @pytest.fixture
@@ -231,6 +233,8 @@ def test_a_catastrophic_pattern_ends_its_search_and_the_node_serves_meanwhile(bo
         assert "not included: gpu (ann.gpu: the pattern takes too long" in notes(desk)
         assert "simpler pattern" in notes(desk)
         assert not workers(gpu)
+    done = desk.command("human", "feed", "--grep", "^(a|aa)+$")
+    assert (done.returncode, "simpler pattern" in done.stderr, done.stdout.count("\n")) == (1, True, 1), done
 
     web.leave(desk.base / "ended", desk.base / "errors", "human", "feed", "--node", "gpu", "--grep", "^(a|aa)+$")
     (worker,) = until(lambda: workers(gpu))
@@ -260,6 +264,49 @@ def test_follow_outlasts_the_restart_of_any_node_on_the_way(lab, stopped):
         train.send("train", "after")
         until(lambda: "after" in seen())
         assert sorted(seen()) == sorted(["past", "q1", "a1", "before", "during", "q2", "a2", "after"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("was_reached", [True, False])
+def test_follow_gives_all_mail_of_a_box_that_returns_with_a_slow_clock(boxes, was_reached):
+    desk, gpu = boxes
+    web, train = desk.agent("web"), gpu.agent("train")
+    web.send("web", "first")
+    append_plain(gpu, "train", ["left out"])
+
+    def ask_from_script(text):
+        asked = json.loads(gpu.command("send", "--json", "--from", "cron", "train", text).stdout)["id"]
+        train.ok("reply", asked, f"re {text}")
+
+    if was_reached:
+        ask_from_script("past")
+    else:
+        held.stop(gpu, desk)
+    with following(desk, "-n", "1") as seen:
+        before = seen()
+        if was_reached:
+            held.stop(gpu, desk)
+        until(lambda: "not included: gpu" in notes(desk))
+        gpu.more_environ |= {"TEST_CLOCK_AHEAD_S": "-300", "TEST_COLD": "1"}
+        if was_reached:
+            append_plain(gpu, "train", ["during"], stamp(time.time() - 300))
+        held.start(gpu)
+        ask_from_script("later")
+        expected = ["during"] * was_reached + ["later", "re later"]
+        until(lambda: "re later" in seen())
+        assert seen() == before + expected
+
+
+def test_a_position_may_be_longer_than_a_request(federation):
+    site = federation.site("ann.desk")
+    federation.start()
+    site.agent("api")
+    append_plain(site, "api", ["old"])
+    ask, query = partial(ask_node, site), FeedQuery(follows=True)
+    position = next(event.position for event in read_events(ask, query) if event.mark)
+    append_plain(site, "api", ["new"])
+    gone = {f"handle/{number:0100}": [1, 1, 0, None] for number in range(PIECE_CHARACTERS // 25)}
+    assert next(read_events(ask, query, gone | position)).row.message.text == "new"
 
 
 def test_follow_shows_held_mail_once_when_its_link_returns(boxes):

@@ -133,7 +133,7 @@ def test_following_reads_only_what_was_written(box, monkeypatch, has_inotify):
     assert texts(following.read_new()) == ["same", "same"]
     box.append("new", "first")
     assert texts(following.read_new()) == ["first"]
-    assert (following.read_new(), opened) == ([], ["busy", "new"])
+    assert (texts(following.read_new()), opened) == ([], ["busy", "new"])
 
 
 @pytest.mark.parametrize("count", [1, 5], ids=["shorter", "longer"])
@@ -157,6 +157,43 @@ def test_following_neither_misses_nor_repeats_mail_after_a_prune(box, monkeypatc
     assert texts(following.read_new()) == later
 
 
+def save(following, position):
+    """Add a follower's changes to a position, as they come over a link."""
+    return position | json.loads(json.dumps(following.take_changes()))
+
+
+@pytest.mark.parametrize("is_pruned", [False, True])
+def test_following_resumes_at_its_position_whatever_the_dates(box, is_pruned):
+    box.rows = ["old row"]
+    for key in ("read", "unread", "idle"):
+        box.append(key, "older", START_S - 1)
+        box.append(key, "old", START_S)
+    first = FeedFollower(box.reader)
+    position = save(first, {})
+    box.append("read", "seen", START_S + 1)
+    assert texts(first.read_new()) == ["seen"]
+    position = save(first, position)
+    assert first.take_changes() == {}
+
+    for number, key in enumerate(("read", "unread", "new")):
+        inbox = Path(box.folder.inbox(key))
+        if is_pruned and inbox.exists():
+            inbox.with_suffix(".new").write_bytes(b"\n" + inbox.read_bytes().split(b"\n", 1)[1])
+            inbox.with_suffix(".new").replace(inbox)
+        box.append(key, f"for {key}", START_S - 300 + number)
+    box.rows.append("new row")
+    assert texts(FeedFollower(box.reader, position).read_new()) == ["for read", "for unread", "for new", "new row"]
+
+
+def test_since_hides_no_new_mail_of_a_box_whose_clock_is_behind(box):
+    box.append("a", "old", START_S - 400)
+    query = FeedQuery(since=message.stamp(START_S), follows=True)
+    events = search.BoxSearch(query, box.reader, "u.vm", str, lambda _: []).run()
+    assert next(events).mark
+    box.append("a", "new", START_S - 300)
+    assert next(events).row.message.text == "new"
+
+
 def test_a_slow_send_is_not_missed_and_delays_no_other(box):
     box.rows = ["old", None]
     following = FeedFollower(box.reader)
@@ -164,13 +201,13 @@ def test_a_slow_send_is_not_missed_and_delays_no_other(box):
     assert texts(following.read_new()) == ["quick"]
     box.rows[1] = "slow"
     assert texts(following.read_new()) == ["slow"]
-    assert following.read_new() == []
+    assert texts(following.read_new()) == []
 
 
 def test_following_that_began_without_a_node_gets_what_it_has_sent_since(box):
     box.is_up = False
     following = FeedFollower(box.reader)
-    assert following.read_new() == []
+    assert texts(following.read_new()) == []
     box.rows, box.is_up = ["first"], True
     assert texts(following.read_new()) == ["first"]
     box.rows.append("second")
