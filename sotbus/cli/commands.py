@@ -228,7 +228,7 @@ ALL_HELP = "send a copy to each running agent on your boxes, instead of to a tar
 
 TARGET_HELP = "a name from 'sotbus recipients', NAME@NODE, or @handle"
 
-NAMED_HELP = "a session's name, or @handle for only that inbox (default: yours, and an agent can name no other)"
+NAMED_HELP = "a session or service, or @handle for only that inbox (default: yours, and an agent can name no other)"
 
 FEED_OPTIONS = {
     "--all": "all",
@@ -1044,7 +1044,7 @@ def _unread(parser: Parser) -> None:
         "  sotbus unread api-vm       count another handle's mail\n\n"
         "exit status: 0 success, 1 failure, 75 the inbox is locked; try again",
     )
-    parser.add("handle", "the handle (default: this session's)", "handle", nargs="?")
+    parser.add("handle", "a handle or registered service (default: this session's mail)", "handle", nargs="?")
     parser.flag("--json", "print one JSON object")
 
 
@@ -1158,8 +1158,8 @@ def _ack(parser: Parser) -> None:
 @command(MESSAGES, "export", "write messages to a file")
 def _export(parser: Parser) -> None:
     parser.describe(
-        "Write all of this session's messages, or one thread, to a new file. The file is synced to disk before the "
-        "message count is printed.",
+        "Write what this session has received and sent, or one thread, to a new file. The file is synced to disk "
+        "before the message count is printed.",
         "  sotbus export mail.jsonl\n"
         "  sotbus export --thread 01JFN0X5ZC8Q4T2V7W9YKMB3AD --format md decision.md\n\n"
         "exit status: 0 success, 1 failure, 75 the inbox is locked; try again",

@@ -2,24 +2,34 @@
 
 from __future__ import annotations
 
+import heapq
 import html
+import json
 import os
 import re
 from argparse import Namespace
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
+from operator import attrgetter
 
 from sotbus.bus.feed.entry import FeedEntry
+from sotbus.bus.feed.filters import MailFilter
 from sotbus.bus.feed.reader import SessionReader
+from sotbus.bus.feed.scope import Scope
+from sotbus.bus.feed.sent import build_sent_filter
 from sotbus.bus.values import parse_message
 from sotbus.cli import messages
 from sotbus.cli.context import open_caller
 from sotbus.cli.reading import MailView
-from sotbus.errors import SotbusError
+from sotbus.client.session.node_presence import has_run, is_contained
+from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.folder.folder import remove_quietly, sync_folder, write_whole
 from sotbus.machine import system
 from sotbus.machine.times import local_stamp
 from sotbus.terminal import output
-from sotbus.wire import message
+from sotbus.wire import message, quotations
+
+WITHOUT_NODE = "what you have sent to other boxes or to scripts is left out"
 
 BACKSLASHED = re.compile(r"[\\`*\[\]{}#]|(?<![^\W_])_|_(?![^\W_])|^[-+]")
 """Markdown characters that a backslash escapes in every dialect. An underscore inside a word needs no escape."""
@@ -34,18 +44,52 @@ LIST_NUMBER = re.compile(r"^\d+(?=[.)](\s|$))")
 
 
 def run_export(given: Namespace) -> int:
-    view = MailView(open_caller())
+    """Write the file. The exit status is 1 if a mailbox that may have sent mail could not be read."""
+    view = MailView(open_caller(), without_node=WITHOUT_NODE)
 
-    def encode(entry: FeedEntry) -> bytes:
-        return as_markdown(entry.line, view.format_sender(entry.value)) if given.format == "md" else entry.line + b"\n"
+    def encode(entry: FeedEntry, *, names_recipient: bool = False) -> bytes:
+        if given.format != "md":
+            return entry.line + b"\n"
+        value = quotations.unquote(entry.value) if view.client.as_person else entry.value
+        recipient = view.naming.format(view.naming.recipient(entry)) if names_recipient else ""
+        line = entry.line if value is entry.value else json.dumps(value).encode()
+        return as_markdown(line, view.format_sender(value), recipient)
 
     if given.thread is not None:
         count = _write(given.file, map(encode, filter(None, view.read_thread(given.thread))))
     else:
-        with SessionReader(view.find_scope(None), output.err).search(lambda _: True, None) as found:
-            count = _write(given.file, map(encode, found))
+        scope = view.find_scope(None)
+        sent = build_sent_filter(scope, view.naming.here)
+        with ExitStack() as opened:
+            entries = _read_both_sides(view, scope, sent, opened)
+            count = _write(given.file, (encode(entry, names_recipient=sent.is_wanted(entry)) for entry in entries))
     output.out(f"{count} message{'' if count == 1 else 's'} -> {output.shown(given.file)}")
-    return 0
+    return EX_FAILED if view.problems else 0
+
+
+def _read_both_sides(view: MailView, scope: Scope, sent: MailFilter, opened: ExitStack) -> Iterator[FeedEntry]:
+    """Return the received and the sent mail, oldest first. A message that is both comes once."""
+    received = opened.enter_context(SessionReader(scope, output.err).search(lambda _: True, None))
+    return _without_copies(heapq.merge(received, _search_sent(view, sent, opened), key=attrgetter("sort_key")))
+
+
+def _search_sent(view: MailView, sent: MailFilter, opened: ExitStack) -> Iterable[FeedEntry]:
+    client = view.client
+    has_store = has_run(client.folder, client.box.declared_host)
+    if is_contained(client):
+        output.err(f"note: in a container or sandbox, {WITHOUT_NODE}")
+        has_store = False
+    reader = view.open_box() if has_store else view.open_mailboxes()
+    return opened.enter_context(reader.search(sent.is_wanted, None, sieve=sent.sieve))
+
+
+def _without_copies(entries: Iterable[FeedEntry]) -> Iterator[FeedEntry]:
+    seen: set[str] = set()
+    for entry in entries:
+        key = entry.key
+        if key not in seen:
+            seen.add(key)
+            yield entry
 
 
 def _write(path: str, parts: Iterable[bytes]) -> int:
@@ -76,14 +120,17 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
     return count
 
 
-def as_markdown(line: bytes, name: str = "") -> bytes:
+def as_markdown(line: bytes, name: str = "", recipient: str = "") -> bytes:
     """Render a stored message as Markdown. The text is quoted, so that it cannot look like another message.
 
     :param name: the sender's name, to show instead of its address.
+    :param recipient: the recipient's name, to show after it.
     """
     parsed = parse_message(line, "")
     assert parsed is not None
     sender = name or message.attested_sender(parsed.raw) or f"{parsed.sender}:{parsed.repo}"
+    if recipient:
+        sender = f"{sender} to {recipient}"
     when = ", id ".join([local_stamp(parsed.ts), *filter(message.is_token, messages.attested_ids(dict(parsed.raw)))])
     lines = message.shown_text(parsed.text).split("\n")
     text = "\n".join(f"> {_escaped(part)}".rstrip() for part in lines)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import json
 
-from sotbus.cli import messages, poll_page
+from sotbus.cli import context, messages, poll_page
 from sotbus.cli.context import open_caller, open_client
 from sotbus.client.session.mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
 from sotbus.client.session.outbox import touch
@@ -315,13 +315,22 @@ def _touch(client: Client, handle: str | None) -> None:
         return
 
 
+def _find_counted(client: Client, named: str | None) -> Mailboxes:
+    if named is not None and not context.is_script:
+        from sotbus.bus.feed.scope import find_service_mailbox  # slow to import
+
+        if service := find_service_mailbox(client, named):
+            return Mailboxes([service])
+    return messages.named_mailboxes(client, named)
+
+
 def run_unread(given: Namespace) -> int:
     """Print ``<total> <unread>`` for a mailbox, without marking anything as read.
 
     If counting fails, nothing is printed on standard output.
     """
     client = open_caller() if given.handle is None else open_client()
-    boxes = messages.named_mailboxes(client, given.handle)
+    boxes = _find_counted(client, given.handle)
     total, count = boxes.totals(output.err)
     if given.json:
         output.out(json.dumps({"handle": boxes[0].key, "total": total, "unread": count}))

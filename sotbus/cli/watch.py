@@ -84,7 +84,7 @@ async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace) -> 
         """Look for the mailboxes of the caller's next conversation, or of the name's next holder."""
         if is_own:
             return await worker.run(find_followed)
-        if given.handle is None or given.handle.startswith("@"):
+        if given.handle is None or given.handle.startswith("@") or boxes[0].is_service:
             return []
         return await worker.run(partial(view.list_holders_mailboxes, boxes[0].owner or given.handle))
 

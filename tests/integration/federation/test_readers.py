@@ -81,7 +81,10 @@ def test_all_readers_agree_on_a_mixed_history(boxes, tmp_path):
     api.ok("export", str(saved))
     everything = feed(here, "api")
     in_feed = [each for each in feed(here) if each["to_name"] in ("api", "guard")]
-    assert logged(api) == texts(objects(watched.read_text())) == texts(objects(saved.read_text())) == texts(in_feed)
+    assert logged(api) == texts(objects(watched.read_text())) == texts(in_feed)
+    assert sorted(texts(objects(saved.read_text()))) == sorted(
+        [*received, "question", "thanks", "far question", "held"]
+    )
     assert sorted(logged(api)) == sorted(received)
     assert texts(objects(here.command("log", "--json", "api").stdout)) == logged(api)
     assert "held" in texts(everything)
@@ -105,6 +108,40 @@ def test_all_readers_agree_on_a_mixed_history(boxes, tmp_path):
     assert routes(here)[-1] == "api -> train@gpu (held) held"
     until(lambda: ", expired, " in api.ok("log", "--grep", "short-lived"))
     assert routes(here, "--grep", "short-lived") == ["web -> api (expired) short-lived"]
+
+
+def test_export_has_both_sides_and_nobody_elses_mail(site, tmp_path):
+    web, api, _ = site.agent("web"), site.agent("api"), site.agent("other")
+    web.ok("reply", api.send("web", "question")["id"], "answer")
+    web.send("other", "api")
+    api.send("api", "to myself")
+    api.send("other", "unanswered")
+    api.ok("comm", "send", "@other", "plain")
+    assert api.run("export", str(tmp_path / "saved"))[::2] == (0, "")
+    exported = texts(objects((tmp_path / "saved").read_text()))
+    assert [text for text in exported if text != "plain"] == ["question", "answer", "to myself", "unanswered"]
+    assert exported.count("plain") == 1
+    api.ok("export", "--format", "md", str(tmp_path / "page"))
+    assert re.search(r"^### .* to web\n\n.*\n\n> question$", (tmp_path / "page").read_text(), re.MULTILINE)
+
+
+def test_a_registered_service_is_read_by_its_name(site):
+    web, api = site.agent("web"), site.agent("api")
+    api.ok("service", "register", "Guard")
+    assert site.command("log", "guard").stdout == "No messages.\n"
+    web.send("guard", "for the service")
+    web.send("api", "for its holder")
+
+    def read(name):
+        return texts(objects(site.command("log", "--json", name).stdout))
+
+    assert read("guard") == read("Guard") == logged(api, "guard") == ["for the service"]
+    assert site.command("unread", "guard").stdout == "1 1\n"
+    for words in (("log", "guard"), ("comm", "log", "guard")):
+        assert web.run(*words)[:2] == (1, ""), words
+    assert site.command("log", "@guard").returncode == 1
+    api.ok("service", "release", "Guard")
+    assert read("guard") == ["for the service"]
 
 
 def test_plain_and_addressed_mail_keep_their_order(site):
@@ -192,6 +229,8 @@ def test_the_person_reads_their_inbox_by_name_and_everybodys_mail(site):
         assert re.fullmatch(line, terminal.type(f"sotbus thread {question[-7:]}"))
         assert re.search(line, terminal.type("sotbus watch --unread | head -n 1"))
         assert terminal.type("sotbus export --format md mail.md >/dev/null; head -n 1 mail.md") == "### web\n"
+        terminal.type("sotbus send web 'from me'; sotbus export both.md --format md")
+        assert terminal.type("grep '^###' both.md") == "### web\n### human to web\n"
         assert terminal.type("sotbus human log | cat").startswith("* #1 from web (")
         assert f"[web · {web.address}]" in terminal.type("sotbus log --raw")
         assert re.fullmatch(line, terminal.type("sotbus poll"))

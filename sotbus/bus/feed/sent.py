@@ -1,0 +1,46 @@
+"""The mail that a session or the person has sent. It lies in the mailboxes of others, and in the node's store."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.bus.feed.entry import read_origin, read_text
+from sotbus.bus.feed.filters import MailFilter
+from sotbus.bus.feed.sieve import ALL_LINES, Clue, choose_word
+from sotbus.client.session.mailboxes import SERVICE
+from sotbus.folder.mailbox.owner import read_owner
+from sotbus.wire import message
+
+if TYPE_CHECKING:
+    from sotbus.bus.feed.entry import FeedEntry
+    from sotbus.bus.feed.scope import Scope
+    from sotbus.client.session.mail import Mailbox
+
+
+def build_sent_filter(scope: Scope, here: str) -> MailFilter:
+    """Return the test for the messages whose answers go to a scope's mailboxes on the node ``here``."""
+    boxes = [*scope.polled, *scope.related]
+    services = {box.key for box in boxes if box.is_service}
+    sessions = {box.key for box in boxes if box.owner is None and not box.is_service}
+    taken_at = {box.key: _find_taken_at(box) for box in boxes if box.owner is not None}
+
+    def is_sent(entry: FeedEntry) -> bool:
+        if origin := read_origin(entry.value):
+            address = read_text(origin, "id")
+            if origin.get("kind") == SERVICE:
+                is_own = address.lower() in services
+            else:
+                is_own = address in sessions or address.partition("/")[0] in sessions
+            return is_own and origin.get("node") == here
+        handle = read_text(entry.value, "from")
+        is_from_here = read_text(entry.fields, "via") in ("", here) and not message.other_users_node(entry.value)
+        return is_from_here and handle in taken_at and entry.ts >= taken_at[handle]
+
+    words = [choose_word(name, ignores_case=True, begins_string=True) for name in (*services, *sessions, *taken_at)]
+    return MailFilter(is_sent, ALL_LINES.adding([Clue(words, ignores_case=True)]))
+
+
+def _find_taken_at(inbox: Mailbox) -> str:
+    """Return the time stamp before which a handle was another project's."""
+    owner = read_owner(inbox.client.folder, inbox.key)
+    return message.stamp(owner.taken_at) if owner and owner.taken_at else ""
