@@ -24,7 +24,7 @@ FINISHED = "ended its turn without replying"
 
 STILL_HELD = "Its box is unreachable, so the question is held. A service will not run it; anybody else gets it later."
 
-UNASKED = "If it is a service, it may have begun the request; that could not be checked."
+UNASKED = "If it is a service, it may have begun the request, or may until its box learns that the wait has ended."
 
 
 def list_open(node: NodeClient) -> list[OpenQuestion]:

@@ -52,7 +52,8 @@ def is_temporary(error: SotbusError) -> bool:
 class Awaited:
     """A sent message, and who waits for it.
 
-    :param yields: see :class:`FirstReplyRequest`, also for ``sender`` and ``is_asker``.
+    :param yields: see :class:`FirstReplyRequest`, also for ``sender``.
+    :param is_asker: the wait ends when the recipient has finished without replying.
     :param expires_s: the seconds from now after which it has expired, or 0. Its receipt is checked then.
     :param is_renewable: the asker sends it again if it will not run, so its receipt is checked early.
     """
@@ -81,7 +82,7 @@ class Awaited:
         left_s = self._expires_at - time.monotonic()
         if left_s > 0:
             hold_s = min(hold_s, left_s)
-        return FirstReplyRequest(self.id, hold_s, self._yields, self.sender, self.is_asker)
+        return FirstReplyRequest(self.id, hold_s, self._yields, self.sender)
 
     def receipt(self, *, withdraw: bool = False) -> MessageRequest:
         return MessageRequest(self.id, self.sender, withdraw)
@@ -99,6 +100,11 @@ class Answer:
         self.line = line
         self.receipt = receipt
         self.will_not_run = will_not_run
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the question has a reply, or the node has learnt of the end of the wait."""
+        return self.line is not None or self.receipt is not None
 
 
 class AfterSend:

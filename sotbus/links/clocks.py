@@ -20,6 +20,9 @@ VALID_S = 60.0
 MAX_LOSS = 0.1
 """The part of a message's remaining time that a slow reading may take from it."""
 
+SENT = "sent"
+"""The key of a converted deadline that says when its message was sent, in seconds since the peer's boot."""
+
 
 class _Reading(NamedTuple):
     """A peer's time. It was read between ``asked_at`` and ``arrived_at``, on our clock."""
@@ -57,4 +60,11 @@ class PeerClocks:
         if deadline is None or reading is None:
             return fields
         since_s = elapsed_s() - reading.arrived_at
-        return {**fields, UNTIL: reading.moment.plus(since_s + deadline.left_s()).fields()}
+        now = reading.moment.plus(since_s)
+        return {**fields, UNTIL: {**now.plus(deadline.left_s()).fields(), SENT: round(now.up, 3)}}
+
+
+def read_transit_s(until: Mapping[str, Any]) -> float:
+    """Return the most seconds for which a message with a converted deadline has been on its way, or 0 if unknown."""
+    sent = Moment.read({**until, "up": until.get(SENT)})
+    return -sent.left_s() if sent is not None and sent.is_of_this_boot else 0.0

@@ -31,7 +31,7 @@ from sotbus.wire.resolve.errors import Unavailable
 from sotbus.wire.resolve.local import ANY_BOX, HANDLE, INSTANCE
 from sotbus.wire.resolve.nodes import may_select
 from sotbus.wire.response import NOT_HERE
-from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, RETURNED, WILL_NOT_RUN, Fact, Receipt
+from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, NOT_WITHDRAWN, RETURNED, WILL_NOT_RUN, Fact, Receipt
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
@@ -457,6 +457,6 @@ def _address_on(selector: str, text: str) -> Address | None:
 
 def _checked(fact: Fact) -> Fact:
     checked = Fact(state=fact.state, at=fact.at if message.is_stamp(fact.at) else "", by=fact.by[:MAX_NOTE])
-    if fact.reason in (NO_ANSWER, REFUSED):
+    if fact.reason in (NO_ANSWER, REFUSED, NOT_WITHDRAWN):
         checked["reason"] = fact.reason
     return checked

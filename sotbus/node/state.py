@@ -23,6 +23,7 @@ from sotbus.plugin.harnesses import sessions_in_all_profiles
 from sotbus.state.filing.batch import WriteTarget
 from sotbus.state.filing.settling import settle_open
 from sotbus.state.filing.unread_limit import UnreadLimit
+from sotbus.state.messages.askers import Askers
 from sotbus.state.messages.index import MessageIndex, Writes
 from sotbus.state.messages.mutes import MuteLists
 from sotbus.state.messages.receipts import Receipts
@@ -111,6 +112,7 @@ class State:
     targets: Mapping[str, WriteTarget]
     hand_over: HandOver
     receipts: Receipts
+    askers: Askers
     held_before: list[tuple[str, str, str, int, int, float]]
     probes: Probes
     reconciler: Reconciler
@@ -195,6 +197,8 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
     shared_mutes.publish()
     person = _open_inbox(setup, sessions, client, log)
     stalls = StallTable(store, notices, person.address)
+    askers = Askers(store, instances.processes, folder, sessions.recipients.node)
+    askers.load()
     summary = open_work_path(client.folder, client.box.declared_host)
     return State(
         setup=setup,
@@ -207,6 +211,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         targets=targets,
         hand_over=hand_over,
         receipts=receipts,
+        askers=askers,
         held_before=receipts.held.totals(),
         probes=Probes(store, instances, index),
         reconciler=reconciler,

@@ -247,7 +247,9 @@ def _build_bus(state: State, router: Router, writers: Mapping[str, FolderWriter]
     waking = _build_waking(state, router, log)
     pipeline, held = _build_pipeline(state, router, writers, waiters)
     returns = _build_returns(state, waiters, log)
-    courier = Courier(held=held, pipeline=pipeline, receipts=state.receipts, store=state.store, returns=returns)
+    courier = Courier(
+        held=held, pipeline=pipeline, receipts=state.receipts, store=state.store, returns=returns, askers=state.askers
+    )
     forwarder = _build_forwarder(state, router, writers[INSTANCE], waking)
 
     for writer in writers.values():
@@ -308,6 +310,7 @@ def _build_pipeline(
         find_heir=state.sessions.successors.heir,
         is_awaited=waiters.is_awaited,
     )
+    pipeline.dispatcher.askers = state.askers
     return pipeline, held
 
 
@@ -642,8 +645,9 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
     auth = _build_authenticator(state, bus)
     messages = MessageQueries(state.receipts, supervision.fates)
     asked = AskedQuestions(
-        pipeline=bus.pipeline, messages=messages, fates=supervision.fates, processes=state.sessions.instances.processes
+        pipeline=bus.pipeline, held=bus.held, messages=messages, fates=supervision.fates, askers=state.askers
     )
+    bus.pipeline.subscribe(filed=asked.note_filed)
     bus.pipeline.will_not_run = asked.will_not_run
     bus.waiters.has_turn_ended = asked.has_turn_ended
     listed = _build_session_list(state, bus)
@@ -688,6 +692,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
             states=supervision.recipient_states,
             hints=hints,
             passing_on=supervision.passing_on,
+            asked=asked,
         ),
         sessions=_build_session_service(state, bus, auth, notes),
         jobs=_build_job_service(state, bus, auth, supervision.stalls),

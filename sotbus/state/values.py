@@ -395,6 +395,7 @@ class Outgoing:
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
     :param peer_charge: see :class:`Caller`.
     :param wait_s: how long the sender will wait for the first reply, in seconds.
+    :param wait_id: the sender's name for that wait, and ``waiting_process`` the process that waits.
     :param retry_to: the recipient to which ``key`` applies, if a retry may use another address than ``to``.
     :param author: for the person's reply to an answer that another box has passed on, the address that gets it.
     """
@@ -417,12 +418,19 @@ class Outgoing:
     written_at: float = 0.0
     peer_charge: RateCharge | None = None
     wait_s: float = 0.0
+    wait_id: str = ""
+    waiting_process: CallingProcess | None = None
     retry_to: str = ""
     author: str = ""
 
     @property
     def is_repeatable(self) -> bool:
         return self.id is not None or self.key is not None
+
+    @property
+    def ends_with_wait(self) -> bool:
+        """Whether this is a question that must be withdrawn when its asker, who is on this node, stops waiting."""
+        return self.wait_s > 0 and UNTIL in self.fields and "exp" not in self.fields
 
     @staticmethod
     def fields_of(sender: Sender, replied_to: Indexed | None) -> dict[str, object]:
@@ -454,6 +462,7 @@ class Outgoing:
         new.may_hold = request.hold
         new.describe = request.describe
         new.wait_s = min(request.wait_s, MAX_WHOLE_S)
+        new.wait_id = request.wait_id
         return new
 
     @classmethod

@@ -389,14 +389,12 @@ class FirstReplyRequest(Request[results.FirstReply], op="first_reply"):
 
     :param yields: fail with ``MUTUAL_ASK`` if the recipient is waiting for a reply from the caller.
     :param sender: the name under which the message was sent anonymously. Only the ID is checked.
-    :param is_asker: the caller has asked this question, which is withdrawn if its process dies.
     """
 
     id: str
     wait_s: float = 0
     yields: bool = False
     sender: str | None = None
-    is_asker: bool = False
 
 
 class MailRequest(Request[results.Messages], op="mail"):

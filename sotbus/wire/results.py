@@ -22,6 +22,9 @@ HELD, RETURNED = "held", "returned"
 WILL_NOT_RUN, MAY_HAVE_BEGUN = "will not run", "may have begun"
 """The states of an unanswered request whose time has ended. The first is certain."""
 
+NOT_WITHDRAWN = "not withdrawn"
+"""The reason for a receipt's ``unknown`` if the node that has a question could not store its withdrawal."""
+
 OUTCOME_UNKNOWN = "outcome unknown"
 """The one reason for a return after which the message may have been filed."""
 

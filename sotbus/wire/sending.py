@@ -86,6 +86,7 @@ class SendRequest(Request[SendResult], op="send", is_mail=True):
     :param error: mark a reply as the report of a failure.
     :param wait_s: the caller will wait this many seconds for the first reply, which a full mailbox then accepts.
         A service does not begin the message after that time, unless ``expires_s`` gives another.
+    :param wait_id: a new name for that wait, by which :class:`EndWaitsRequest` ends it.
     """
 
     to: str
@@ -103,9 +104,19 @@ class SendRequest(Request[SendResult], op="send", is_mail=True):
     hold: bool = True
     error: bool = False
     wait_s: float = 0
+    wait_id: str = ""
 
     def may_cross(self) -> bool:
         return not self.to.startswith("@")
+
+
+class EndWaitsRequest(Request[Result], op="sotbus.end_waits"):
+    """A request to withdraw the questions of these waits, and of all askers that have gone.
+
+    The node responds once it has tried that for its own mailboxes. It goes on until each service's box has learnt it.
+    """
+
+    wait_ids: list[str]
 
 
 class NameCheck(Result):

@@ -93,7 +93,7 @@ def fake_pipeline(send=None, view=None):
 
 def service_of(pipeline, rows=None, log=None):
     """A service without the operations of ``agent.sock``."""
-    peers = PeerService(pipeline, SimpleNamespace(receipts=None), None, None, None, None, None, None, None)
+    peers = PeerService(pipeline, SimpleNamespace(receipts=None), *[None] * 8)
     handlers = SimpleNamespace(peers=peers, overview=SimpleNamespace(events=Events()))
     return NodeService(pipeline, handlers, rows, log, dict, trio.lowlevel.checkpoint)
 

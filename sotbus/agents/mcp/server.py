@@ -22,6 +22,7 @@ from sotbus.agents.mcp.mail import escaped
 from sotbus.agents.mcp.relay import EXIT_S, RECEIPTS_FD, RESPONSES_FD
 from sotbus.agents.mcp.resource import MailResource
 from sotbus.agents.mcp.tools import TOOLS, Call, Tool, answered, unanswered
+from sotbus.client.ended_waits import WaitEnder
 from sotbus.client.kept import ReplyWaits
 from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.record import load_own_record
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from mcp.server.context import ServerRequestContext
     from mcp_types import CallToolRequestParams, CallToolResult, ListToolsResult
 
-    from sotbus.client.asking import SentQuestion
+    from sotbus.client.ended_waits import Wait
     from sotbus.client.session.client import Client
     from sotbus.wire.sending import SendRequest, SendResult
 
@@ -124,6 +125,7 @@ class McpServer:
         omitted = [tool for tool in TOOLS if reply_only and (tool.operation.begins or tool.invites_mail)]
         self._tools = {tool.operation.name: tool for tool in TOOLS if tool not in omitted}
         self._threads = trio.CapacityLimiter(THREADS)
+        self._waits = WaitEnder(partial(open_client, os.environ))
         self._reading = trio.Lock()
         self._shown = trio.Event()  # set once the last mail is written and marked read; prevents duplicates
         self._shown.set()
@@ -140,15 +142,15 @@ class McpServer:
             if tool is None:
                 raise BadRequest(f"unknown tool {quoted(params.name)}; the tools are {', '.join(self._tools)}")
             given = tool.operation.payload(given)
-            run = partial(_run, tool, partial(_build_call, self._open_client, given, params.meta or {}, added))
-            async with self._reading if tool.has_mail and not tool.operation.begins else nullcontext():
-                with trio.move_on_after(WRITTEN_S):
-                    await self._shown.wait()
-                found, call = await self._run(run)
+            new_call = partial(_build_call, self._open_client, given, params.meta or {}, added)
+            if tool.operation.name == "ask":
+                async with self._waits.waiting() as wait:
+                    given["wait_id"] = wait.id
+                    found, call, _ = await self._call(tool, new_call)
+                    found = await self._await_reply(call, wait)
                 after = self._after(call)
-            if call.question is not None:
-                found = await self._await_reply(call, call.question)
-                after = self._after(call)
+            else:
+                found, call, after = await self._call(tool, new_call)
         except (SotbusError, OSError) as error:
             return _error_result(error)
         self._out.expect(context.request_id, after)
@@ -156,8 +158,20 @@ class McpServer:
         text = types.TextContent(type="text", text=escaped(found))
         return types.CallToolResult(content=[text], structured_content=structured)
 
-    async def _await_reply(self, call: Call, question: SentQuestion) -> dict[str, Any]:
+    async def _call(
+        self, tool: Tool, new_call: Callable[[], Call]
+    ) -> tuple[dict[str, Any], Call, list[Callable[[], None]]]:
+        """Run a tool's function. Return its result, its call, and the result of :meth:`_after`."""
+        async with self._reading if tool.has_mail and not tool.operation.begins else nullcontext():
+            with trio.move_on_after(WRITTEN_S):
+                await self._shown.wait()
+            found, call = await self._run(partial(_run, tool, new_call))
+            return found, call, self._after(call)
+
+    async def _await_reply(self, call: Call, wait: Wait) -> dict[str, Any]:
         """Wait for the reply to the message that the ``ask`` tool has sent, and return the tool's result."""
+        question = call.question
+        assert question is not None
 
         async def send(request: SendRequest) -> SendResult:
             return await self._run(partial(call.submit, request))
@@ -168,6 +182,7 @@ class McpServer:
                 answer = await question.wait_for_answer(replies.first, send)
         except SotbusError as error:  # not an error result, because the message was sent
             return {**question.sent, "reply": None, "note": "; ".join(filter(None, (str(error), error.hint)))}
+        wait.is_settled = answer.is_settled
         if answer.line is None:
             return unanswered(question.sent, question.no_way_back, answer.receipt)
         return await self._run(partial(answered, call, question.sent, answer.line, foreground))

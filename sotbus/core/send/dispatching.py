@@ -6,22 +6,25 @@ last fields and its quota here, and :mod:`~sotbus.core.send.deliveries` then has
 
 from __future__ import annotations
 
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from sotbus.core.send.admission import choose_quota
+from sotbus.errors import SotbusError
 from sotbus.state.filing.unread_limit import MailboxFull, Quota
 from sotbus.wire.deadline import UNTIL
 from sotbus.wire.message import HELD_FOR
 from sotbus.wire.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
     from sotbus.core.send.awaited import AwaitedReplies
     from sotbus.core.send.deadlines import Deadlines
     from sotbus.core.send.deliveries import Deliveries
     from sotbus.core.send.held import HeldMail
     from sotbus.links.routing import Router
+    from sotbus.state.messages.askers import Askers
     from sotbus.state.values import Dispatch, Indexed, Outgoing
     from sotbus.wire.address import Target
 
@@ -33,7 +36,7 @@ class Dispatcher:
     """The choice between holding a message, sending it over a link, and filing it.
 
     ``pass_on`` files the person's mail; see :meth:`PassingOn.file`. ``on_late`` has the listeners for mail that another
-    node had held; see :meth:`Pipeline.subscribe`.
+    node had held; see :meth:`Pipeline.subscribe`. ``askers`` records who waits for each question.
 
     :param held: holds mail for unreachable nodes. Without it, such mail fails.
     """
@@ -48,6 +51,7 @@ class Dispatcher:
     ) -> None:
         self.held = held
         self.pass_on: PassOn | None = None
+        self.askers: Askers | None = None
         self.on_late: list[Callable[[Dispatch], object]] = []
         self._router = router
         self._deliveries = deliveries
@@ -73,7 +77,27 @@ class Dispatcher:
     ) -> Dispatch:
         """Deliver a message whose sender waits for a reply. The wait begins first, since the reply may come at once."""
         with self._awaited.asking(new.sender, sent.message_id, new.wait_s):
-            return await self._send_or_file(new, sent, resolved=resolved, live_only=live_only)
+            async with self._recording_asker(new, sent, is_repeat=resolved is None) as question:
+                return await self._send_or_file(question, sent, resolved=resolved, live_only=live_only)
+
+    @asynccontextmanager
+    async def _recording_asker(self, new: Outgoing, sent: Dispatch, *, is_repeat: bool) -> AsyncIterator[Outgoing]:
+        """Store who waits for the question that the block delivers, and yield that. A failure ends the wait."""
+        if self.askers is None or not new.ends_with_wait:
+            yield new
+            return
+        question = self.askers.add(new, sent.message_id)
+        try:
+            if is_repeat or sent.node == HERE:  # mail for another node is recorded first, which commits this too
+                await self.askers.store()
+            yield self.askers.lapse_if_ended(new, sent.message_id)
+        except BaseException as error:
+            is_unsent = isinstance(error, SotbusError) and not (error.outcome_unknown or is_repeat)
+            if is_unsent:
+                self.askers.drop(question)
+            else:
+                self.askers.end(question)
+            raise
 
     def _send_or_file(
         self, new: Outgoing, sent: Dispatch, *, resolved: Target | None, live_only: bool

@@ -10,7 +10,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import trio
 
@@ -27,15 +27,18 @@ from sotbus.wire import subcodes
 from sotbus.wire.address import Address, parse, parse_target
 from sotbus.wire.deadline import UNTIL, Moment
 from sotbus.wire.message import HELD_FOR
+from sotbus.wire.resolve.local import ANY_BOX
 from sotbus.wire.results import RETURNED, HeldSummary, LinkStatus, PeerStatus
 
 if TYPE_CHECKING:
     from sotbus.links.remote import Remote
     from sotbus.links.routing import Router
+    from sotbus.state.messages.askers import AskedQuestion
     from sotbus.state.messages.crossings import Crossing
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.values import Dispatch, Outgoing
     from sotbus.wire.address import Target
+    from sotbus.wire.results import Receipt
 
 Status = TypeVar("Status", LinkStatus, PeerStatus)
 
@@ -45,6 +48,9 @@ THREADS = 32
 STILL_HELD_S = 150.0
 """Seconds after another node's last attempt for which its mail counts as held. Nodes try at least once a minute."""
 
+ATTEMPT_S = 1.0
+"""Seconds for which a question's new deadline waits for an attempt in progress, whose result decides its receipt."""
+
 NEEDS_PERSON = "the user must log in again or repair the link ('sotbus held' says how)"
 """The words for a link that will not return by itself. The transport's own remedy may quote the other box."""
 
@@ -53,6 +59,14 @@ class HoldFull(SotbusError):
     """This node already holds as much mail for a peer as it may; nothing was sent."""
 
     code = "hold_full"
+
+
+class HeldWithdrawal(NamedTuple):
+    """The end of a wait that another node has yet to learn. It has been tried since ``since``, on trio's clock."""
+
+    question: AskedQuestion
+    crossing: Crossing
+    since: float
 
 
 @dataclass(eq=False)
@@ -67,6 +81,7 @@ class HeldQueue:
     :param changed: set when it is worth trying again.
     :param lock: held while a message is being sent or returned, so that it has only one end.
     :param returns: the number of messages that were returned or changed. Those read before it rose may be outdated.
+    :param withdrawals: the withdrawals for that node, by message ID. They go before the mail.
     """
 
     peer: str
@@ -79,6 +94,10 @@ class HeldQueue:
     changed: trio.Event = field(default_factory=trio.Event)
     lock: trio.Lock = field(default_factory=trio.Lock)
     returns: int = 0
+    withdrawals: dict[str, HeldWithdrawal] = field(default_factory=dict)
+
+    def has_work(self) -> bool:
+        return bool(self.addresses or self.withdrawals)
 
     def add(self, address: str, count: int, size: int, at: float) -> None:
         self.since = min(self.since, at) if self.addresses else at
@@ -165,7 +184,7 @@ class HeldMail:
     def remedies(self) -> dict[str, str]:
         """Return, by peer, what the person must do before its held mail can leave; ``""`` if waiting may be enough."""
         reports = LinkReports(self._router.links)
-        return {queue.peer: reports.remedy(queue.peer) for queue in self.queues}
+        return {queue.peer: reports.remedy(queue.peer) for queue in self.queues if queue.addresses}
 
     async def send(self, new: Outgoing, sent: Dispatch, *, is_repeat: bool, resolved: Target | None = None) -> Dispatch:
         """Send a message to another node, or hold it if it may be held and must wait.
@@ -267,7 +286,7 @@ class HeldMail:
         return f"{when}, or you will get a notice. Do not send it again"
 
     async def set_deadline(self, crossing: Crossing, until: Moment, deadline: float) -> None:
-        """Change when a question's wait ends, if it is held. An attempt in progress is awaited until ``deadline``.
+        """Change when a question's wait ends, if it is held. An attempt in progress is awaited briefly.
 
         *Durability*: synced when this returns.
         *Errors*: StoreError.
@@ -280,9 +299,33 @@ class HeldMail:
         with trio.CancelScope(shield=True):
             await run_in_thread(partial(self._table.set_deadline, crossing.link_id, until), self._threads)
         queue.returns += 1
-        with trio.move_on_at(deadline):
+        with trio.move_on_at(min(deadline, trio.current_time() + ATTEMPT_S)):
             async with queue.lock:
                 pass
+
+    async def withdraw(self, crossing: Crossing, deadline: float) -> Receipt:
+        """Try once to withdraw a question that is held or was sent to another node, and return its receipt.
+
+        *Errors*: StoreError.
+        """
+        await self.set_deadline(crossing, Moment.now(), deadline)
+        return await self._remote.receipt(crossing, deadline, withdraw=True)
+
+    def hold_withdrawal(self, question: AskedQuestion, crossing: Crossing) -> bool:
+        """Queue a withdrawal that has failed, for the courier. Return False if no linked node may have its question."""
+        linked = self._router.links.federated
+        if crossing.peer != ANY_BOX:
+            routes = [(crossing.peer, crossing)]
+        elif crossing.filed:
+            routes = [(crossing.node, crossing)]
+        else:  # it was offered to all, and none has answered
+            routes = [(peer, crossing._replace(node=peer)) for peer in linked]
+        routes = [(peer, sent) for peer, sent in routes if peer in linked]
+        for peer, sent in routes:
+            queue = self._find_queue(peer, sent.node) or self._add_queue(peer, sent.node, why="")
+            queue.withdrawals[question.message_id] = HeldWithdrawal(question, sent, trio.current_time())
+            queue.changed.set()
+        return bool(routes)
 
     async def _forward_held(self, new: Outgoing, sent: Dispatch) -> Dispatch:
         """Forward a message that its sender's node holds. Only this node can tell why it still waits."""
@@ -347,6 +390,7 @@ class HeldMail:
                 hint="run 'sotbus held' to list or cancel what waits",
             )
         queue = self._find_queue(peer, node) or self._add_queue(peer, node, why)
+        queue.why = queue.why or why
         tried = tried or NO_ATTEMPT
         record = HeldRecord(
             number=0,  # the store assigns it

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from sotbus.client.ended_waits import check_wait_id
 from sotbus.client.questions import has_turn_ended
 from sotbus.core.send.waiters import LONGEST_WAIT_S, REPLY
 from sotbus.errors import BadRequest, SotbusError
@@ -114,10 +115,7 @@ class AgentService:
                 if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
-            result = await self.submit(new, request.expect_s, with_reply=bool(request.wait_s))
-            if request.wait_s and not result.reply:
-                self._asked.watch(new.sender, result.id, caller.process)
-            return result
+            return await self.submit(new, request.expect_s, with_reply=bool(request.wait_s))
         raise hung(bound_s)
 
     async def submit(self, new: Outgoing, expect_s: int, *, with_reply: bool = False) -> results.SendResult:
@@ -180,6 +178,15 @@ class AgentService:
         """Identify the sender of a request, and build its message."""
         if not request.wait_s >= 0:
             raise BadRequest("send: 'wait_s' must not be negative")
+        if request.wait_id:
+            check_wait_id(request.wait_id)
+        new = await self._build_outgoing(request, caller, bound_s, deadline)
+        new.waiting_process = caller.process
+        return new
+
+    async def _build_outgoing(
+        self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float
+    ) -> Outgoing:
         if request.sender is not None:
             if request.re or request.child or request.tool:
                 raise BadRequest("send: 'sender' cannot be combined with 're', 'child' or 'tool'")
@@ -245,7 +252,7 @@ class AgentService:
         deadline = trio.current_time() + bound_s
         receipt = await self._asked.receipt(sender, message_id, deadline, withdraw=request.withdraw)
         if has_turn_ended(receipt):  # its asker stops waiting, and does not withdraw it
-            self._asked.forget(message_id)
+            self._asked.forget(sender, message_id)
         return receipt
 
     async def replies(self, request: ops.RepliesRequest, caller: Caller, bound_s: float) -> results.Replies:
@@ -284,17 +291,15 @@ class AgentService:
                 try:
                     await self._asks.check_not_mutual(message_id, asker)
                 except SotbusError:  # the asker is told that its question stands
-                    self._asked.forget(message_id)
+                    self._asked.forget(sender, message_id)
                     raise
             return line
 
-        if request.is_asker:  # again, in case this node has restarted
-            self._asked.watch(sender, message_id, caller.process)
         topic, wait_s, disconnected = (REPLY, request.id), request.wait_s, caller.disconnected
         with self._asks.waits.waiting(sender, message_id), self._polling(sender, message_id, wait_s):
             line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, disconnected)
         if line is not None:
-            self._asked.forget(message_id)
+            self._asked.forget(sender, message_id)
         return results.FirstReply(line=line or "")
 
     async def open_questions(self, _: OpenQuestionsRequest, caller: Caller, bound_s: float) -> OpenQuestionList:

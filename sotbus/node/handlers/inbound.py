@@ -13,6 +13,7 @@ from sotbus.core.send.admission import PeerCharge
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.folder.settings import PEER
 from sotbus.links import public
+from sotbus.links.late_questions import LateQuestions
 from sotbus.links.outages import RateLimited
 from sotbus.links.status import LinkReports
 from sotbus.machine.text import bounded
@@ -71,6 +72,7 @@ class NodeInbound:
         self._rates = rates
         self._standstill = standstill or Standstill()
         self.greet = greet
+        self._late_questions = LateQuestions()
         self._in_flight: Counter[str] = Counter()
         self._filing: Counter[tuple[str, str]] = Counter()
         self.counts = {"requests": 0, "malformed": 0, "refused": 0, "busy": 0}
@@ -154,6 +156,7 @@ class NodeInbound:
             )
         self._filing[mailbox] += 1
         try:
+            await self._late_questions.screen(peer, request)
             return await self._serve(request, caller, age_s)
         finally:
             _release(self._filing, mailbox)

@@ -20,6 +20,7 @@ from sotbus.machine.text import bounded
 from sotbus.node.handlers import moved_inbox
 from sotbus.node.handlers.all_recipients import AllRecipients
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
+from sotbus.state.messages.fates import is_withdrawn
 from sotbus.state.messages.lines import is_made_by
 from sotbus.state.messages.messages import unknown
 from sotbus.state.paging import Paging
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from sotbus.core.send.pipeline import Pipeline
     from sotbus.links.listing import Listing
     from sotbus.links.name_hints import NameHints
+    from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.passing_on import PassingOn
@@ -97,7 +99,9 @@ class PeerService:
         states: RecipientStates,
         hints: NameHints,
         passing_on: PassingOn,
+        asked: AskedQuestions,
     ) -> None:
+        self._asked = asked
         self._passing_on = passing_on
         self._hints = hints
         self._states = states
@@ -302,6 +306,8 @@ class PeerService:
 
         if (found := await in_thread(work, bound_s, self._threads)) is None:
             raise unknown(given["id"])
+        if request.withdraw and not is_withdrawn(found):  # its service must not have to wait for the peer's next try
+            self._asked.keep_withdrawing(sender, given["id"])
         for fact in found.facts:
             if fact.state not in public.FACTS_FOR_SENDER:
                 fact["by"] = f"on {self._node}"

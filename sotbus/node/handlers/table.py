@@ -60,6 +60,7 @@ from sotbus.wire.message import OTHER_USER
 from sotbus.wire.oversight import OverseeRequest, OwnBoxesRequest
 from sotbus.wire.questions import OpenQuestionsRequest
 from sotbus.wire.response import refusal_payload
+from sotbus.wire.sending import EndWaitsRequest
 from sotbus.wire.show import ShowRequest, WordsRequest
 
 if TYPE_CHECKING:
@@ -473,6 +474,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(ops.AckRequest, AGENTS | {HTTP}, AgentService.ack),
         _of_agents(ops.RepliesRequest, AGENTS | {HTTP}, AgentService.replies),
         _of_agents(ops.FirstReplyRequest, AGENTS, AgentService.first_reply),
+        _own(EndWaitsRequest, AGENTS, lambda service, *arguments: service.handlers.asked.end_waits(*arguments)),
         _of_agents(OpenQuestionsRequest, AGENTS, AgentService.open_questions),
         _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
         _own(ops.HeldRequest, AGENTS, lambda service, *arguments: service.handlers.held.list_mail(*arguments)),

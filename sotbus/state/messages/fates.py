@@ -12,7 +12,7 @@ from sotbus.wire import message
 from sotbus.wire.deadline import is_for_service, read_deadline
 from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.resolve.local import HANDLE
-from sotbus.wire.results import MAY_HAVE_BEGUN, WILL_NOT_RUN, Fact
+from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, NOT_WITHDRAWN, RETURNED, WILL_NOT_RUN, Fact
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -20,12 +20,26 @@ if TYPE_CHECKING:
 
     from sotbus.state.messages.index import MessageIndex
     from sotbus.state.values import Indexed
+    from sotbus.wire.results import Receipt
 
 NOT_BEGUN = "the service had not begun it when its time ended"
 
 UNSETTLED = "its time has ended; if the service has not begun it, it never will"
 
 FINISHED = "the recipient ended its turn without replying; a later reply still arrives"
+
+
+def describe_failed_withdrawal(why: str) -> Fact:
+    return Fact(state=UNKNOWN, at="", by=f"cannot withdraw it yet: {why}", reason=NOT_WITHDRAWN)
+
+
+def is_withdrawn(receipt: Receipt) -> bool:
+    """Check whether the result of a withdrawal shows that it need not be repeated."""
+    if receipt.state == HELD:
+        return receipt.facts[0].reason == WILL_NOT_RUN
+    if receipt.state in (REPLIED, ACKED, WILL_NOT_RUN, MAY_HAVE_BEGUN, RETURNED):
+        return True
+    return not any(fact.state == UNKNOWN and fact.reason for fact in receipt.facts)
 
 
 class Fates:
@@ -46,7 +60,12 @@ class Fates:
         *Durability*: a withdrawal and the verdict ``will not run`` are synced when this returns.
         """
         states = {fact.state for fact in facts}
-        request = None if REPLIED in states else self._read_request(entry)
+        if REPLIED in states:
+            return []
+        try:
+            request = self._read_request(entry)
+        except SotbusError as error:
+            return [describe_failed_withdrawal(str(error))] if withdraw else []
         if request is None:
             return []
         withdrawals = self._marks(entry)
@@ -67,26 +86,25 @@ class Fates:
             if withdrawals.settle(request, entry.number, sees_record=sees_record):
                 return [Fact(state=WILL_NOT_RUN, at="", by=NOT_BEGUN)]
         except OSError as error:
-            return [Fact(state=UNKNOWN, at="", by=f"cannot withdraw it: {error.strerror or error}")]
+            return [describe_failed_withdrawal(str(error.strerror or error))]
         return [Fact(state=MAY_HAVE_BEGUN, at="", by=UNSETTLED)]
 
     def has_turn_ended(self, message_id: str) -> bool:
         """Check whether the recipient of a question in these mailboxes has finished without replying."""
         entry = self._index.find(message_id)
-        question = None if entry is None else self._read_request(entry)
-        if entry is None or question is None:
+        if entry is None:
             return False
-        with suppress(OSError):
-            return self._marks(entry).has_turn_ended(question)
+        with suppress(SotbusError, OSError):
+            question = self._read_request(entry)
+            return question is not None and self._marks(entry).has_turn_ended(question)
         return False
 
     def _marks(self, entry: Indexed) -> Withdrawals:
         return Withdrawals(self._index.clients[entry.kind].folder, entry.mailbox)
 
     def _read_request(self, entry: Indexed) -> Mapping[str, Any] | None:
-        """Return a stored message, if it is a question or has a deadline, and can be read."""
-        with suppress(SotbusError):
-            value = message.parse(self._index.line_of(entry) or b"")
-            if value is not None and (message.is_question(value) or read_deadline(value) is not None):
-                return value
+        """Return a stored message, if it is a question or has a deadline. *Errors*: SotbusError."""
+        value = message.parse(self._index.line_of(entry) or b"")
+        if value is not None and (message.is_question(value) or read_deadline(value) is not None):
+            return value
         return None

@@ -14,6 +14,7 @@ from sotbus.errors import FolderError, Refused
 from sotbus.folder.mailbox.owner import count_earlier_lines
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import bounded
+from sotbus.state.messages.fates import describe_failed_withdrawal
 from sotbus.state.messages.held_table import HeldRecord
 from sotbus.state.messages.lines import canonical_id
 from sotbus.state.messages.receipts import FILED, SHOWN, message_state
@@ -158,7 +159,10 @@ class MessageQueries:
         entry = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else sender.mailboxes)
         if entry is None and recent is not None and self._may_see(sender, recent):  # its mailbox is locked or remote
             address = f"@{recent.mailbox}" if recent.kind == HANDLE else f"{recent.mailbox}@{self.receipts.node}"
-            return Receipt(id=message_id, state=FILED, address=address, facts=[])
+            facts = []
+            if withdraw:
+                facts = [Fact(state=FILED, at=recent.ts, by=address), describe_failed_withdrawal("it is not indexed")]
+            return Receipt(id=message_id, state=message_state(facts), address=address, facts=facts)
         if entry is None:
             return self._kept(sender, message_id)
         self._index.refresh(*FOLDERS)  # replies are in no handle's mailbox

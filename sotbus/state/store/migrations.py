@@ -175,5 +175,12 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         "UPDATE instances SET private_label = 1 WHERE harness <> '' AND own_label <> ''",
         "ALTER TABLE successors ADD COLUMN is_copy INTEGER NOT NULL DEFAULT 0",
     ),
+    (
+        "CREATE TABLE asked ("
+        " message_id TEXT PRIMARY KEY, sender TEXT NOT NULL, wait_id TEXT NOT NULL,"
+        " pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL, boot TEXT NOT NULL,"
+        " until_boot TEXT NOT NULL, until_up REAL NOT NULL, until_at REAL NOT NULL,"
+        " ended INTEGER NOT NULL) WITHOUT ROWID",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

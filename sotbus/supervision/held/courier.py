@@ -6,12 +6,15 @@ was asked for it, and only while that node certainly remembers its ID.
 New mail that can be held waits behind a backlog, which therefore grows while senders write faster than it is sent.
 Notices, and mail that cannot be held, may overtake it. A full mailbox or a service that is down delays only the mail
 for that address.
+
+The withdrawals of questions wait in the same queues, and go first (docs/adr/0028-questions.md).
 """
 
 from __future__ import annotations
 
 import math
 import time
+from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -27,6 +30,7 @@ from sotbus.links.remote import NO_ANSWER
 from sotbus.machine.threads import run_in_thread
 from sotbus.protocols import NotSentError
 from sotbus.state.filing.unread_limit import MailboxFull
+from sotbus.state.messages.fates import is_withdrawn
 from sotbus.state.messages.held_table import NO_ATTEMPT, Attempt
 from sotbus.state.messages.lines import new_ulid
 from sotbus.state.messages.receipts import FILED
@@ -38,11 +42,12 @@ from sotbus.wire.address import Name, parse
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.resolve.errors import Unavailable
 from sotbus.wire.resolve.local import REMOTE
-from sotbus.wire.results import OUTCOME_UNKNOWN
+from sotbus.wire.results import NOT_WITHDRAWN, OUTCOME_UNKNOWN
 
 if TYPE_CHECKING:
-    from sotbus.core.send.held import HeldMail, HeldQueue
+    from sotbus.core.send.held import HeldMail, HeldQueue, HeldWithdrawal
     from sotbus.core.send.pipeline import Pipeline
+    from sotbus.state.messages.askers import Askers
     from sotbus.state.messages.held_table import HeldLetter
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.store.store import Store
@@ -72,6 +77,8 @@ BLOCKING = frozenset({MailboxFull.code, Unavailable.code, FilingFailed.code, "ti
 NEVER_FILED = NO_RECIPIENT | {MailboxFull.code, Unavailable.code}
 """The error codes that a node gives only after it has found no earlier copy of the message."""
 
+WITHDRAWALS_AT_ONCE = 8
+
 THREADS = 8
 
 
@@ -80,18 +87,23 @@ class _Progress:
     """The state of one queue's delivery.
 
     :param skipped: the addresses that were found blocked in this round.
+    :param tried: the IDs of the questions whose withdrawals were sent in this round.
     :param declined: the number of the last message that a working link did not carry, and how often.
     """
 
     wait_s: float = RETRY_MIN_S
     skipped: set[str] = field(default_factory=set)
+    tried: set[str] = field(default_factory=set)
     declined: tuple[int, int] = (0, 0)
 
 
 class Courier:
     """The task that sends held mail, and returns what cannot be delivered."""
 
-    def __init__(self, held: HeldMail, pipeline: Pipeline, receipts: Receipts, store: Store, returns: Returns) -> None:
+    def __init__(
+        self, held: HeldMail, pipeline: Pipeline, receipts: Receipts, store: Store, returns: Returns, askers: Askers
+    ) -> None:
+        self._askers = askers
         self._held = held
         self._pipeline = pipeline
         self._links = pipeline.router.links
@@ -112,7 +124,7 @@ class Courier:
         served: set[HeldQueue] = set()
 
         async def serve(queue: HeldQueue) -> None:
-            while queue.addresses:
+            while queue.has_work():
                 with Step(f"mail for {queue.node}") as step:
                     await self._empty(queue)
                 if step.has_crashed:
@@ -131,7 +143,7 @@ class Courier:
     async def _empty(self, queue: HeldQueue) -> None:
         """Make rounds of attempts until a queue is empty."""
         progress = _Progress()
-        while queue.addresses:
+        while queue.has_work():
             queue.changed, began, until = trio.Event(), trio.current_time(), 0.0
             try:
                 with Step(f"overdue mail for {queue.node}"):
@@ -144,13 +156,13 @@ class Courier:
                     continue
                 may_go_on = False
             else:
-                may_go_on = not progress.skipped
+                may_go_on = not (progress.skipped or queue.withdrawals)
             try:  # this also commits the last result
                 since, until = await run_in_thread(partial(self._table.span, queue.peer, queue.node), self._threads)
                 queue.since = since or queue.since
             except SotbusError as error:
                 queue.why = str(error)
-            if not queue.addresses:
+            if not queue.has_work():
                 return
             if not may_go_on:
                 await trio.sleep_until(began + RETRY_MIN_S)
@@ -161,6 +173,9 @@ class Courier:
 
     async def _return_overdue(self, queue: HeldQueue) -> None:
         """Return the messages whose time has run out, or all of them if their peer was removed."""
+        if queue.peer not in self._links.federated:
+            for withdrawal in list(queue.withdrawals.values()):
+                self._end_withdrawal(queue, withdrawal, is_done=False)
         while queue.addresses:
             is_linked = queue.peer in self._links.federated
             async with queue.lock:
@@ -188,14 +203,18 @@ class Courier:
     async def _send_all(self, queue: HeldQueue, progress: _Progress) -> None:
         """Send a queue's messages in order. *Errors*: SotbusError if the rest of the queue must wait."""
         after, progress.skipped = 0, set()
-        if queue.addresses:
+        progress.tried = set()
+        if queue.has_work():
             await self._links.check_greeting(queue.peer, FEDERATED_S)  # unlike mail, a hello may get lost harmlessly
+        await self._withdraw_all(queue, progress)
         while queue.addresses.keys() - progress.skipped and len(progress.skipped) < MAX_BLOCKED:
             returns = queue.returns
             find = partial(self._table.next_for, queue.peer, queue.node, after, progress.skipped, PAGE)
             if not (letters := await run_in_thread(find, self._threads)):
                 return
             for letter in letters:
+                if not progress.tried.issuperset(queue.withdrawals):
+                    await self._withdraw_all(queue, progress)
                 async with queue.lock:
                     if queue.returns != returns:  # it may have been cancelled
                         break
@@ -205,6 +224,50 @@ class Courier:
                         elif letter.record.address not in progress.skipped:
                             await self._send(queue, letter, progress)
                     after, returns = letter.record.number, queue.returns
+
+    async def _withdraw_all(self, queue: HeldQueue, progress: _Progress) -> None:
+        """Send a queue's withdrawals, oldest first. *Errors*: SotbusError if the rest of the queue must wait."""
+        due = deque(message_id for message_id in queue.withdrawals if message_id not in progress.tried)
+        progress.tried.update(due)
+        failures: list[SotbusError] = []
+
+        async def work() -> None:
+            while due and not failures:
+                try:
+                    await self._withdraw(queue, queue.withdrawals[due.popleft()], progress)
+                except SotbusError as error:
+                    failures.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(len(due), WITHDRAWALS_AT_ONCE)):
+                nursery.start_soon(work)
+        if failures:
+            progress.wait_s = RETRY_MIN_S  # nothing announces that a node behind a hub has returned
+            raise failures[0]
+
+    async def _withdraw(self, queue: HeldQueue, withdrawal: HeldWithdrawal, progress: _Progress) -> None:
+        """Try once to withdraw a question. *Errors*: SotbusError if its node does not answer."""
+        if not self._askers.has(withdrawal.question):  # it was answered, or its asker waits again
+            self._end_withdrawal(queue, withdrawal, is_done=False)
+            return
+        receipt = await self._held.withdraw(withdrawal.crossing, trio.current_time() + FEDERATED_S)
+        reasons = {fact.reason: fact.by for fact in receipt.facts}
+        if is_withdrawn(receipt):
+            self._end_withdrawal(queue, withdrawal, is_done=True)
+        elif NO_ANSWER in reasons:
+            raise Unavailable(reasons[NO_ANSWER])
+        elif NOT_WITHDRAWN in reasons:
+            progress.wait_s = RETRY_MIN_S
+        elif trio.current_time() - withdrawal.since > self._store.kept_s:  # until then, its question may still arrive
+            self._end_withdrawal(queue, withdrawal, is_done=False)
+
+    def _end_withdrawal(self, queue: HeldQueue, withdrawal: HeldWithdrawal, *, is_done: bool) -> None:
+        """Remove a withdrawal from a queue, and forget its question unless another node may still have that."""
+        message_id = withdrawal.question.message_id
+        if queue.withdrawals.get(message_id) is withdrawal:
+            del queue.withdrawals[message_id]
+        if is_done or not any(message_id in other.withdrawals for other in self._held.queues):
+            self._askers.drop(withdrawal.question)
 
     async def _send(self, queue: HeldQueue, letter: HeldLetter, progress: _Progress) -> None:
         """Try once to deliver a message. *Errors*: SotbusError if the rest of the queue must wait."""
@@ -220,8 +283,9 @@ class Courier:
             detail = f"{queue.node} did not confirm it, and might no longer recognise a repeat"
             await self._returns.give_back(queue, [letter], OUTCOME_UNKNOWN, detail)
             return
+        new, sent = _rebuild(letter)
         try:
-            await self._pipeline.send_held(*_rebuild(letter), letter.crossing)
+            await self._pipeline.send_held(self._askers.lapse_if_ended(new, sent.message_id), sent, letter.crossing)
         except SotbusError as error:
             is_answer = isinstance(error, Refused) and error.code in NEVER_FILED
             if error.outcome_unknown:

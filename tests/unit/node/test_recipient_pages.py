@@ -55,7 +55,7 @@ async def test_a_peer_that_has_lost_its_rights_gets_no_further_page(router):
 async def test_the_recipients_of_a_spoke(router, monkeypatch):
     relayed = AsyncMock(return_value=Listing(NodeAnswer(node="u.gpu", status=OK), ROWS))
     monkeypatch.setattr("sotbus.links.spoke_relay.SpokeRelay.recipients", relayed)
-    service, caller = PeerService(Mock(router=router), *[Mock()] * 8), Mock()
+    service, caller = PeerService(Mock(router=router), *[Mock()] * 9), Mock()
     caller.name = SPOKE.name
     await fetch(lambda skip: service.recipients(PeerRecipients(skip, node="u.gpu"), caller, 60))
     assert relayed.call_count == 1

@@ -17,6 +17,7 @@ from sotbus.links.links import Links
 from sotbus.machine.times import DAY_S
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.protocols import NotSentError
+from sotbus.state.messages.askers import Askers
 from sotbus.state.sessions.successors import Successors
 from sotbus.state.tasks import TaskFailures
 from sotbus.supervision.held.courier import RETRY_MAX_S, Courier
@@ -76,10 +77,12 @@ class Desk(AddressNode):
         self.pipeline = pipeline = self.build_pipeline(Links({"fake": LinkDelivery(laptop)}, [peer]), {})
         held = HeldMail(pipeline.router, pipeline.deliveries.remote, self.receipts, MAX_HELD, 1 << 20)
         pipeline.dispatcher.held = held
+        self.askers = Askers(self.store, self.instances.processes, str(world.base / "state"), "u.desk")
+        pipeline.dispatcher.askers = self.askers
         notices = Notices(self.store, self.receipts, Successors(self.instances, self.store), 1 << 16)
         log = SimpleNamespace(warning=lambda *_, **__: None)
         returns = Returns(self.store, self.receipts.held, notices, self.recipients.person, log, print)
-        self.courier = Courier(held, pipeline, self.receipts, self.store, returns)
+        self.courier = Courier(held, pipeline, self.receipts, self.store, returns, self.askers)
 
     async def post(self, text, to="api", **options):
         sent = await self.pipeline.send(outgoing(U, SendRequest(f"{to}@u.laptop", text, hold=True, **options)))
