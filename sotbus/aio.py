@@ -22,7 +22,7 @@ from sotbus.bus.asks import Ask
 from sotbus.bus.mail import SHARED_ITERATOR
 from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
 from sotbus.bus.program import client_maker
-from sotbus.bus.service import call_handler, check_arguments
+from sotbus.bus.service import ServeOptions, call_handler, read_options
 from sotbus.bus.service_exit import follows_exit_of_task
 from sotbus.bus.values import Message
 from sotbus.client.node import NodeClient
@@ -185,12 +185,14 @@ class Bus:
             raise BadRequest(native.CLOSED)
         return Mail(self, Handoff(self._bus, wait_s))
 
-    async def serve(self, handler: Callable[[Message], Awaitable[str | None]], workers: int = 1) -> None:
+    async def serve(
+        self, handler: Callable[[Message], Awaitable[str | None]], workers: int = 1, *, repeat: bool = False
+    ) -> None:
         """Answer requests until cancelled or closed. Each runs in a task of this loop. See :meth:`sotbus.Bus.serve`."""
-        check_arguments(handler, workers)
+        options = read_options(handler, workers, repeat)
         if self._opened and self._portal.stopped:
             raise BadRequest(native.CLOSED)
-        await _HandlerTasks(self, handler, workers).run()
+        await _HandlerTasks(self, handler, options).run()
 
     def _own(self, message: Message) -> Message:
         return replace(message, bus=self)
@@ -228,12 +230,12 @@ async def _wait(finished: asyncio.Future[T]) -> T:
 class _HandlerTasks:
     """The asyncio side of :meth:`Bus.serve`: one task for each call of the handler."""
 
-    def __init__(self, bus: Bus, handler: Callable[[Message], Awaitable[str | None]], workers: int) -> None:
+    def __init__(self, bus: Bus, handler: Callable[[Message], Awaitable[str | None]], options: ServeOptions) -> None:
         self._bus = bus
         self._handler = handler
         self._loop = asyncio.get_running_loop()
         self._context = contextvars.copy_context()
-        self._service = ServiceHandoff(bus._bus, bus._portal, workers, self._hand_over)
+        self._service = ServiceHandoff(bus._bus, bus._portal, options, self._hand_over)
         self._tasks: dict[asyncio.Task[None], HandlerCall] = {}
 
     async def run(self) -> None:
@@ -278,7 +280,8 @@ class _HandlerTasks:
         task = asyncio.current_task()
         assert task is not None
         try:
-            call.check_time()
+            if not call.begin():
+                return
             call.text = await call_handler(self._handler, self._bus._own(call.request))
         except asyncio.CancelledError:
             raise

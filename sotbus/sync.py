@@ -21,7 +21,7 @@ from sotbus.bus import values
 from sotbus.bus.interrupts import DeferredInterrupt
 from sotbus.bus.mail import SHARED_ITERATOR
 from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
-from sotbus.bus.service import check_arguments
+from sotbus.bus.service import ServeOptions, read_options
 from sotbus.errors import BadRequest
 
 __all__ = ["Bus", "Mail", "Message", "open_bus"]
@@ -156,18 +156,18 @@ class Bus:
             raise BadRequest(native.CLOSED)
         return Mail(self, Handoff(self._bus, wait_s))
 
-    def serve(self, handler: Callable[[Message], str | None], workers: int = 1) -> None:
+    def serve(self, handler: Callable[[Message], str | None], workers: int = 1, *, repeat: bool = False) -> None:
         """Answer requests until interrupted or closed. See :meth:`sotbus.Bus.serve`.
 
         One worker runs in the calling thread. Several run in daemon threads, which cannot be interrupted: when this
         call ends, their handlers go on. A later call of ``serve`` waits for them, and sends their results.
         """
-        check_arguments(handler, workers)
+        options = read_options(handler, workers, repeat)
         if inspect.iscoroutinefunction(handler):
             raise TypeError("handler is async; use a plain function, or serve it with sotbus.aio or sotbus.open_bus")
         if self._portal.stopped:
             raise BadRequest(native.CLOSED)
-        _HandlerThreads(self, handler, workers).run()
+        _HandlerThreads(self, handler, options).run()
 
     def _own(self, message: values.Message) -> Message:
         fields: dict[str, Any] = vars(message) | {"bus": self}
@@ -199,12 +199,12 @@ def _take(queue: SimpleQueue[T]) -> T:
 class _HandlerThreads:
     """The blocking side of :meth:`Bus.serve`: the threads that call the handler."""
 
-    def __init__(self, bus: Bus, handler: Callable[[Message], str | None], workers: int) -> None:
+    def __init__(self, bus: Bus, handler: Callable[[Message], str | None], options: ServeOptions) -> None:
         self._bus = bus
         self._handler = handler
-        self._workers = workers
+        self._workers = options.workers
         self._calls = SimpleQueue[HandlerCall | None]()
-        self._service = ServiceHandoff(bus._bus, bus._portal, workers, self._calls.put)
+        self._service = ServiceHandoff(bus._bus, bus._portal, options, self._calls.put)
         self._done: Future[None] | None = None
         self._wakeups = SimpleQueue[None]()  # unlike an Event, it has no lock that Ctrl-C could leave held
 
@@ -239,8 +239,7 @@ class _HandlerThreads:
                 self._service.skip(call)
                 return
             try:
-                if not call.begin_blocking():
-                    return
+                call.is_blocking = True  # first, so that the server either waits for it or has already given it up
                 with DeferredInterrupt():
                     self._call(call)
             except BaseException as fatal:
@@ -251,7 +250,8 @@ class _HandlerThreads:
 
     def _call(self, call: HandlerCall) -> None:
         try:
-            call.check_time()
+            if not call.begin():
+                return
             call.text = self._handler(self._bus._own(call.request))
         except Exception as error:
             call.fail(error)

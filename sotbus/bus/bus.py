@@ -37,7 +37,7 @@ from sotbus.bus.mailer import Mailer, may_be_plain
 from sotbus.bus.program import client_maker, not_joined
 from sotbus.bus.refusals import classify
 from sotbus.bus.server import Server, is_served_here
-from sotbus.bus.service import Service, check_arguments
+from sotbus.bus.service import ServeOptions, Service, read_options
 from sotbus.bus.service_reader import ServiceReader
 from sotbus.bus.values import (
     Agent,
@@ -55,6 +55,7 @@ from sotbus.bus.values import (
 )
 from sotbus.client.asking import SentQuestion, question_s
 from sotbus.client.connection import is_stopping
+from sotbus.client.ended_waits import WaitEnder
 from sotbus.client.fan_out import gather_replies, send_copies
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.client.session import join as membership
@@ -317,6 +318,7 @@ class Bus(Replier):
         self._kept = KeptConnections(self._node, self._send_worker.run)
         self._read_worker = worker(settings.inbox_read_wait_s)
         self._replies = ReplyWaits(self._node, self._read_worker.run)
+        self._waits = WaitEnder(lambda: sending)
         self._keep_worker = worker(settings.touch_wait_s)
         self._polling = trio.Lock()
         self._used = trio.Event()
@@ -446,8 +448,11 @@ class Bus(Replier):
         self._asks.begin(ask)
         try:
             asked_at = time.monotonic()
-            question = SentQuestion(request, await send(request), asked_at)
-            answer = await question.wait_for_answer(self._replies.first, send)
+            async with self._waits.waiting() as wait:
+                request.wait_id = wait.id
+                question = SentQuestion(request, await send(request), asked_at)
+                answer = await question.wait_for_answer(self._replies.first, send)
+                wait.is_settled = answer.is_settled
             if answer.line:
                 reply = parse_message(answer.line.encode(), "")
         finally:
@@ -541,7 +546,8 @@ class Bus(Replier):
         reply no longer counts as unread, and one that reports a failure has :attr:`Message.error`.
 
         *Errors*: as :meth:`publish`.
-        *Cancellation*: the copies stay sent. :meth:`poll` returns all replies, those so far with ``unread`` false.
+        *Cancellation*: ends the wait as a timeout does. :meth:`poll` returns all replies, those so far with ``unread``
+        false.
         """
         wait_s = _read_wait(wait_s)
         options = _request("", text, None, key, expires_s, False, None)
@@ -570,7 +576,10 @@ class Bus(Replier):
 
         self._asks.begin(ask)
         try:
-            await gather_replies(send, self._replies, request, wait_s, take)
+            async with self._waits.waiting() as wait:
+                request.message["wait_id"] = wait.id
+                await gather_replies(send, self._replies, request, wait_s, take)
+                wait.is_settled = all(outcome.reply for outcome in outcomes)
         finally:
             self._asks.end(ask)
         return outcomes
@@ -772,12 +781,16 @@ class Bus(Replier):
         self._mail.add(mail)
         return mail
 
-    async def serve(self, handler: Callable[[Message], Awaitable[str | None]], workers: int = 1) -> None:
+    async def serve(
+        self, handler: Callable[[Message], Awaitable[str | None]], workers: int = 1, *, repeat: bool = False
+    ) -> None:
         """Answer requests until this call is cancelled, the bus is closed, or a newer call takes over.
 
         :param handler: takes a request, and returns the text of its reply, or None. Then only a question gets a reply,
             which is empty. If it raises, that is logged, and the asker gets a reply with :attr:`Message.error`.
         :param workers: how many requests are handled at once.
+        :param repeat: run an interrupted request again at the next start. Pass it only if the handler is safe to
+            repeat. A request that was running alone at three deaths gets an error reply instead.
 
         Replies, broadcasts, notices and expired requests are skipped. Mail without an ID is handled, but not answered.
         Problems are logged to ``sotbus.bus``. The name of a named bus is watched as a service from now on, and is
@@ -786,17 +799,17 @@ class Bus(Replier):
         A mailbox has one server. If this process already serves it, on any bus, this call takes over: the older one
         returns once its running handlers have finished, and this one begins then.
 
-        *Durability*: a handler's result is stored, and its reply is resent until it is filed or refused for good. Its
-        request runs again only after a power loss. After a death, those that were running run again one at a time.
-        One that was running alone at three deaths gets an error reply instead.
+        *Durability*: a request begins at most once, even after a power loss. One that was interrupted gets an error
+        reply at the next start, and the owner's inbox is told unless an asker waits for that. A handler's result is
+        stored, and its reply is resent until it is filed or refused for good.
         *Errors*: NotJoined if this session has lost its handle or service; Conflict if another process serves it.
         *Cancellation*: begins no more requests, and gives running handlers 5 s to return. Then it cancels them, and
-        leaves their requests for the next run. A reply that is being sent is awaited, as in :meth:`send`.
+        their requests count as interrupted. A reply that is being sent is awaited, as in :meth:`send`.
         """
         self._check_joined()
-        check_arguments(handler, workers)
+        options = read_options(handler, workers, repeat)
         self._boxes.check(self._reading.notify, has_mail=True)
-        server = Server(self._reading, self._boxes, partial(self._make_service, handler, workers), self._announce)
+        server = Server(self._reading, self._boxes, partial(self._make_service, handler, options), self._announce)
         self._servers.add(server)
         try:
             with suppress(SotbusError, OSError):  # only advice
@@ -805,10 +818,11 @@ class Bus(Replier):
         finally:
             self._servers.remove(server)
 
-    def _make_service(self, handler: Callable[[Message], Awaitable[str | None]], workers: int) -> Service:
+    def _make_service(self, handler: Callable[[Message], Awaitable[str | None]], options: ServeOptions) -> Service:
         return Service(
             handler,
-            workers,
+            options,
+            name=self.handle,
             readers=self._readers(ServiceReader),
             disk=self._read_worker,
             watch=MailWatch(self._boxes, self._read_worker),

@@ -13,7 +13,7 @@ import trio
 
 from sotbus.bus.bus import CLOSED, FORKED
 from sotbus.bus.server import current_server
-from sotbus.bus.service import HandlerAbandonedError, check_again, keep_late, log_exit
+from sotbus.bus.service import HAND_OVER_S, HandlerAbandonedError, NotBegunError, check_again, keep_late, log_exit
 from sotbus.bus.service_exit import is_death
 from sotbus.errors import BadRequest
 from sotbus.machine import system
@@ -23,13 +23,10 @@ if TYPE_CHECKING:
 
     from sotbus.bus.bus import Bus
     from sotbus.bus.mail import Mail
+    from sotbus.bus.service import ServeOptions
     from sotbus.bus.values import Message
 
 T = TypeVar("T")
-
-
-HAND_OVER_S = 0.05
-"""Seconds after which a request is checked again before its handler begins, as when the event loop was blocked."""
 
 
 class Portal:
@@ -169,7 +166,8 @@ class HandlerCall:
     That thread assigns the handler's result to ``text`` and calls :meth:`succeed`, or calls :meth:`fail`. Ctrl-C cannot
     come between a return and an assignment, so the result counts even if :meth:`succeed` is not reached.
 
-    ``is_blocking`` is true from :meth:`begin_blocking` until that thread has dealt with the result, and resets it.
+    That thread calls the handler only if :meth:`begin` allows it. If the handler blocks, it sets ``is_blocking`` before
+    that, and resets it once it has dealt with the result.
     """
 
     text: str | None
@@ -181,18 +179,18 @@ class HandlerCall:
         self._ended = trio.Event()
         self._error: Exception | None = None
         self._keep: Callable[[str | None], None] | None = None
+        self._claim = threading.Lock()  # taken either to call the handler, or to leave the request for the next run
         self._check = check_again.get()
         self._checked_at = system.elapsed_s()
 
-    def check_time(self) -> None:
-        """Check a request's time again if it has waited long for this thread. *Errors*: RequestEndedError, OSError."""
+    def begin(self) -> bool:
+        """Return whether the handler may be called now. A request that has waited for this thread is checked again.
+
+        *Errors*: RequestEndedError, OSError.
+        """
         if system.elapsed_s() - self._checked_at > HAND_OVER_S:
             self._check()
-
-    def begin_blocking(self) -> bool:
-        """Announce a handler that cannot be cancelled. Return False if the service has ended, so it must not run."""
-        self.is_blocking = True  # first, so that the server either waits for it or has already given it up
-        return self._keep is None
+        return self._claim.acquire(blocking=False)
 
     def succeed(self) -> Callable[[], None] | None:
         """Pass ``text`` on. If the service has ended meanwhile, return a blocking function that stores it instead."""
@@ -210,14 +208,17 @@ class HandlerCall:
         self._portal.soon(self._ended.set)
 
     async def result(self) -> str | None:
-        """Wait for the handler, and return its result or raise its exception. *Errors*: HandlerAbandonedError.
+        """Wait for the handler, and return its result or raise its exception.
 
+        *Errors*: NotBegunError if it was never called; HandlerAbandonedError if it has not returned.
         *Cancellation*: as :meth:`abandon`.
         """
         with suppress(trio.Cancelled):  # the next checkpoint raises it again
             await self._ended.wait()
         if self._error is not None:
             raise self._error
+        if self._claim.acquire(blocking=False):
+            raise NotBegunError
         if not hasattr(self, "text"):
             self._keep = keep_late.get()  # before the next look, so that at least one thread takes the result
             current_server.get().keep_mailboxes_while(lambda: self.is_blocking)
@@ -234,8 +235,10 @@ class ServiceHandoff:
     ``work`` is the function to start in the portal, and ``scope`` is its cancel scope.
     """
 
-    def __init__(self, bus: Bus, portal: Portal, workers: int, hand_over: Callable[[HandlerCall], object]) -> None:
-        self.work = partial(bus.serve, self._handle, workers)
+    def __init__(
+        self, bus: Bus, portal: Portal, options: ServeOptions, hand_over: Callable[[HandlerCall], object]
+    ) -> None:
+        self.work = partial(bus.serve, self._handle, options.workers, repeat=options.repeat)
         self.scope = trio.CancelScope()
         self.is_stopped = False
         self._bus = bus
@@ -268,7 +271,7 @@ class ServiceHandoff:
             call.abandon()
 
     def skip(self, call: HandlerCall) -> None:
-        """Leave a call for the next run, because the service is stopping."""
+        """Give up a call because the service is stopping. If it has not begun, the next run begins it."""
         self.stop()
         call.abandon()
 

@@ -4,9 +4,9 @@ read -> skip what is no request -> wait for a worker -> record as begun -> run t
 result -> reply -> record as done
 
 A mailbox has one cursor, which passes a request only when all before it are done too. It moves at most once a
-second, and the record covers the rest (docs/adr/0025-services.md). A request that the record shows as running at the
-next start was running when the service died, unless its result is stored. A reply that cannot be filed at once is
-synced, and resent while the service goes on.
+second, and the record covers the rest (docs/adr/0025-services.md). A request that the record shows as begun at the
+next start was interrupted, unless its result is stored. It gets an error reply, or with ``repeat`` runs again. A reply
+that cannot be filed at once is synced, and resent while the service goes on.
 """
 
 from __future__ import annotations
@@ -24,20 +24,31 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 import trio
 
 from sotbus.bus import interrupts
+from sotbus.bus.arguments import read_count, read_flag
 from sotbus.bus.mail import find_oldest
 from sotbus.bus.service_exit import is_death
 from sotbus.bus.service_progress import Progress, Stretch, name_result
 from sotbus.bus.service_reader import NO_MESSAGE, Ending
-from sotbus.bus.service_reply import Reply, check_reply, describe, format_failure, format_invalid, make_result
+from sotbus.bus.service_reply import (
+    Reply,
+    check_reply,
+    describe,
+    format_failure,
+    format_invalid,
+    format_report,
+    make_result,
+)
 from sotbus.bus.service_sender import AT_ONCE_S, ReplySender
 from sotbus.bus.values import kind_to_skip
 from sotbus.client.questions import NOT_RUN
 from sotbus.client.session.mail import merged
 from sotbus.errors import NotJoined, SotbusError
+from sotbus.machine import system
 from sotbus.machine.text import quoted
 from sotbus.machine.threads import run_briefly
 from sotbus.wire.deadline import read_deadline
-from sotbus.wire.message import expiry, is_question, to_valid_unicode
+from sotbus.wire.message import expiry, is_question
+from sotbus.wire.sending import EndWaitsRequest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -56,13 +67,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_DEATHS = 3
-"""Number of deaths at which a request must have been the only one running, before it is given up."""
+"""With ``repeat``, the number of deaths at which a request must have been the only one running to be given up."""
 
-GIVEN_UP = f"error: the service died {MAX_DEATHS} times while it handled this request"
+GIVEN_UP = f"error: the service died {MAX_DEATHS} times while it handled this request. It may have partly run."
 
-INTERRUPTED = "error: the service stopped during this request, whose time ended before it could run again"
+INTERRUPTED = "error: {name} stopped during this request. It may have partly run, and will not run again."
 
-FORGOTTEN = "error: the request's time has ended; it may have begun before the service's box restarted"
+HAND_OVER_S = 0.05
+"""Seconds after which a request is checked again before its handler begins, as when the event loop was blocked."""
 
 DISK_RETRY_S = 1.0
 """Seconds between attempts to use a mailbox that is locked, or whose disk is full or does not respond."""
@@ -79,14 +91,21 @@ check_again: ContextVar[Callable[[], None]] = ContextVar("check_again")
 log = logging.getLogger("sotbus.bus")
 
 
-def check_arguments(handler: object, workers: object) -> None:
+class ServeOptions(NamedTuple):
+    """The options of ``serve``; see :meth:`Bus.serve`."""
+
+    workers: int
+    repeat: bool
+
+
+def read_options(handler: object, workers: object, repeat: object) -> ServeOptions:
     """Check the arguments of ``serve``, before any request is spent on them. *Errors*: TypeError, ValueError."""
     if not callable(handler):
         raise TypeError(f"handler is {type(handler).__name__}; expected a function that takes the request")
-    if not isinstance(workers, int):
-        raise TypeError(f"workers is {type(workers).__name__}; expected int")
-    if workers < 1:
-        raise ValueError(f"workers must be 1 or more, not {workers}")
+    count = read_count("workers", workers)
+    if count < 1:
+        raise ValueError(f"workers must be 1 or more, not {count}")
+    return ServeOptions(count, read_flag("repeat", repeat))
 
 
 @trio.lowlevel.disable_ki_protection
@@ -114,35 +133,41 @@ class HandlerAbandonedError(Exception):
     """A service that is stopping has given up waiting for a handler."""
 
 
+class NotBegunError(Exception):
+    """A service is stopping before the handler of a request was called."""
+
+
 class _Begun(NamedTuple):
     """An unfinished request, and its place in its mailbox's progress.
 
-    :param is_resumed: an earlier run has begun it.
     :param ending: set if its time had ended before its turn, so that it gets only an error reply.
+    :param refusal: the error reply, if an earlier run has begun it and it must not begin again.
     """
 
     request: Message
     stretch: Stretch
     progress: Progress
     reader: ServiceReader
-    is_resumed: bool = False
     ending: Ending | None = None
+    refusal: str = ""
 
 
 class Service:
     """One call of ``serve``.
 
+    :param name: the program's handle.
     :param disk: runs the readers' blocking work.
     :param receive: turns a stored message into the one that the program gets.
-    :param submit: sends a reply through the node.
+    :param submit: makes a request to the node.
     :param unreplied: holds the ID of each request whose handler is running. The bus removes one when it replies to it.
     """
 
     def __init__(
         self,
         handler: Handler,
-        workers: int,
+        options: ServeOptions,
         *,
+        name: str,
         readers: Sequence[ServiceReader],
         disk: Worker,
         watch: MailWatch,
@@ -151,7 +176,10 @@ class Service:
         unreplied: set[str],
     ) -> None:
         self._handler = handler
-        self._free_workers = trio.Semaphore(workers)
+        self._name = name
+        self._repeat = options.repeat
+        self._workers = options.workers
+        self._free_workers = trio.Semaphore(options.workers)
         self._progress = {reader: Progress() for reader in readers}
         self._readers = readers
         self._disk = disk
@@ -160,7 +188,7 @@ class Service:
         self._submit = submit
         self._unreplied = unreplied
         self._settings = readers[0].client.settings
-        self._writing = trio.CapacityLimiter(workers)
+        self._writing = trio.CapacityLimiter(options.workers)
         self._backlog: dict[Reply, Progress] = {}
         self._settled = trio.Event()
         self._cursor_lags = trio.Event()
@@ -171,6 +199,8 @@ class Service:
         self._handlers: set[trio.CancelScope] = set()
         self._scope = trio.CancelScope()
         self._pid = os.getpid()
+        self._may_miss_withdrawals = True
+        self._asking_node = trio.Lock()
         self._has_died = False
         self._is_stopping = False
 
@@ -236,25 +266,47 @@ class Service:
                 scope.cancel()
 
     async def _resume(self) -> None:
-        """Take up the work that an earlier run has left. Requests that were running at a death run one at a time."""
+        """Take up the work that an earlier run has left."""
         for reader in self._readers:
-            await _keep_trying(partial(self._recover, reader))
+            await self._keep_trying(partial(self._recover, reader))
         left = await self._list_left()
         _count_death([begun.stretch for begun in left if begun.stretch.is_running])
+        for begun in left:
+            if begun.stretch.is_resumed:
+                self._log_interrupted(begun)
+            begun.progress.set_running(begun.stretch, is_running=False)
         suspects = [begun for begun in left if begun.stretch.is_suspect]
         others = [begun for begun in left if not begun.stretch.is_suspect]
-        for begun in suspects:
-            if begun.stretch.is_running or begun.stretch.step.deaths:
-                _log_suspect(begun)
-            begun.progress.set_running(begun.stretch, is_running=False)
-        for begun in suspects:
+        for begun in suspects + others:
             await self._free_workers.acquire()
-            await self._start_work(begun).wait()
-        for begun in others:
-            log.warning("an earlier run has stopped during %s: %s", describe(begun.request), quoted(begun.request.text))
-            await self._free_workers.acquire()
-            self._start_work(begun)
-        await _keep_trying(self._save)
+            finished = self._start_work(begun._replace(refusal=self._choose_refusal(begun)))
+            if self._repeat and begun.stretch.is_suspect:  # only a request that runs alone can be blamed for a death
+                await finished.wait()
+        await self._keep_trying(self._save)
+
+    def _log_interrupted(self, begun: _Begun) -> None:
+        about = describe(begun.request)
+        text = quoted(begun.request.text)
+        deaths = begun.stretch.step.deaths
+        if not begun.stretch.is_suspect:
+            log.warning("an earlier run has stopped during %s: %s", about, text)
+        elif not self._repeat:
+            log.warning("the service died during %s: %s", about, text)
+        elif begun.stretch.is_running or deaths:
+            count = f"death {deaths} of {MAX_DEATHS}" if deaths else "among others"
+            log.warning("the service died during %s (%s): %s", about, count, text)
+
+    def _choose_refusal(self, begun: _Begun) -> str:
+        """Return the error reply to a request that an earlier run has left, or ``""`` if it may run."""
+        if not begun.stretch.is_resumed:
+            return ""
+        if not self._repeat:
+            return self._format_interrupted(begun)
+        return GIVEN_UP if begun.stretch.step.deaths >= MAX_DEATHS else ""
+
+    def _format_interrupted(self, begun: _Begun) -> str:
+        name = begun.reader.key if begun.reader.is_registered else self._name
+        return INTERRUPTED.format(name=name)
 
     async def _recover(self, reader: ServiceReader) -> None:
         """Read an earlier run's progress, finish the requests that have a stored result, and resend their replies."""
@@ -282,18 +334,25 @@ class Service:
             left = []
             for stretch in progress.unfinished():
                 assert stretch.request is not None
-                left.append(_Begun(await self._receive(stretch.request), stretch, progress, reader, is_resumed=True))
+                left.append(
+                    _Begun(
+                        await self._receive(stretch.request),
+                        stretch,
+                        progress,
+                        reader,
+                    )
+                )
             by_mailbox.append(left)
         return list(merged(by_mailbox, lambda begun: begun.request.raw))
 
     async def _read_requests(self) -> None:
         while True:
             if not any(reader.has_more for reader in self._readers):
-                await _keep_trying(self._watch.wait)
-            await _keep_trying(partial(self._disk.run, self._read))
+                await self._keep_trying(self._watch.wait)
+            await self._keep_trying(partial(self._disk.run, self._read))
             while reader := find_oldest(self._readers):
                 await self._accept(reader.queue.popleft(), reader)
-            await _keep_trying(self._save)
+            await self._keep_trying(self._save)
 
     def _read(self) -> None:
         for reader in self._readers:
@@ -329,6 +388,9 @@ class Service:
         """Give a request to a worker that the caller has acquired. Return an event that is set when it is finished."""
         finished = trio.Event()
         self._working.add(finished)
+        will_run = begun.ending is None and not begun.refusal
+        if will_run:  # here, so that requests which begin together share a sync
+            begun.progress.set_running(begun.stretch, is_running=True)
         self._tasks.start_soon(self._use_worker, begun, finished)
         return finished
 
@@ -351,7 +413,7 @@ class Service:
             if not reply.is_settled:
                 self._backlog[reply] = begun.progress
         begun.progress.finish(begun.stretch)
-        await _keep_trying(self._save)
+        await self._keep_trying(self._save)
 
     async def _write_result(self, reply: Reply) -> None:
         """Try to store a result before anybody can see its reply. The next save makes up for a failure."""
@@ -369,7 +431,7 @@ class Service:
         while True:
             await self._settled.wait()
             self._settled = trio.Event()
-            await _keep_trying(self._save)
+            await self._keep_trying(self._save)
 
     async def _move_cursors(self) -> None:
         """Move each cursor that a save has left behind, unless a later save does so in time."""
@@ -378,36 +440,68 @@ class Service:
             self._cursor_lags = trio.Event()
             lagging = [progress.cursor_at for progress in self._progress.values() if progress.finished() is not None]
             await trio.sleep_until(max(lagging, default=-math.inf))
-            await _keep_trying(self._save)
+            await self._keep_trying(self._save)
 
     async def _handle(self, begun: _Begun) -> None:
         """Run the handler unless the request is given up or has ended, and set the reply to send, if any."""
-        request = begun.request
-        await trio.lowlevel.checkpoint_if_cancelled()
-        if begun.stretch.step.deaths >= MAX_DEATHS:
-            log.error("gave up %s, which has ended the service %d times", describe(request), MAX_DEATHS)
-            has_ended = await self._check_time(request, begun.reader, is_resumed=True)
-            self._give_up(begun, GIVEN_UP, is_awaited=is_question(request.raw) and not has_ended)
+        if begun.refusal:
+            await self._refuse(begun)
             return
-        ending = begun.ending
-        if ending is None:
-            begun.progress.set_running(begun.stretch, is_running=True)
-            check = partial(begun.reader.check_time, request, is_resumed=begun.is_resumed)
-            ending = await _keep_trying(partial(self._save_mailbox, begun.reader, begun.progress, check))
-        if ending is None and _has_lapsed(request):  # another handler may have blocked this thread
-            ending = await self._check_time(request, begun.reader, is_resumed=begun.is_resumed)
-        if ending is None:
+        try:
+            ending = begun.ending or await self._record_beginning(begun)
             await trio.lowlevel.checkpoint_if_cancelled()
+        except BaseException:
+            begun.progress.set_running(begun.stretch, is_running=False)  # so that the next run may begin it
+            raise
+        if ending is None:
             await self._call(begun)
         else:
             self._pass_over(begun, ending)
+
+    async def _record_beginning(self, begun: _Begun) -> Ending | None:
+        """Sync the record of a running request. Then return how it has ended, or None if it may begin now."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        checked_at = 0.0
+
+        def check() -> Ending | None:
+            nonlocal checked_at
+            checked_at = system.elapsed_s()
+            return begun.reader.check_time(begun.request, is_resumed=begun.stretch.is_resumed)
+
+        ending = await self._keep_trying(partial(self._save_mailbox, begun.reader, begun.progress, check))
+        is_behind = self._may_miss_withdrawals or self._asking_node.locked()
+        if is_behind and read_deadline(begun.request.raw) is not None:
+            await self._wait_for_withdrawals()
+            checked_at = -math.inf
+        for _ in range(self._workers):  # each other handler may block this thread, and so outdate the check
+            is_fresh = system.elapsed_s() - checked_at < HAND_OVER_S and not _has_lapsed(begun.request)
+            if ending is not None or is_fresh:
+                break
+            ending = await self._keep_trying(partial(self._disk.run, check))
+        return ending
+
+    async def _wait_for_withdrawals(self) -> None:
+        """Let the node store the withdrawals that it is behind with, as after a reboot or a full disk."""
+        async with self._asking_node:
+            if self._may_miss_withdrawals:
+                self._may_miss_withdrawals = False
+                with suppress(SotbusError):  # a service goes on without a node
+                    await self._submit(EndWaitsRequest([]))
+
+    async def _refuse(self, begun: _Begun) -> None:
+        """Set the reply to an interrupted request that must not begin again."""
+        request = begun.request
+        ending = await self._check_time(request, begun.reader, is_resumed=True)
+        if ending is Ending.SETTLED:  # the earlier run had recorded it, but not begun it
+            self._pass_over(begun, ending)
+        else:
+            self._give_up(begun, begun.refusal, is_awaited=is_question(request.raw) and ending is None)
 
     def _pass_over(self, begun: _Begun, ending: Ending) -> None:
         """Set the reply, if any, to a request whose time has ended."""
         request = begun.request
         if ending is Ending.INTERRUPTED:
-            _log_skipped("an interrupted request whose time has ended, and which may be partly done", request)
-            self._give_up(begun, INTERRUPTED, is_awaited=False)
+            self._give_up(begun, self._format_interrupted(begun), is_awaited=False)
             return
         _log_ended(request)
         if error := _choose_error(request, ending):
@@ -417,7 +511,7 @@ class Service:
         if read_deadline(request.raw) is None and not request.expired:
             return None
         check = partial(reader.check_time, request, is_resumed=is_resumed)
-        return await _keep_trying(partial(self._disk.run, check))
+        return await self._keep_trying(partial(self._disk.run, check))
 
     async def _call(self, begun: _Begun) -> None:
         request = begun.request
@@ -428,8 +522,11 @@ class Service:
             text = await self._call_shielded(request)
         except RequestEndedError as ended:
             self._pass_over(begun, ended.ending)
+        except NotBegunError:
+            begun.progress.set_running(begun.stretch, is_running=False)
+            await trio.sleep_forever()  # this task is cancelled, and the next run begins the request
         except HandlerAbandonedError:
-            log.warning("stopping during %s, which may run again: %s", describe(request), quoted(request.text))
+            log.warning("stopping during %s: %s", describe(request), quoted(request.text))
             await trio.sleep_forever()  # this task is cancelled, and the request stays unfinished
         except Exception as error:
             log.exception("the handler failed on %s", describe(request))
@@ -454,6 +551,8 @@ class Service:
             self._handlers.add(scope)
             try:
                 return await interrupts.defer_interrupts(call_handler(self._handler, request))
+            except (NotBegunError, RequestEndedError):
+                raise
             except Exception:
                 if not scope.cancel_called:  # otherwise the error comes from its clean-up
                     raise
@@ -467,7 +566,7 @@ class Service:
         try:
             Reply(begun.reader.results, name_result(begun.stretch.step), result).sync()
         except OSError as error:
-            log.warning("%s is finished, but will run again: %s", describe(begun.request), error)
+            log.warning("%s is finished, but will count as interrupted: %s", describe(begun.request), error)
 
     def _make_result(self, request: Message, text: str | None) -> Result:
         """Build the result for what a handler has returned, which is an error if that cannot be sent."""
@@ -482,10 +581,9 @@ class Service:
     def _give_up(self, begun: _Begun, text: str, *, is_awaited: bool) -> None:
         """Answer a request that has begun and will not be finished. The owner is told, unless its asker is."""
         request = begun.request
-        why = text.removeprefix("error: ")
-        report = f"I gave up {describe(request)}: {quoted(request.text)}\nIt may be partly done: {why}."
+        log.error("gave up %s, which may have partly run: %s", describe(request), quoted(request.text))
         result = make_result(request, text, error=True)
-        self._answer(begun, result._replace(report=to_valid_unicode(report), is_awaited=is_awaited))
+        self._answer(begun, result._replace(report=format_report(request, text), is_awaited=is_awaited))
 
     def _answer(self, begun: _Begun, result: Result) -> None:
         """Set a request's result. From now on, no stop of the service makes it run again."""
@@ -505,7 +603,7 @@ class Service:
         """Save one mailbox's progress. Then return the result of ``check``, which shares the thread hop."""
 
         def save() -> Ending | None:
-            reader.save(steps, finished, replies)
+            reader.save(steps, finished, replies, syncs=syncs)
             return check() if check else None
 
         async with self._saving:
@@ -514,6 +612,7 @@ class Service:
             version = progress.version
             finished = _find_due_position(progress)
             steps = progress.steps(is_stopping=self._is_stopping) if version != progress.recorded else []
+            syncs = progress.needs_sync
             replies = progress.due
             progress.due = set()
             try:
@@ -528,6 +627,21 @@ class Service:
             if progress.finished() is not None:
                 self._cursor_lags.set()
             return ending
+
+    async def _keep_trying(self, step: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a step on the mailboxes until it succeeds, and log its first failure. *Errors*: NotJoined."""
+        is_logged = False
+        while True:
+            try:
+                return await step()
+            except NotJoined:
+                raise
+            except (SotbusError, OSError) as error:
+                if not is_logged:
+                    log.warning("the service is waiting for its mailbox: %s", error)
+                is_logged = True
+            await trio.sleep(DISK_RETRY_S)
+            self._may_miss_withdrawals = True
 
     def _note_stop(self) -> None:
         """Note that the handlers are being stopped on purpose, unless the program is dying."""
@@ -546,7 +660,7 @@ class Service:
             with trio.CancelScope(shield=True):
                 await self._save()
         except (SotbusError, OSError) as error:
-            log.warning("finished requests will run again: %s", error)
+            log.warning("finished requests will count as interrupted: %s", error)
 
     def _save_at_exit(self) -> None:
         """Record a stop if the program exits without ending :meth:`run`, which may be in a daemon thread."""
@@ -585,30 +699,8 @@ def _count_death(running: Sequence[Stretch]) -> None:
         running[0].step.deaths += 1
 
 
-def _log_suspect(begun: _Begun) -> None:
-    deaths = begun.stretch.step.deaths
-    count = f"death {deaths} of {MAX_DEATHS}" if deaths else "among others"
-    request = begun.request
-    log.warning("the service died during %s (%s): %s", describe(request), count, quoted(request.text))
-
-
-async def _keep_trying(step: Callable[[], Awaitable[T]]) -> T:
-    """Repeat a step on the mailboxes until it succeeds, and log its first failure. *Errors*: NotJoined."""
-    is_logged = False
-    while True:
-        try:
-            return await step()
-        except NotJoined:
-            raise
-        except (SotbusError, OSError) as error:
-            if not is_logged:
-                log.warning("the service is waiting for its mailbox: %s", error)
-            is_logged = True
-        await trio.sleep(DISK_RETRY_S)
-
-
 def _check_again(begun: _Begun) -> None:
-    ending = begun.reader.check_time(begun.request, is_resumed=begun.is_resumed)
+    ending = begun.reader.check_time(begun.request, is_resumed=begun.stretch.is_resumed)
     if ending is not None:
         raise RequestEndedError(ending)
 
@@ -623,8 +715,6 @@ def _choose_error(request: Message, ending: Ending) -> str:
     """Return the reply to a request that has ended before this run began it, or ``""`` if nobody needs one."""
     if not is_question(request.raw):
         return ""
-    if ending is Ending.UNKNOWN:
-        return FORGOTTEN
     is_awaited = bool(expiry(request.raw))  # without an expiry, the asker's wait has ended too
     return NOT_RUN if is_awaited and ending is Ending.NOT_BEGUN else ""
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from sotbus.folder.mailbox.cursor import cksum
-from sotbus.folder.mailbox.served import DONE, LEFT, RUNNING, SUSPECT, Step
+from sotbus.folder.mailbox.served import DONE, LEFT, RUNNING, SUSPECT, WAITING, Step
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -23,6 +23,7 @@ class Stretch:
 
     :param seen: a snapshot that moves the cursor past it.
     :param request: None once it is finished.
+    :param is_resumed: whether an earlier run may have begun it.
     :param is_suspect: whether it was running when the service died, and its handler has not returned since.
     :param reply: its result, from the handler's return until the request is finished.
     """
@@ -31,6 +32,7 @@ class Stretch:
     seen: Snapshot
     request: Message | None
     is_running: bool = False
+    is_resumed: bool = False
     is_suspect: bool = False
     reply: Reply | None = None
 
@@ -39,6 +41,7 @@ class Progress:
     """The stretches of one mailbox that its cursor has not passed.
 
     ``version`` rises with each change that belongs into the record, and ``recorded`` is its value at the last write.
+    ``begun`` is its value when a request last began.
     ``due`` has the replies to finished requests whose files the next write must sync or, once settled, remove.
     ``cursor_at`` is the time on trio's clock from which the cursor may be moved again.
 
@@ -48,6 +51,7 @@ class Progress:
     def __init__(self, stretches: Iterable[Stretch] = (), answered: Iterable[str] = ()) -> None:
         self.version = 0
         self.recorded = 0
+        self.begun = 0
         self.cursor_at = -math.inf
         self.due: set[Reply] = set()
         self._answered = frozenset(answered)
@@ -75,6 +79,13 @@ class Progress:
     def set_running(self, stretch: Stretch, *, is_running: bool) -> None:
         stretch.is_running = is_running
         self.version += 1
+        if is_running:
+            self.begun = self.version
+
+    @property
+    def needs_sync(self) -> bool:
+        """Whether a request has begun since the last write."""
+        return self.begun > self.recorded
 
     def finish(self, stretch: Stretch) -> None:
         if stretch.reply is not None:
@@ -129,7 +140,7 @@ def name_result(step: Step) -> str:
 
 
 def _describe(seen: Snapshot) -> Step:
-    return Step(LEFT, before=seen.offset, last=seen.total, size=seen.end - seen.start, hash_=cksum(seen.last))
+    return Step(WAITING, before=seen.offset, last=seen.total, size=seen.end - seen.start, hash_=cksum(seen.last))
 
 
 def _choose_state(stretch: Stretch, *, is_stopping: bool) -> str:
@@ -137,7 +148,9 @@ def _choose_state(stretch: Stretch, *, is_stopping: bool) -> str:
         return DONE
     if stretch.is_running and not is_stopping:
         return RUNNING
-    return SUSPECT if stretch.is_suspect else LEFT
+    if stretch.is_suspect:
+        return SUSPECT
+    return LEFT if stretch.is_running or stretch.is_resumed else WAITING
 
 
 def _can_join(first: Stretch, second: Stretch) -> bool:

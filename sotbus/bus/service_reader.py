@@ -17,7 +17,6 @@ from sotbus.folder.mailbox import served
 from sotbus.folder.mailbox.blocks import blocks_between, line_before, read_signature
 from sotbus.folder.mailbox.reader import Position, Snapshot, UnlockedMailbox, locked_for_reading
 from sotbus.folder.mailbox.results import ResultFolder
-from sotbus.folder.mailbox.withdrawals import may_be_forgotten
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -36,7 +35,6 @@ class Ending(Enum):
     SETTLED = "the node has already declared that it will not run"
     NOT_BEGUN = "it has never begun"
     INTERRUPTED = "an earlier run has begun it"
-    UNKNOWN = "the machine has restarted since it was filed"
 
 
 class ServiceReader(MailboxReader):
@@ -51,6 +49,7 @@ class ServiceReader(MailboxReader):
         super().__init__(mailbox, owner)
         self.client.keep_reading()
         self.has_more = False
+        self.is_registered = mailbox.is_service
         self.results = ResultFolder(self.client.folder, self.key)
         self._last_queued: Hint | None = None
         self._record = served.RecordWriter(self.client.folder, self.key)
@@ -99,8 +98,14 @@ class ServiceReader(MailboxReader):
         seen.inode = os.fstat(fd).st_ino
         step.before = span.before
         step.size = span.end - span.start
-        is_running = step.state == served.RUNNING
-        return Stretch(step, seen, request, is_running=is_running, is_suspect=step.state == served.SUSPECT)
+        return Stretch(
+            step,
+            seen,
+            request,
+            is_running=step.state == served.RUNNING,
+            is_resumed=step.state != served.WAITING,
+            is_suspect=step.state == served.SUSPECT,
+        )
 
     def read_ahead(self) -> None:
         """Add the next block of messages to ``queue``. After an error, the next call begins where this one failed."""
@@ -129,16 +134,22 @@ class ServiceReader(MailboxReader):
             return Ending.SETTLED
         if is_resumed:
             return Ending.INTERRUPTED
-        if may_be_forgotten(request.raw):
-            return Ending.UNKNOWN
         self._withdrawals.skip(request.raw)
         return Ending.NOT_BEGUN
 
-    def save(self, steps: Sequence[served.Step], finished: Snapshot | None, replies: Collection[Reply]) -> None:
+    def save(
+        self,
+        steps: Sequence[served.Step],
+        finished: Snapshot | None,
+        replies: Collection[Reply],
+        *,
+        syncs: bool = False,
+    ) -> None:
         """Record these steps, if there are any, and then move the cursor past what is ``finished``.
 
         :param replies: the replies to finished requests. One that waits is synced before its request counts as done,
             and one that is settled is removed after that.
+        :param syncs: sync the record, because a request begins.
         """
         self._check_ours()
         settled = [reply for reply in replies if reply.is_settled]
@@ -146,7 +157,7 @@ class ServiceReader(MailboxReader):
             reply.sync()
         if steps:
             with self._recording:
-                self._record.write(steps)
+                self._record.write(steps, syncs)
         if finished is not None:
             self.advance(finished)
         for reply in settled:

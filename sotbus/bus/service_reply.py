@@ -10,12 +10,16 @@ from sotbus.errors import BadRequest, PublicError, SotbusError, TooLarge
 from sotbus.folder.mailbox.results import Result
 from sotbus.machine.text import bounded
 from sotbus.wire.message import check_text, is_question, other_users_node, to_valid_unicode
+from sotbus.wire.quotations import quote
 
 if TYPE_CHECKING:
     from sotbus.bus.values import Message
     from sotbus.folder.mailbox.results import ResultFolder
 
 MAX_ERROR_CHARACTERS = 500
+
+MAX_REPORTED_CHARACTERS = 2000
+"""Length of the part of a request's text that the report of its interruption quotes."""
 
 MAX_CACHED_CHARACTERS = 1000
 """Length above which a reply that waits is only on disk, so that a backlog of large ones needs little memory."""
@@ -95,6 +99,15 @@ def make_result(request: Message, text: str | None, *, error: bool = False) -> R
     elif text is None and is_question(request.raw):
         text = ""
     return Result(request.id, request.sender, request.node, time.time(), text, error)
+
+
+def format_report(request: Message, error: str) -> str:
+    """Tell a service's owner of a request that has begun and will not be finished, given its error reply."""
+    text = request.text[:MAX_REPORTED_CHARACTERS]
+    if text != request.text:
+        text += "..."
+    heading = f"I did not finish {describe(request)}: {error.removeprefix('error: ')}"
+    return to_valid_unicode(quote(heading, text))
 
 
 def check_reply(text: object, max_bytes: int) -> None:

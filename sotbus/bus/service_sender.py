@@ -8,7 +8,7 @@ import itertools
 import logging
 import time
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -24,8 +24,9 @@ if TYPE_CHECKING:
     from sotbus.bus.service_reply import Reply
     from sotbus.folder.mailbox.results import Result
     from sotbus.machine.threads import Worker
+    from sotbus.wire.fields import Request
 
-    Submit = Callable[[SendRequest], Awaitable[object]]
+    Submit = Callable[[Request[Any]], Awaitable[object]]
 
 AT_ONCE_S = 1.0
 """Seconds for which a worker waits for its result's first write, and for its reply's first attempt."""
@@ -197,6 +198,6 @@ def _build_send(request_id: str, text: str, *, error: bool) -> SendRequest:
 def _key(text: str) -> str:
     """Derive an idempotency key that is the same in every run. The node applies it to one request only.
 
-    It depends on the text, since a request that runs again after a power loss may have another result.
+    It depends on the text, since an error may stand in for a text that is refused, or lost in a power cut.
     """
     return hashlib.sha256(text.encode()).hexdigest()[:32]

@@ -382,7 +382,7 @@ class UnlockedMailbox:
     def find_marks(self, fd: int) -> list[LineSpan]:
         """Return the marked lines that follow the cursor in the open mailbox."""
         lines_read = self.read_to.count or 0
-        has_done = any(step.state == served.DONE and step.last > lines_read for step in self._steps)
+        has_done = served.has_finished(self._steps, lines_read)
         if not (self._marks or has_done):
             return []
         place = self.locate(fd)

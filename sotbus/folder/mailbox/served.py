@@ -5,8 +5,10 @@ for each unfinished request, and one for each run of finished lines. Its size th
 unfinished requests.
 
 Each change appends the whole record as one line with a checksum, and the last valid line counts. A step is checked
-against the mailbox before each use. So a record that is missing, torn or outdated can repeat a request, but not skip
-one. Steps have sizes instead of offsets, because a prune moves the lines.
+against the mailbox before each use, so the record of another mailbox skips no request. Steps have sizes instead of
+offsets, because a prune moves the lines.
+
+A line that says that a request begins is synced. So a power loss can undo only that a request has finished.
 """
 
 from __future__ import annotations
@@ -14,22 +16,23 @@ from __future__ import annotations
 import os
 import zlib
 
-from sotbus.folder.folder import make_folder, open_regular, read_file, replace_file, write_whole
+from sotbus.folder.folder import make_folder, open_regular, read_file, replace_file, sync_folder, write_whole
 from sotbus.folder.mailbox.blocks import count_lines, line_before
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.folder.mailbox.shown_replies import LineSpan
+from sotbus.machine import system
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
     from sotbus.folder.folder import Folder
 
-RUNNING, LEFT, SUSPECT, DONE = STATES = ("running", "left", "suspect", "done")
+WAITING, RUNNING, LEFT, SUSPECT, DONE = STATES = ("waiting", "running", "left", "suspect", "done")
 """The states of a step.
 
-A request is ``LEFT`` if it is unfinished but its handler is not running. It is ``SUSPECT`` instead if that handler was
-running when the service died.
+A request is ``WAITING`` if it has certainly never begun. It is ``LEFT`` if it may have, but its handler is not running.
+It is ``SUSPECT`` instead if that handler was running when the service died.
 """
 
 REWRITE_BYTES = 16 << 10
@@ -97,21 +100,47 @@ def _format(steps: Iterable[Step]) -> bytes:
     return b"\n%d %s\n" % (zlib.crc32(text), text)
 
 
+def last_begun(steps: Sequence[Step]) -> int:
+    """Return the number of the last line that a service may have begun, by its record."""
+    trimmed = steps[0].before if steps else 0
+    return max((step.last for step in steps if step.state != WAITING), default=trimmed)
+
+
+def has_finished(steps: Sequence[Step], lines_read: int) -> bool:
+    """Check whether :func:`locate` may find finished lines after the cursor."""
+    if steps and steps[0].before > lines_read:
+        return True
+    return any(step.state == DONE and step.last > lines_read for step in steps)
+
+
 def locate(steps: Iterable[Step], inbox: int, read_to: int, lines_read: int) -> list[tuple[Step, LineSpan]]:
     """Find the steps that follow the cursor, up to the first that does not match the mailbox.
+
+    The record is trimmed behind the cursor, which a power loss can move back. The lines between them are then finished,
+    and get a step of their own.
 
     :param inbox: the open mailbox.
     :param read_to: the cursor's byte offset, which follows ``lines_read`` lines.
 
     *Errors*: OSError.
     """
+    unread = [step for step in steps if step.last > lines_read]
+    if not unread or unread[0].before <= lines_read:
+        return _match(unread, inbox, read_to, lines_read)
+    lines_done, done_to = count_lines(inbox, unread[0].before, lines_read, read_to)
+    located = _match(unread, inbox, done_to, lines_done)
+    if not located:
+        return []
+    _, last_line = line_before(inbox, done_to)
+    finished = Step(DONE, before=lines_read, last=lines_done, size=done_to - read_to, hash_=cksum(last_line))
+    return [(finished, LineSpan(read_to, done_to, lines_read, lines_done)), *located]
+
+
+def _match(steps: Iterable[Step], inbox: int, start: int, before: int) -> list[tuple[Step, LineSpan]]:
+    """Find adjacent steps in a mailbox, from the offset ``start``, which follows ``before`` lines."""
     located = []
-    start = read_to
-    before = lines_read
     for step in steps:
-        if step.last <= before:
-            continue
-        if step.before > before:  # the cursor has moved back, as after a power loss
+        if step.before > before:
             break
         end = start + step.size
         if step.before < before:  # the cursor is inside it
@@ -135,28 +164,34 @@ class RecordWriter:
         self._path = record_path(folder, key)
         self._room = 0  # the first write starts afresh
 
-    def write(self, steps: Iterable[Step]) -> None:
+    def write(self, steps: Iterable[Step], syncs: bool = False) -> None:
         """Replace the recorded steps.
 
-        *Durability*: the record outlasts this process, but a power loss may bring an older one back.
-        *Errors*: OSError; the previous record then stands.
+        *Durability*: the record outlasts this process, and with ``syncs`` a power loss too.
+        *Errors*: OSError; the record is then the previous one or this one.
         """
         line = _format(steps)
-        if len(line) > self._room:
-            make_folder(self._folder.state)
-            replace_file(self._path, line)
+        room = self._room
+        self._room = 0  # after an error, the kernel may have dropped the data, or the file may be gone
+        if len(line) > room:
+            self._start_afresh(line)
             self._room = REWRITE_BYTES
-            return
-        try:
-            self._append(line)
-        except OSError:
-            self._room = 0  # its folder may be gone
-            raise
-        self._room -= len(line)
+        else:
+            self._append(line, syncs)
+            self._room = room - len(line)
 
-    def _append(self, line: bytes) -> None:
-        fd = open_regular(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+    def _start_afresh(self, line: bytes) -> None:
+        """Replace the file. Its name is synced too, since a later append syncs only its data."""
+        make_folder(self._folder.state)
+        replace_file(self._path, line)
+        sync_folder(self._folder.state)
+        sync_folder(os.path.dirname(self._folder.state))
+
+    def _append(self, line: bytes, syncs: bool) -> None:
+        fd = open_regular(self._path, os.O_WRONLY | os.O_APPEND)
         try:
             write_whole(fd, line)
+            if syncs:
+                system.sync_file(fd, data_only=True)
         finally:
             os.close(fd)  # on NFS this sends the line to the server

@@ -16,6 +16,7 @@ import hashlib
 import math
 import os
 import time
+from contextlib import suppress
 from datetime import datetime
 
 from sotbus.errors import SotbusError
@@ -81,7 +82,7 @@ class Withdrawals:
         if deadline is None:
             expiry = message.expiry(request)
             return _to_seconds(expiry) - time.time() if expiry else math.inf
-        if self._has_mark(request, WITHDRAWN):
+        if self._has_mark(request, WITHDRAWN, ABANDONED):  # its recipient may have become a service since
             return 0
         return deadline.left_s(self._clock.now)
 
@@ -95,10 +96,10 @@ class Withdrawals:
 
     def is_awaited(self, question: Stored) -> bool:
         """Check whether the asker of a question that is not for a service may still be waiting."""
-        return not (self.has_ended(question) or self._has_mark(question, ABANDONED) or self.has_turn_ended(question))
+        return not (self.has_ended(question) or self._has_mark(question, ABANDONED, TURN_ENDED))
 
     def abandon(self, question: Stored) -> None:
-        """Record that the asker has stopped waiting. Unlike a withdrawal, this leaves the question standing."""
+        """Record that the asker has stopped waiting. Anybody but a service still reads the question."""
         if self.is_awaited(question):
             self._add_mark(question, ABANDONED)
             self._sweep(question)
@@ -120,7 +121,7 @@ class Withdrawals:
         *Durability*: the withdrawal and a certain result are synced when this returns.
         """
         self._add_mark(request, WITHDRAWN)
-        if sees_record and self._last_reached() < number and not may_be_forgotten(request):
+        if sees_record and self._last_reached() < number and not _may_be_forgotten(request):
             self._add_mark(request, NOT_RUN)
         return self.is_not_run(request)
 
@@ -167,7 +168,7 @@ class Withdrawals:
     def _last_reached(self) -> float:
         """Return the number of the last line that any reader may have begun. Requests begin in order."""
         refresh_folder(self._folder.state)
-        recorded = max((step.last for step in served.read(self._folder, self._key)), default=0)
+        recorded = served.last_begun(served.read(self._folder, self._key))
         refresh_folder(self._folder.cursors)
         read = cursor.read(self._folder.cursor(self._key))
         if read.stamp:
@@ -188,14 +189,15 @@ class Withdrawals:
         name = hashlib.sha256(shown_replies.mark_for(request["sotbus"].get("id"), ts)).hexdigest()[:32]
         return f"{self._path}/{ts.replace(':', '') if message.is_stamp(ts) else ''}-{name}.{kind}"
 
-    def _has_mark(self, request: Stored, kind: str) -> bool:
+    def _has_mark(self, request: Stored, *kinds: str) -> bool:
+        """Check whether a request has a mark of any of these kinds."""
         refresh_folder(self._folder.state)
         refresh_folder(self._path)
-        try:
-            os.close(open_regular(self._mark_path(request, kind)))
-        except FileNotFoundError:
-            return False
-        return True
+        for kind in kinds:
+            with suppress(FileNotFoundError):
+                os.close(open_regular(self._mark_path(request, kind)))
+                return True
+        return False
 
     def _add_mark(self, request: Stored, kind: str) -> None:
         if self._has_mark(request, kind):
@@ -216,8 +218,8 @@ class Withdrawals:
                 remove_quietly(f"{self._path}/{name}")
 
 
-def may_be_forgotten(request: Stored) -> bool:
-    """Check whether this machine has restarted since a request was filed. A power loss can undo the served record."""
+def _may_be_forgotten(request: Stored) -> bool:
+    """Check whether this machine has restarted since a request was filed. A power loss can undo the file ``taken``."""
     deadline = read_deadline(request)
     if deadline is not None and deadline.is_of_this_boot:
         return False

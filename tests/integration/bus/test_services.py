@@ -1,6 +1,7 @@
 """Services and their clients with real nodes: in trio, asyncio and blocking code, on one box and over a link."""
 
 import asyncio
+import json
 import signal
 import subprocess
 import sys
@@ -27,6 +28,8 @@ __all__ = ["serving"]
 pytestmark = pytest.mark.never_rerun
 
 VARIANTS = ["trio", "asyncio", "blocking"]
+
+INTERRUPTED = "error: {} stopped during this request. It may have partly run, and will not run again."
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +71,9 @@ def test_a_service_answers_fails_and_asks_another_without_filling_a_mailbox(site
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("variant", "host"), [("trio", "rig"), ("asyncio", "desk"), ("blocking", "rig")])
-def test_a_kill_loses_no_request_and_an_expired_one_never_runs(sites, client, serving, tmp_path, variant, host):
+def test_a_request_that_a_kill_has_interrupted_or_that_has_expired_never_runs(
+    sites, client, serving, tmp_path, variant, host
+):
     with ThreadPoolExecutor() as threads:
         with serving(sites[host].environ(), variant) as stage:
             slow = threads.submit(client.ask, f"stage@{host}", "wait gate", WAIT_S)
@@ -78,9 +83,9 @@ def test_a_kill_loses_no_request_and_an_expired_one_never_runs(sites, client, se
         assert client.ask(f"stage@{host}", "echo late", WAIT_S, expires_s=1).error
         (tmp_path / "gate").touch()
         with serving(sites[host].environ(), variant) as stage:
-            assert slow.result().text == "gate"
+            assert (slow.result().text, slow.result().error) == (INTERRUPTED.format("stage"), True)
             until(lambda: any("skipped an expired request" in line for line in stage.lines()))
-    assert "echo late" not in stage.lines()
+    assert not {"wait gate", "echo late"} & set(stage.lines())
 
 
 class Restarted:
@@ -126,9 +131,11 @@ def find_deaths(program):
         ("blocking", "1", "parse --typo"),
     ],
 )
-def test_only_the_request_that_kills_the_service_is_given_up(stage, client, tmp_path, variant, workers, fatal):
+def test_with_repeat_only_the_request_that_kills_the_service_is_given_up(
+    stage, client, tmp_path, variant, workers, fatal
+):
     expected = {}
-    with stage.run(variant, WORKERS=workers) as program:
+    with stage.run(variant, WORKERS=workers, REPEAT="1") as program:
         if workers != "1":
             expected[stage.send("wait gate")] = False
             until(lambda: "wait gate" in program.lines())
@@ -136,11 +143,11 @@ def test_only_the_request_that_kills_the_service_is_given_up(stage, client, tmp_
         program.process.wait(WAIT_S)
     (tmp_path / "gate").touch()
     for _ in range(2 if workers == "1" else 3):  # a death beside another request does not count
-        with stage.run(variant, WORKERS=workers) as program:
+        with stage.run(variant, WORKERS=workers, REPEAT="1") as program:
             program.process.wait(WAIT_S)
         assert fatal in program.lines()
         assert fatal_id in find_deaths(program)[-1]
-    with stage.run(variant, WORKERS=workers) as program:
+    with stage.run(variant, WORKERS=workers, REPEAT="1") as program:
         assert stage.ask("echo next") == "next"
     assert fatal not in program.lines()
     assert fatal_id in find_deaths(program)[-1]
@@ -168,13 +175,14 @@ def test_a_requested_stop_is_no_death(stage, client, tmp_path, variant, workers,
     (tmp_path / "gate").touch()
     with stage.run(variant) as program:
         reply = next(client.messages(WAIT_S))
-    assert (reply.re, reply.text) == (sent, "gate")
+    assert (reply.re, reply.text) == (sent, INTERRUPTED.format(stage.name))
+    assert "wait gate" not in program.lines()
     assert find_deaths(program) == []
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_sigterm_is_a_death_and_repeats_only_the_unfinished_request(stage, client, tmp_path, variant):
+def test_sigterm_is_a_death_and_only_the_unfinished_request_is_reported(sites, stage, client, tmp_path, variant):
     with stage.run(variant) as program:
         long_id = stage.send("wait gate")
         for text in ("open", "close"):
@@ -187,7 +195,12 @@ def test_sigterm_is_a_death_and_repeats_only_the_unfinished_request(stage, clien
         assert stage.ask("echo next") == "next"
     [death] = find_deaths(program)
     assert long_id in death
-    assert program.lines() == ["ready", death, "wait gate", "echo next"]
+    assert not {"wait gate", "echo open", "echo close"} & set(program.lines())
+    inbox = sites["desk"].state / "mail" / "service" / "human.jsonl"
+    until(lambda: inbox.exists() and long_id in inbox.read_text())
+    report = json.loads(inbox.read_text().splitlines()[-1])["msg"]
+    assert f"from {client.handle}" in report
+    assert report.endswith("> wait gate")
 
 
 @pytest.mark.slow

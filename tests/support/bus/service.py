@@ -5,7 +5,7 @@ The requests are ``echo TEXT``, ``fail TEXT``, ``wait FILE``, and ``ADDRESS TEXT
 ``segfault now``, ``parse OPTION`` and ``subtask OPTION`` end the process.
 
 ``$ON_TERM`` chooses a handler for SIGTERM: ``exit`` or ``cancel``. ``$WORKERS`` is 4 by default. Its topic is ``rig``.
-``$STOP_S`` is the time that its handlers get at a stop, by default none.
+``$STOP_S`` is the time that its handlers get at a stop, by default none. ``$REPEAT`` runs interrupted requests again.
 """
 
 import argparse
@@ -28,6 +28,7 @@ VARIANT, NAME = sys.argv[1:]
 WORKERS = int(os.environ.get("WORKERS", "4"))
 interrupts.STOP_S = float(os.environ.get("STOP_S", "0"))
 ON_TERM = os.environ.get("ON_TERM")
+REPEAT = "REPEAT" in os.environ
 
 
 def parse(request):
@@ -72,7 +73,7 @@ async def serve_async(opening, sleep):
 
     async with opening as bus:
         print("ready")
-        await bus.serve(handle, WORKERS)
+        await bus.serve(handle, WORKERS, repeat=REPEAT)
 
 
 async def serve_trio():
@@ -102,7 +103,7 @@ def serve_blocking():
 
     with sotbus.sync.open_bus(NAME, expertise=["rig"]) as bus:
         print("ready")
-        bus.serve(handle, WORKERS)
+        bus.serve(handle, WORKERS, repeat=REPEAT)
 
 
 if __name__ == "__main__":

@@ -27,7 +27,7 @@ import sotbus
 from sotbus import aio, sync
 from sotbus.bus import interrupts, server, service, service_reply, service_sender
 from sotbus.bus.blocking import MailboxReader
-from sotbus.bus.portal import HandlerCall
+from sotbus.bus.portal import HandlerCall, ServiceHandoff
 from sotbus.bus.service_reader import ServiceReader
 from sotbus.client.connection import NoResponse
 from sotbus.client.kept import KeptConnections
@@ -44,6 +44,8 @@ __all__ = ["here"]
 ASKER = {"kind": "instance", "id": "asker", "node": "ann.vm"}
 NODE = {"kind": "service", "id": "sotbus", "node": "ann.vm"}
 PAST = "2020-01-01T00:00:00Z"
+
+INTERRUPTED = "error: stage stopped during this request. It may have partly run, and will not run again."
 
 
 class Node:
@@ -65,6 +67,8 @@ class Node:
 
     async def call(self, request):
         await trio.lowlevel.checkpoint()
+        if request.op == "sotbus.end_waits":
+            return None
         if request.to == "human":
             self.reports[request.key] = request.text
             return None
@@ -108,9 +112,9 @@ async def until(condition):
             await trio.sleep(0.001)
 
 
-async def serve_until(condition, handler, workers=1):
+async def serve_until(condition, handler, workers=1, *, repeat=False):
     async with sotbus.open_bus("stage") as bus, trio.open_nursery() as tasks:
-        tasks.start_soon(bus.serve, handler, workers)
+        tasks.start_soon(partial(bus.serve, handler, workers, repeat=repeat))
         await until(condition)
         tasks.cancel_scope.cancel()
 
@@ -138,11 +142,11 @@ class Process:
     def _while_alive(self, method):
         return lambda *arguments: None if self.is_dead else method(*arguments)
 
-    async def serve(self, bus, handler, workers, is_over):
+    async def serve(self, bus, handler, workers, is_over, *, repeat=False):
         self.is_dead = False
         async with trio.open_nursery() as tasks:
             self._scope = tasks.cancel_scope
-            tasks.start_soon(bus.serve, handler, workers)
+            tasks.start_soon(partial(bus.serve, handler, workers, repeat=repeat))
             await until(is_over)
             self.stop()
 
@@ -156,7 +160,9 @@ class Process:
 
 @pytest.mark.never_rerun
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.medium) for seed in range(4, 20))])
-async def test_no_request_is_lost_or_blamed_wrongly_and_none_that_is_done_runs_again(node, monkeypatch, seed):
+async def test_with_repeat_no_request_is_lost_or_blamed_wrongly_and_none_that_is_done_runs_again(
+    node, monkeypatch, seed
+):
     chance = random.Random(seed)
     workers = chance.choice([1, 2, 5])
     monkeypatch.setattr(blocks, "BLOCK_BYTES", chance.choice([100, 700, 1 << 20]))
@@ -248,7 +254,7 @@ async def test_no_request_is_lost_or_blamed_wrongly_and_none_that_is_done_runs_a
         tasks.start_soon(send_all)
         while not is_over():
             begun = []
-            await process.serve(bus, handle, workers, is_over)
+            await process.serve(bus, handle, workers, is_over, repeat=True)
             done_before |= find_done()
             assert crashes.total() < 20
     assert broken == []
@@ -310,7 +316,7 @@ async def test_a_request_that_was_interrupted_and_has_expired_gets_an_error_and_
     node.put("long", "quick", exp=stamp(now() + 300))
     await serve_until(lambda: node.filed, hold_long, workers=2)
     monkeypatch.setattr(time, "time", lambda: now() + 301)
-    assert await serve_the_rest(node) == []
+    assert await serve_the_rest(node, repeat=True) == []
     assert [(reply.re, reply.error) for reply in node.filed.values()] == [("quick", False), ("long", True)]
 
 
@@ -331,11 +337,11 @@ async def test_a_request_that_had_expired_is_not_taken_for_an_interrupted_one(no
     assert node.replies == []
 
 
-async def serve_the_rest(node):
+async def serve_the_rest(node, *, repeat=False):
     """Serve until the cursor is at the end, and return the requests that ran."""
     handled = []
     lines = node.world.inbox("stage").read_bytes().count(b"\n")
-    await serve_until(lambda: node.cursor() == lines, lambda request: handled.append(request.text))
+    await serve_until(lambda: node.cursor() == lines, lambda request: handled.append(request.text), repeat=repeat)
     return handled
 
 
@@ -348,7 +354,7 @@ async def test_one_long_request_does_not_hold_up_the_others(node):
     node.put("long", *map(str, range(200)))
     await serve_until(lambda: len(node.filed) == 200, hold_long, workers=2)
     assert node.cursor() == 0
-    assert await serve_the_rest(node) == ["long"]
+    assert await serve_the_rest(node) == []
 
 
 @pytest.mark.slow
@@ -446,7 +452,7 @@ async def test_a_reply_does_not_wait_for_a_write_that_hangs(node, monkeypatch):
     assert node.results.list_times() == {}
 
 
-async def test_a_torn_result_repeats_its_request(node, monkeypatch):
+async def test_a_request_with_a_torn_result_counts_as_interrupted(node, monkeypatch):
     process = Process(monkeypatch)
     node.fault = lambda _: process.die() or NeedsNode("dead")
     node.put("a")
@@ -455,7 +461,9 @@ async def test_a_torn_result_repeats_its_request(node, monkeypatch):
     [path] = Path(node.results.path).iterdir()
     path.write_bytes(path.read_bytes()[:-1])
     process.is_dead = False
-    assert await serve_the_rest(node) == ["a"]
+    node.fault = lambda _: None
+    assert await serve_the_rest(node) == []
+    assert node.replies == [("a", INTERRUPTED)]
     assert not path.exists()
 
 
@@ -496,7 +504,9 @@ async def test_a_damaged_record_loses_no_request(node, damage):
     else:
         node.record.write_bytes(DAMAGE[damage](node.record.read_bytes()))
     node.put("next")
-    assert await serve_the_rest(node) == (["long", "next"] if damage == "torn" else ["long", "a", "b", "next"])
+    assert await serve_the_rest(node, repeat=True) == (
+        ["long", "next"] if damage == "torn" else ["long", "a", "b", "next"]
+    )
 
 
 def test_zeros_after_a_record_do_not_spoil_it(node):
@@ -509,7 +519,7 @@ async def test_the_record_of_an_earlier_mailbox_loses_no_request(node):
     await finish_behind_a_long_request(node)
     inbox = node.world.inbox("stage")
     inbox.write_bytes(inbox.read_bytes().replace(b'"b"', b'"c"'))
-    assert await serve_the_rest(node) == ["long", "a", "c"]
+    assert await serve_the_rest(node, repeat=True) == ["long", "a", "c"]
 
 
 async def test_the_record_covers_what_is_done_between_two_moves_of_the_cursor(node, monkeypatch):
@@ -526,13 +536,16 @@ async def test_the_record_covers_what_is_done_between_two_moves_of_the_cursor(no
     assert node.cursor() == 3
 
 
-async def test_a_cursor_that_is_older_than_the_record_loses_no_request(node):
+async def test_a_cursor_that_is_older_than_the_record_repeats_no_request(node):
     node.put("first")
     await serve_the_rest(node)
     node.put("long", "a")
     await serve_until(lambda: node.read_lines() == {1, 3}, hold_long, workers=2)
     Path(node.world.folder.cursor("stage")).unlink()
-    assert await serve_the_rest(node) == ["first", "long", "a"]
+    assert node.read_lines() == {1, 3}
+    node.put("next")
+    assert await serve_the_rest(node) == ["next"]
+    assert node.replies == [("a", "done"), ("long", INTERRUPTED)]
 
 
 async def test_a_poll_between_two_runs_shows_finished_requests_as_read(node):
@@ -570,7 +583,8 @@ async def test_a_prune_neither_loses_nor_repeats_a_request(node, is_running):
         prune_old()
     node.put("next")
     assert node.replies == [("a", "done"), ("b", "done")]
-    assert await serve_the_rest(node) == ["long", "next"]
+    assert await serve_the_rest(node) == ["next"]
+    assert node.replies[2:] == [("long", INTERRUPTED)]
 
 
 async def test_the_service_goes_on_when_the_folder_of_its_record_is_removed(node, monkeypatch):
@@ -591,14 +605,14 @@ def exit_program(_):
     sys.exit(2)
 
 
-def test_a_request_is_given_up_after_three_exits_and_named_at_each_start(node, caplog):
+def test_with_repeat_a_request_is_given_up_after_three_exits_and_named_at_each_start(node, caplog):
     node.put("typo")
     with sync.open_bus("stage") as bus:
         for _ in range(service.MAX_DEATHS):
             with pytest.raises(SystemExit):
-                bus.serve(exit_program)
+                bus.serve(exit_program, repeat=True)
     node.put("next")
-    assert trio.run(serve_the_rest, node) == ["next"]
+    assert trio.run(partial(serve_the_rest, node, repeat=True)) == ["next"]
     [reply] = node.filed.values()
     assert (reply.re, reply.error) == ("typo", True)
     assert len([line for line in caplog.messages if "died during message typo" in line]) == service.MAX_DEATHS
@@ -768,15 +782,121 @@ async def test_a_handler_that_has_replied_by_itself_causes_no_empty_reply(node):
     ],
     ids=["send", "plain mail", "question", "asker gone"],
 )
-def test_the_owner_is_told_of_a_request_that_is_given_up_unless_its_asker_is(node, fields, error, is_told):
+def test_the_owner_is_told_of_an_interrupted_request_unless_its_asker_is(node, fields, error, is_told):
     node.fault = lambda _: error
     node.put("typo", **fields)
-    with sync.open_bus("stage") as bus:
-        for _ in range(service.MAX_DEATHS):
-            with pytest.raises(SystemExit):
-                bus.serve(exit_program)
+    with sync.open_bus("stage") as bus, pytest.raises(SystemExit):
+        bus.serve(exit_program)
     assert trio.run(serve_the_rest, node) == []
-    assert ['from asker: "typo"' in report for report in node.reports.values()] == ([True] if is_told else [])
+    told = ["from asker" in report and report.endswith("\n> typo") for report in node.reports.values()]
+    assert told == ([True] if is_told else [])
+
+
+@pytest.mark.never_rerun
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.medium) for seed in range(3, 10))])
+async def test_no_stop_kill_or_power_cut_makes_a_request_begin_twice(node, monkeypatch, seed):
+    chance = random.Random(seed)
+    workers = chance.choice([1, 2, 5])
+    texts = [f"move-{number}" for number in range(24)]
+    ends = dict(zip(chance.sample(texts, 9), ["stop", "kill", "cut"] * 3, strict=True))
+    cursor = Path(node.world.folder.cursor("stage"))
+    synced = []
+    write = served.RecordWriter.write
+
+    def write_and_note(writer, steps, syncs):
+        write(writer, steps, syncs)
+        if syncs:
+            synced.append(node.record.read_bytes())
+
+    monkeypatch.setattr(served.RecordWriter, "write", write_and_note)
+    monkeypatch.setattr(service, "CURSOR_S", 0)
+    process = Process(monkeypatch)
+    node.fault = lambda _: NeedsNode("dead") if process.is_dead else None
+    begun = []
+    at_cut = []
+
+    async def handle(request):
+        if process.is_dead:
+            await trio.sleep_forever()
+        begun.append(request.text)
+        end = ends.get(request.text)
+        if end == "cut":
+            at_cut.append(synced[-1])
+        if end is not None:
+            (process.stop if end == "stop" else process.die)()
+            await trio.sleep_forever()
+        await trio.sleep(0)
+        return "done"
+
+    def is_over():
+        return node.cursor() == len(texts) and not node.results.list_times()
+
+    node.put(*texts, ask=True)
+    async with sotbus.open_bus("stage") as bus:
+        while not is_over():
+            await process.serve(bus, handle, workers, is_over)
+            if at_cut:
+                node.record.write_bytes(at_cut.pop())
+                cursor.unlink(missing_ok=True)
+    assert len(begun) == len(set(begun))
+    first_replies = dict(reversed(node.replies))
+    assert sorted(first_replies) == sorted(texts)
+    assert {first_replies[text] for text in ends} == {INTERRUPTED}
+    assert {text for text, reply in first_replies.items() if reply == "done"} <= set(begun)
+
+
+async def test_requests_that_begin_together_share_a_sync(node, monkeypatch):
+    syncs = []
+    write = served.RecordWriter.write
+    monkeypatch.setattr(served.RecordWriter, "write", lambda *given: syncs.append(given[2]) or write(*given))
+    begun = []
+
+    async def handle(request):
+        begun.append(request.text)
+        await trio.sleep_forever()
+
+    node.put(*map(str, range(32)))
+    await serve_until(lambda: len(begun) == 32, handle, workers=32)
+    assert 0 < sum(syncs) <= 8
+
+
+@pytest.mark.parametrize("variant", ["trio", "asyncio", "blocking"])
+def test_a_request_that_was_recorded_but_not_begun_at_a_stop_runs_at_the_next_start(node, monkeypatch, variant):
+    begun = []
+
+    async def in_trio():
+        async with sotbus.open_bus("stage") as bus:
+            await bus.serve(begun.append)
+
+    async def in_asyncio():
+        async with aio.open_bus("stage") as bus:
+            await bus.serve(begun.append)
+
+    node.put("a", ask=True)
+    with monkeypatch.context() as patch:
+        if variant == "trio":
+            record = service.Service._record_beginning
+
+            async def record_and_stop(self, request):
+                await record(self, request)
+                self.stop()
+
+            patch.setattr(service.Service, "_record_beginning", record_and_stop)
+            trio.run(in_trio)
+        else:  # the stop comes while the request is on its way to the handler's thread
+            patch.setattr(ServiceHandoff, "_handle", stop_before_handing_over(ServiceHandoff._handle))
+            if variant == "asyncio":
+                asyncio.run(in_asyncio())
+            else:
+                with sync.open_bus("stage") as bus:
+                    bus.serve(begun.append)
+    assert begun == []
+    assert trio.run(serve_the_rest, node) == ["a"]
+    assert node.replies == [("a", "")]
+
+
+def stop_before_handing_over(handle):
+    return lambda handoff, request: handoff.stop() or handoff._portal.stop() or handle(handoff, request)
 
 
 async def test_the_service_waits_for_a_full_disk(node, monkeypatch, caplog):
