@@ -10,7 +10,7 @@ from sotbus.client.asking import SentQuestion, question_s
 from sotbus.client.questions import describe_fate, has_turn_ended
 from sotbus.client.waiting import is_temporary, run_blocking
 from sotbus.errors import Refused, SotbusError
-from sotbus.wire.fan_out import CopiesRequest, CopyResult
+from sotbus.wire.fan_out import RATE_LIMITED, CopiesRequest, CopyResult
 from sotbus.wire.sending import SendRequest
 
 if TYPE_CHECKING:
@@ -53,9 +53,38 @@ def no_recipient(request: SendManyRequest, *, is_person: bool = False) -> Refuse
 async def send_copies(call: CallNode, request: SendManyRequest, take: TakeCopy) -> None:
     """Send a message to many, and pass the result for each recipient and each unasked box to ``take`` as it comes.
 
-    *Errors*: SotbusError. Nothing was sent, unless it has ``outcome_unknown``.
+    *Errors*: SotbusError. Nothing was sent, unless it has ``outcome_unknown``. A refusal for the rate is raised after
+    the other results, and is not passed to ``take``.
     *Cancellation*: the node goes on sending.
     """
+    refused: list[CopyResult] = []
+    may_have_sent = False
+
+    def sort(result: CopyResult) -> None:
+        nonlocal may_have_sent
+        may_have_sent |= result.sent is not None or result.outcome_unknown
+        if result.error == RATE_LIMITED:
+            refused.append(result)
+        else:
+            take(result)
+
+    await _fetch_results(call, request, sort)
+    if refused:
+        raise _describe_refusal(refused, may_have_sent=may_have_sent)
+
+
+def _describe_refusal(refused: list[CopyResult], *, may_have_sent: bool) -> Refused:
+    """Build the error for the copies that a rate limit has refused. Another box may have accepted others."""
+    error = max(refused, key=lambda result: result.retry_after_s).refusal()
+    if may_have_sent:
+        names = ", ".join(sorted(result.to for result in refused))
+        error.args = (f"rate limit reached for {names}; the other copies were not refused",)
+        error.hint += "; a repeat with the same key reaches only those who were missed"
+        error.outcome_unknown = True
+    return error
+
+
+async def _fetch_results(call: CallNode, request: SendManyRequest, take: TakeCopy) -> None:
     page = await call(request)
     taken = 0
     while True:

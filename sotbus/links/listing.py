@@ -51,7 +51,8 @@ class Listing(NamedTuple):
     """The recipients that one node listed. ``rows`` is empty unless the status is ``OK``.
 
     ``colleague`` names the node's hub, which may be the node itself, if it was listed over a link for all boxes.
-    ``is_denied`` is true if the node does not grant the right to list it.
+    ``is_denied`` is true if the node does not grant the right to list it. ``retry_after_s`` is set if its rate
+    limit has refused the query.
     """
 
     answer: NodeAnswer
@@ -59,6 +60,7 @@ class Listing(NamedTuple):
     omitted: int = 0
     colleague: str = ""
     is_denied: bool = False
+    retry_after_s: int = 0
 
     def claims(self) -> list[Claim]:
         named = ((listed, parse(listed.address).recipient) for listed in self.rows)
@@ -162,7 +164,7 @@ def failed(node: str, error: SotbusError, via: str = "") -> Listing:
     detail = str(error).removeprefix(f"{via}: ").removeprefix(f"{node}: ").removeprefix(f"{node} is ")
     detail = detail.removesuffix("; nothing was sent").removesuffix("; the outcome is unknown") or "no reason given"
     answer = NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL])
-    return Listing(answer, [], is_denied=error.code == "op_denied")
+    return Listing(answer, [], is_denied=error.code == "op_denied", retry_after_s=error.retry_after_s)
 
 
 def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:

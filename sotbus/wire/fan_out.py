@@ -9,6 +9,8 @@ from sotbus.wire.results import SendResult
 UNASKED = "unasked"
 """The error code for a box that could not be asked for its recipients."""
 
+RATE_LIMITED = "rate_limited"
+
 
 class CopyResult(Result):
     """The outcome for the recipient ``to``: ``sent``, or else the code ``error`` with its ``detail``.
@@ -31,7 +33,7 @@ class CopyResult(Result):
         """Return the error as an exception."""
         error = Refused(self.detail, self.error, hint=self.hint, outcome_unknown=self.outcome_unknown)
         error.retry_after_s = self.retry_after_s
-        if self.error in (Busy.code, "rate_limited"):
+        if self.error in (Busy.code, RATE_LIMITED):
             error.exit_status = EX_TRY_AGAIN
         return error
 

@@ -7,17 +7,21 @@ waits for each answer of a service is paced by that service, so the answer refun
 from __future__ import annotations
 
 import math
+import time
 from collections import OrderedDict
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sotbus.config.all_boxes import is_named_for
+from sotbus.core.send.paid_copies import PaidCopies
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.outages import RateLimited
 from sotbus.state.filing.unread_limit import Quota
-from sotbus.wire.message import ASK, FROM_SERVICE, OTHER_USER
-from sotbus.wire.resolve.local import HANDLE, SERVICE, SUBAGENT
+from sotbus.state.values import CLAIMED
+from sotbus.wire.message import ASK, FROM_SERVICE, MANY, OTHER_USER
+from sotbus.wire.resolve.local import HANDLE, REMOTE, SERVICE, SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -73,7 +77,7 @@ class Rates:
 
 
 class PeerCharge:
-    """The cost of one request to a peer's rate limit, for a request that may turn out to be a free answer."""
+    """The cost of one request to a peer's rate limit, for a request that may turn out to be a free answer or copy."""
 
     def __init__(self, rates: Rates, peer: str) -> None:
         self._rates = rates
@@ -143,6 +147,7 @@ class Admission:
         self._rates = rates
         self._anonymous = anonymous
         self._free = FreeAnswers()
+        self._copies = PaidCopies(time.monotonic)
         self._charges: OrderedDict[str, Charge] = OrderedDict()  # by message ID
 
     def charge(self, new: Outgoing, message_id: str) -> AbstractContextManager[None]:
@@ -150,9 +155,12 @@ class Admission:
 
         The first answer to a message that is not itself a reply is free, because its asker has paid. If it fails, the
         attempt is charged, and the next one is free instead. Beyond the limit it is not, which ends a loop of failures.
+        A copy of a message to many is left to :meth:`charge_copy`.
 
         *Errors*: :class:`RateLimited`.
         """
+        if is_copy(new):
+            return nullcontext()
         question = new.replied_to
         if question is not None and new.fields.get(FROM_SERVICE):
             self._note_answered(question.message_id)  # before the delivery, after which the asker sends again
@@ -160,6 +168,13 @@ class Admission:
             return self._pay_on_failure(new, message_id, question)
         self._pay(new, message_id)
         return nullcontext()
+
+    def charge_copy(self, copy: Outgoing, message_id: str, to: ResolvedTarget) -> None:
+        """Apply the rate limits to a copy of a message to many. *Errors*: :class:`RateLimited`."""
+        recipient = str(to.address).lower() if to.kind == REMOTE else to.mailbox
+        self._copies.charge(copy, recipient, partial(self._pay, copy, message_id))
+        if copy.peer_charge is not None:
+            copy.peer_charge.waive()
 
     @contextmanager
     def _pay_on_failure(self, reply: Outgoing, message_id: str, question: Indexed) -> Iterator[None]:
@@ -232,6 +247,11 @@ class Admission:
         if new.hop.peer:
             sender = f"{sender}@{origin['node']}"
         self.mutes.check(_find_mute_owner(to, agents), sender, origin.get("label", ""), origin.get("handle", ""))
+
+
+def is_copy(new: Outgoing) -> bool:
+    """Check whether a message is a copy of a message to many, from a sender that has a rate limit."""
+    return MANY in new.fields and new.replied_to is None and new.sender.kind != CLAIMED
 
 
 def _find_mute_owner(to: ResolvedTarget, agents: Mapping[str, Any]) -> str:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 
 from sotbus.core.send import late_mail
+from sotbus.core.send.admission import is_copy
 from sotbus.core.send.awaited import AwaitedReplies
 from sotbus.core.send.dispatching import Dispatcher
 from sotbus.core.send.questions import Questions
@@ -143,7 +144,7 @@ class Pipeline:
                             sent = await self.repeats.in_mailbox(new)
                     if sent is None:
                         destination = found.destination()
-                        await self._admit(new, destination)
+                        await self._admit(new, attempt, destination)
                         sent = await self._deliver(new, attempt, destination)
                         sent = self.resolver.confirm(new, found, sent)
         except (SotbusError, trio.Cancelled) as error:
@@ -247,8 +248,13 @@ class Pipeline:
             return nullcontext()
         return self.admission.charge(new, attempt.message_id)
 
-    async def _admit(self, new: Outgoing, destination: ResolvedTarget) -> None:
-        """Refuse a message if its recipient has muted the sender, or has changed since it was addressed."""
+    async def _admit(self, new: Outgoing, attempt: SendAttempt, destination: ResolvedTarget) -> None:
+        """Refuse a message if its recipient has muted the sender, or has changed since it was addressed.
+
+        A copy of a message to many is charged only here, since its cost depends on its recipient.
+        """
+        if is_copy(new):
+            self.admission.charge_copy(new, attempt.message_id, destination)
         if destination.kind == REMOTE:  # the node that resolves it also admits it
             return
         may_be_muted = "origin" in new.fields
@@ -290,7 +296,7 @@ class Pipeline:
         if cached is None:
             return None
         try:
-            await self._admit(new, cached)
+            await self._admit(new, attempt, cached)
             return await self._deliver(new, attempt, cached, live_only=True)
         except SotbusError as error:
             self.resolver.forget(new)

@@ -60,6 +60,8 @@ class Addressee(NamedTuple):
 class Audience:
     """The search for the recipients of one message. Trio thread only.
 
+    ``retry_after_s`` has the seconds to wait for each box whose rate limit has refused its listing.
+
     :param choose: gets each recipient once, as soon as it is known. It must not block.
 
     *Errors*: BadRequest for an invalid topic.
@@ -73,6 +75,7 @@ class Audience:
         sender: Sender,
         choose: Callable[[Addressee], object],
     ) -> None:
+        self.retry_after_s: dict[str, int] = {}
         self._router = router
         self._roster = roster
         self._links = router.links
@@ -149,6 +152,8 @@ class Audience:
             earlier = self._answers.get(listing.answer.node)  # a colleague may be listed directly and by their hub
             if earlier is None or earlier.status != OK:
                 self._answers[listing.answer.node] = listing.answer
+            if listing.retry_after_s:
+                self.retry_after_s[listing.answer.node] = listing.retry_after_s
             if listing.colleague == listing.answer.node and listing.answer.status != OK:
                 self._unlisted_colleagues[listing.colleague] = listing.answer.detail
         found = [addressee for listing in listings for addressee in self._read(listing)]

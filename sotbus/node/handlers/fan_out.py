@@ -17,6 +17,7 @@ import trio
 from sotbus.core.send.repeats import IdempotencyKey
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.links.links import LIST_S
+from sotbus.links.outages import RateLimited
 from sotbus.node.handlers.audience import Audience
 from sotbus.state.values import FEDERATED_S, GRACE_S, hung
 from sotbus.wire.fan_out import UNASKED, Copies, CopyResult
@@ -139,7 +140,7 @@ class FanOutService:
             except SotbusError as error:
                 fan_out.error = error
                 return
-        fan_out.results += map(_describe_unasked, unasked)
+        fan_out.results += (_describe_unasked(box, audience.retry_after_s.get(box.node, 0)) for box in unasked)
 
     async def _send_copy(self, fan_out: FanOut, to: str, retry_to: str) -> CopyResult:
         deadline = trio.current_time() + FEDERATED_S
@@ -175,7 +176,9 @@ def _describe_failure(to: str, error: SotbusError) -> CopyResult:
     return CopyResult(to=to, error=error.code, detail=payload["error"], **more)
 
 
-def _describe_unasked(box: NodeAnswer) -> CopyResult:
+def _describe_unasked(box: NodeAnswer, retry_after_s: int) -> CopyResult:
+    if retry_after_s:
+        return _describe_failure(box.node, RateLimited(f"{box.node}: {box.detail}", retry_after_s))
     result = CopyResult(to=box.node, error=UNASKED, detail=f"this box could not be asked: {box.detail}")
     if box.roams:
         result["roams"] = True

@@ -20,7 +20,8 @@ from sotbus.machine.text import bounded
 from sotbus.state.standstill import Standstill
 from sotbus.state.values import FILE_S, LINK_S, Caller
 from sotbus.wire import link_frames, subcodes
-from sotbus.wire.peer_operations import PeerSend
+from sotbus.wire.message import MANY
+from sotbus.wire.peer_operations import PeerAllRecipients, PeerRecipients, PeerSend
 from sotbus.wire.releases import can_link
 from sotbus.wire.response import refusal_payload
 
@@ -39,6 +40,9 @@ MAX_IN_FLIGHT = 128
 Requests for one mailbox may take only as many of these places as remain free. A blocked mailbox therefore takes at most
 half of them, a second blocked mailbox a quarter, and so on.
 """
+
+LISTINGS = (PeerRecipients.op, PeerAllRecipients.op)
+"""The operations with which a message to many finds its recipients."""
 
 RETURN_S = 0.25
 """Time reserved before the sender's deadline for the response to travel back, in seconds."""
@@ -75,6 +79,7 @@ class NodeInbound:
         self._late_questions = LateQuestions()
         self._in_flight: Counter[str] = Counter()
         self._filing: Counter[tuple[str, str]] = Counter()
+        self._listings: Counter[str] = Counter()  # by peer, those that are paid for and not refunded
         self.counts = {"requests": 0, "malformed": 0, "refused": 0, "busy": 0}
 
     def for_plugin(self, plugin: str) -> NodeInbound:
@@ -135,8 +140,15 @@ class NodeInbound:
         if caller.kind != PEER or self._rates is None:
             return await self._perform(request, caller, age_s)
         caller.peer_charge = charge = PeerCharge(self._rates, caller.name)
-        if not _is_reply(request.op, request.payload):  # the pipeline decides whether a reply is free
+        fields = _claimed_fields(request)
+        if MANY in fields and self._listings[caller.name]:  # the listing that found its recipient was part of it
+            _release(self._listings, caller.name)
+            self._rates.refund(caller.name)
+        may_be_free = "re" in fields or MANY in fields  # the pipeline decides that
+        if not may_be_free:
             charge.pay()
+        if request.op in LISTINGS and self._listings[caller.name] < MAX_IN_FLIGHT:
+            self._listings[caller.name] += 1
         try:
             return await self._perform(request, caller, age_s)
         finally:
@@ -213,10 +225,10 @@ class NodeInbound:
         log("link down", peer=peer, role=self._links.role(peer), up_s=round(up_s, 1), reason=why)
 
 
-def _is_reply(op: str, payload: dict[str, Any]) -> bool:
-    """Check whether a request claims to be a reply. Nothing in it has been validated yet."""
-    fields = payload.get("sotbus")
-    return op == PeerSend.op and isinstance(fields, dict) and "re" in fields
+def _claimed_fields(request: LinkRequest) -> dict[str, Any]:
+    """Return the message fields of a send, or none for another request. Nothing in them has been validated yet."""
+    fields = request.payload.get("sotbus")
+    return fields if request.op == PeerSend.op and isinstance(fields, dict) else {}
 
 
 def _release(counts: Counter[T], key: T) -> None:
