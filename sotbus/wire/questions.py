@@ -24,7 +24,10 @@ class OpenQuestion(Result):
 
 
 class OpenQuestionList(Result):
+    """``settled`` has the IDs in the session's record that are answered, or whose waits have been ended."""
+
     questions: list[OpenQuestion]
+    settled: list[str]
 
 
 class OpenQuestionsRequest(Request[OpenQuestionList], op="sotbus.questions"):

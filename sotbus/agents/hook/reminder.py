@@ -6,10 +6,11 @@ wait. The text holds nothing that a sender wrote except the IDs, since some agen
 
 from __future__ import annotations
 
-from sotbus.client.questions import list_open
 from sotbus.client.session import budget
 from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.questions import forget_questions
 from sotbus.client.session.record import OwnRecordEditor
+from sotbus.wire.questions import OpenQuestionsRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,6 +18,9 @@ if TYPE_CHECKING:
 
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client
+
+MAX_NAMED = 100
+"""Maximum number of IDs in a reminder, since agent programs cut a hook's long output."""
 
 
 def remind(call: HookCall, client: Client) -> str:
@@ -27,10 +31,11 @@ def remind(call: HookCall, client: Client) -> str:
     *Errors*: SotbusError, OSError. The next turn's end then tries again.
     """
     call.restart()
-    questions = list_open(make_node_client(client))
+    listed = make_node_client(client).call(OpenQuestionsRequest())
     with OwnRecordEditor(client) as record:
+        forget_questions(record, listed.settled)
         unreminded = record.list_unreminded()
-        due = [question for question in questions if question.id in unreminded and not question.child]
+        due = [question for question in listed.questions if question.id in unreminded and not question.child]
         if budget.pause_reason(record, client.settings.wake_budget):
             due = [question for question in due if question.from_person]
         output = ""
@@ -47,7 +52,9 @@ def _word_reminder(question_ids: Sequence[str], *, is_shell_only: bool) -> str:
         subject = f"question {question_ids[0]}"
         command = f"sotbus reply {question_ids[0]} 'TEXT'"
     else:
-        subject = f"questions {', '.join(question_ids)}"
+        subject = f"questions {', '.join(question_ids[:MAX_NAMED])}"
+        if len(question_ids) > MAX_NAMED:
+            subject += f" and {len(question_ids) - MAX_NAMED} more"
         command = "sotbus reply ID 'TEXT'"
     tool = "" if is_shell_only else "the sotbus tool 'reply', or "
     return (

@@ -307,9 +307,8 @@ class AgentService:
         sender = await self._auth.sender(caller, bound_s)
         session = self._recipients.instances.find_live(str(sender.recipient).partition("/")[0])
         if session is None:
-            return OpenQuestionList(questions=[])
-        found = await in_thread(partial(self._questions.find, session), bound_s, self._searching)
-        return OpenQuestionList(questions=found)
+            return OpenQuestionList(questions=[], settled=[])
+        return await in_thread(partial(self._questions.survey, session), bound_s, self._searching)
 
     async def _asker(self, caller: Caller, script_name: str | None, bound_s: float, child: str = "") -> Sender:
         """Identify the caller of a request about a sent message: its session, or the script that it names."""

@@ -14,7 +14,7 @@ from sotbus.folder.registry.handles import is_handle
 from sotbus.state.messages.receipts import ACKED, REPLIED, SHOWN
 from sotbus.wire import message
 from sotbus.wire.deadline import is_for_service, read_deadline
-from sotbus.wire.questions import OpenQuestion
+from sotbus.wire.questions import OpenQuestion, OpenQuestionList
 from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 
 if TYPE_CHECKING:
@@ -32,16 +32,18 @@ MAX_SENT = 100
 
 
 class _Unanswered(NamedTuple):
-    """A question that an agent has read, and that is neither answered nor marked as ``turn_ended``.
+    """A question in an agent's record that is neither answered nor marked as ``turn_ended``.
 
     :param shown_id: the ID under which it was shown. It has another if it was moved from a subagent to its parent.
     :param stored: its stored object.
+    :param is_read: false if a hook has only offered it.
     :param has_response: the agent has responded in a way that may not end the wait, such as an acknowledgement.
     """
 
     shown_id: str
     entry: Indexed
     stored: dict[str, Any]
+    is_read: bool
     has_response: bool
 
 
@@ -59,11 +61,18 @@ class OpenQuestions:
 
     def find(self, session: RegisteredSession) -> list[OpenQuestion]:
         """Return a running session's open questions, in the order of their reading. An acknowledgement closes one."""
+        return self.survey(session).questions
+
+    def survey(self, session: RegisteredSession) -> OpenQuestionList:
+        """Do as :meth:`find`, and also name the questions that the session's record no longer needs."""
         record = self._mail.record(session)
         if record is None:
-            return []
-        silent = (question for question in self._find_unanswered(session, record) if not question.has_response)
-        return [_describe(question) for question in silent if self._marks(question.entry).is_awaited(question.stored)]
+            return OpenQuestionList(questions=[], settled=[])
+        unanswered = list(self._find_unanswered(session, record))
+        silent = (question for question in unanswered if question.is_read and not question.has_response)
+        awaited = [question for question in silent if self._marks(question.entry).is_awaited(question.stored)]
+        settled = record.questions.keys() - {question.shown_id for question in unanswered}
+        return OpenQuestionList(questions=list(map(_describe, awaited)), settled=list(settled))
 
     def end_waits(self, session: RegisteredSession, record: Record) -> list[str]:
         """Mark a session's unanswered questions as ``turn_ended``, and return their IDs.
@@ -74,8 +83,9 @@ class OpenQuestions:
         """
         ended = []
         for question in self._find_unanswered(session, record):
-            self._marks(question.entry).end_turn(question.stored)
-            ended.append(question.entry.message_id)
+            if question.is_read:
+                self._marks(question.entry).end_turn(question.stored)
+                ended.append(question.entry.message_id)
         return ended
 
     def _find_unanswered(self, session: RegisteredSession, record: Record) -> Iterator[_Unanswered]:
@@ -89,7 +99,7 @@ class OpenQuestions:
                 continue
             entry = self._index.first_of(entry)
             states = {fact.state for fact in self._receipts.of(entry)}
-            if SHOWN not in states or REPLIED in states or self._has_reply_on_its_way(entry):
+            if REPLIED in states or self._has_reply_on_its_way(entry):
                 continue
             stored = message.parse(self._index.line_of(entry) or b"") or {}
             if not message.is_question(stored) or is_for_service(stored):
@@ -101,7 +111,8 @@ class OpenQuestions:
             may_be_expected = not may_be_ask or bool(message.expiry(stored))
             has_sent = may_be_expected and self._is_answered_by_send(record, shown_id, stored)
             if may_be_ask or not has_sent:
-                yield _Unanswered(shown_id, entry, stored, has_response=has_sent or ACKED in states)
+                has_response = has_sent or ACKED in states
+                yield _Unanswered(shown_id, entry, stored, is_read=SHOWN in states, has_response=has_response)
 
     def _is_for(self, session: RegisteredSession, mailboxes: Collection[tuple[str, str]], entry: Indexed) -> bool:
         """Check whether a message is for a session, one of its subagents, or a conversation that it has replaced."""
@@ -120,9 +131,16 @@ class OpenQuestions:
         """Check whether a session has sent the asker a message that ends its expectation; see :func:`is_answer`."""
         for line in self._sent_to_asker(record.instance, question, since=record.questions[shown_id]):
             fields = (message.parse(line) or {}).get("sotbus", {})
-            if not fields.get("quiet") and fields.get("re") not in record.questions:
+            if not fields.get("quiet") and not self._is_question(record, fields.get("re", "")):
                 return True
         return False
+
+    def _is_question(self, record: Record, message_id: str) -> bool:
+        """Check whether a message that a session has replied to is a question, which its record may have forgotten."""
+        if message_id in record.questions:
+            return True
+        entry = self._index.known(message_id) if message_id else None
+        return entry is not None and message.is_question(message.parse(self._index.line_of(entry) or b"") or {})
 
     def _sent_to_asker(self, instance: str, question: dict[str, Any], since: str) -> Iterator[bytes]:
         """Yield the lines that a session has sent to a question's sender since a time stamp, here or to other nodes."""

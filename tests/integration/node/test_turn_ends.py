@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from support.agent_world import Desk, conversation, kill
@@ -388,3 +389,33 @@ def test_a_turn_that_ends_while_no_node_runs_ends_the_wait(desk, rev, threads):
     desk.node.end(signal.SIGKILL)
     desk.serve()
     assert state(desk.sender, asked) == "turn_ended"
+
+
+ASK_MANY = """\
+import sotbus.sync
+with sotbus.sync.open_bus() as bus:
+    for number in range(70):
+        print(bus.send("{to}", "question", expect_s=3600).id)
+"""
+
+
+@pytest.mark.slow
+def test_every_wait_ends_however_many_questions_were_read(desk, rev):
+    status, out, errors = desk.sender.command(sys.executable, "-c", ASK_MANY.format(to=rev.conversation))
+    assert status == 0, errors
+    answered, *asked = out.split()
+    until(lambda: not rev.run("poll", "--json")[1])
+    assert rev.run("reply", answered, "answer")[0] == 0
+    assert owed(rev) == asked
+    finish(rev)
+    notices = []
+
+    def are_all_told():
+        lines = map(json.loads, desk.sender.run("poll", "--json")[1].splitlines())
+        notices.extend(line["sotbus"]["notice"] for line in lines if "notice" in line["sotbus"])
+        return len(notices) >= len(asked)
+
+    until(are_all_told)
+    assert {notice["message"]: notice["reason"] for notice in notices} == dict.fromkeys(asked, "turn_ended")
+    records = map(json.loads, map(Path.read_text, desk.nodes.home.glob("state/sessions/*/current/*.json")))
+    assert [list(record["questions"]) for record in records if record["questions"]] == [asked]
