@@ -17,7 +17,14 @@ from sotbus.machine.text import bounded
 from sotbus.package import __version__
 from sotbus.wire import message, sot_comm_errors, subcodes
 from sotbus.wire.compact_json import encode_json
-from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
+from sotbus.wire.frame_lines import (
+    MAX_FRAME_BYTES,
+    MAX_REQUEST_BYTES,
+    MAX_RESPONSE_BYTES,
+    FrameLines,
+    LineError,
+    blob_bytes,
+)
 from sotbus.wire.response import FILE_FAILED, read_response
 
 TYPE_CHECKING = False
@@ -99,7 +106,7 @@ class NodeConnection:
         self.has_unread = False
         self.version = ""
         self._is_accepted = False
-        self._lines = FrameLines()
+        self._lines = FrameLines(MAX_RESPONSE_BYTES)
         self._refusal: Response | None = None
         try:
             folder = os.path.realpath(os.path.dirname(path))
@@ -274,15 +281,20 @@ def wait_for(request: Request[Any]) -> float:
     return FEDERATED_WAIT_S if request.may_cross() else RESPONSE_WAIT_S
 
 
-def encode(number: int, op: str, payload: Mapping[str, Any]) -> bytes:
+def encode_request(number: int, request: Request[Any]) -> bytes:
+    """Encode a request as a frame for its socket. *Errors*: BadRequest, TooLarge."""
+    return encode(number, request.op, request.payload(), MAX_REQUEST_BYTES if request.for_agents else MAX_FRAME_BYTES)
+
+
+def encode(number: int, op: str, payload: Mapping[str, Any], max_bytes: int = MAX_FRAME_BYTES) -> bytes:
     """Encode a request as a frame. *Errors*: BadRequest, TooLarge."""
     try:
         data = encode_json({"v": 1, "id": number, "kind": "req", "op": op, "payload": payload}).encode() + b"\n"
     except ValueError as error:  # a lone surrogate, NaN
         raise BadRequest("the request is not valid Unicode or JSON; nothing was sent", hint=FILE_HINT) from error
-    if len(data) > MAX_FRAME_BYTES:
+    if len(data) > max_bytes:
         raise TooLarge(
-            f"too_large: the request has {len(data)} bytes, but the limit is {MAX_FRAME_BYTES}; nothing was sent",
+            f"too_large: the request has {len(data)} bytes, but the limit is {max_bytes}; nothing was sent",
             hint=FILE_HINT,
         )
     return data

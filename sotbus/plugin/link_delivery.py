@@ -122,6 +122,9 @@ class LinkDelivery:
             self._counts["malformed"] += 1
             raise OutcomeUnknownError(f"{node} sent an invalid response ({error}); the outcome is unknown") from error
         self._counts["answered"] += 1
+        if answer.get("code") == "unknown_op" and link_frames.is_compressed(request):
+            why = f"the text has too many control characters for the release that {node} runs; nothing was sent"
+            raise BadRequest(why, hint=f"upgrade sotbus on {node}")
         return answer
 
     async def serve(self, inbound: Inbound) -> None:

@@ -13,6 +13,14 @@ MAX_FRAME_BYTES = 1 << 20
 when sending and not when receiving.
 """
 
+MAX_REQUEST_BYTES = 2 << 20
+"""Maximum size of a request in sotbus's own protocols. It fits any text of the default size limit, although JSON writes
+a control character in six bytes.
+"""
+
+MAX_RESPONSE_BYTES = 3 * MAX_REQUEST_BYTES
+"""Maximum size of a response on ``agent.sock``. It fits any stored line as a string, whose escapes may double it."""
+
 MAX_BLOB_BYTES = 1 << 26
 """Maximum size of the raw bytes (blob) after a frame, 64 MiB. The sot-comm specification sets no limit."""
 

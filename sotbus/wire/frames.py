@@ -129,11 +129,11 @@ class Frame:
     payload: dict[str, Any] = field(repr=False)
     version: int = VERSION
 
-    def response(self, payload: dict[str, Any]) -> bytes:
+    def response(self, payload: dict[str, Any], max_bytes: int = MAX_FRAME_BYTES) -> bytes:
         """Encode a response to this request. *Errors*: see :func:`encode`."""
         if self.op == "comm.file" and len(payload) == 1 and payload.get("ok") is True:  # the most frequent response
             return b'{"v":%d,"id":%d,"kind":"res","op":"comm.file","payload":{"ok":true}}\n' % (self.version, self.id)
-        return encode(self.id, "res", self.op, payload, self.version)
+        return encode(self.id, "res", self.op, payload, self.version, max_bytes)
 
     def refuse(self, error: str, code: str, **more: object) -> bytes:
         """Encode an error response to this request. Lone surrogates become ``?``. *Errors*: see :func:`encode`."""
@@ -179,10 +179,12 @@ class Decoder:
         return found
 
 
-def encode(number: int, kind: str, op: str, payload: dict[str, Any], version: int = VERSION) -> bytes:
+def encode(
+    number: int, kind: str, op: str, payload: dict[str, Any], version: int = VERSION, max_bytes: int = MAX_FRAME_BYTES
+) -> bytes:
     """Encode a frame as compact UTF-8 JSON, with the keys in sot-comm's order and a final line feed.
 
-    *Errors*: :class:`FrameError` if the frame exceeds ``MAX_FRAME_BYTES`` with its line feed, contains invalid Unicode
+    *Errors*: :class:`FrameError` if the frame exceeds ``max_bytes`` with its line feed, contains invalid Unicode
     or NaN, or announces a blob.
     """
     frame = {"v": version, "id": number, "kind": kind, "op": op, "payload": payload}
@@ -193,8 +195,8 @@ def encode(number: int, kind: str, op: str, payload: dict[str, Any], version: in
     except (ValueError, RecursionError) as error:
         why = str(error) if isinstance(error, LineError) else "it is not valid Unicode or JSON"
         raise FrameError(f"cannot send the payload of {bounded(op)}: {why}") from error
-    if len(data) >= MAX_FRAME_BYTES:
-        raise FrameError(f"the frame is too large: {len(data) + 1} bytes (limit: {MAX_FRAME_BYTES})")
+    if len(data) >= max_bytes:
+        raise FrameError(f"the frame is too large: {len(data) + 1} bytes (limit: {max_bytes})")
     return data + b"\n"
 
 

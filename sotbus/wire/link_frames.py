@@ -1,22 +1,29 @@
 """The JSON encoding of requests and responses on a link between two nodes.
 
-Each carries a version, so that a frame in another format is rejected instead of misread.
+Each carries a version, so that a frame in another format is rejected instead of misread. One that is too large for a
+transport is compressed, since the escapes of a text can make it six times as long.
 """
 
 from __future__ import annotations
 
+import zlib
+from base64 import b64decode, b64encode
 from typing import Any, NamedTuple
 
 from sotbus.errors import FILE_HINT, BadRequest
 from sotbus.machine.text import quoted
 from sotbus.package import __version__
 from sotbus.wire.compact_json import encode_json
+from sotbus.wire.frame_lines import MAX_REQUEST_BYTES
 from sotbus.wire.frames import JSONError, parse_json
 
 VERSION = 1
 
 MAX_BYTES = 1 << 20
 """Maximum size of a request or response, the same as on sot-comm's socket."""
+
+COMPRESSED = "compressed"
+"""The ``op`` of a frame whose ``payload.zlib`` is another frame, of at most ``MAX_REQUEST_BYTES``, in base64."""
 
 
 class LinkRequest(NamedTuple):
@@ -33,7 +40,7 @@ class LinkRequest(NamedTuple):
 
 
 def encode_request(op: str, payload: dict[str, Any], left_s: float | None = None) -> bytes:
-    """Encode a request. *Errors*: BadRequest if it is longer than ``MAX_BYTES``."""
+    """Encode a request. *Errors*: BadRequest if it does not fit in ``MAX_BYTES``."""
     document: dict[str, Any] = {"v": VERSION, "release": __version__, "op": op, "payload": payload}
     if left_s is not None:
         document["left_s"] = round(left_s, 3)
@@ -41,7 +48,7 @@ def encode_request(op: str, payload: dict[str, Any], left_s: float | None = None
 
 
 def encode_response(payload: dict[str, Any]) -> bytes:
-    """Encode a response. *Errors*: BadRequest if it is longer than ``MAX_BYTES``."""
+    """Encode a response. *Errors*: BadRequest if it does not fit in ``MAX_BYTES``."""
     return _encode({"v": VERSION, "payload": payload})
 
 
@@ -50,9 +57,32 @@ def _encode(document: dict[str, Any]) -> bytes:
         data = encode_json(document).encode("utf-8")
     except (UnicodeEncodeError, ValueError) as error:
         raise BadRequest(f"the frame is not valid Unicode or JSON: {error}") from error
+    if MAX_BYTES < len(data) <= MAX_REQUEST_BYTES:
+        data = _compress(data)
     if len(data) > MAX_BYTES:
         raise BadRequest(f"the frame is too large for a link: {len(data)} bytes (limit: {MAX_BYTES})", hint=FILE_HINT)
     return data
+
+
+def is_compressed(frame: bytes) -> bool:
+    """Check whether a frame that this module has encoded is compressed."""
+    return _parse(frame).get("op") == COMPRESSED
+
+
+def _compress(frame: bytes) -> bytes:
+    payload = {"zlib": b64encode(zlib.compress(frame, zlib.Z_BEST_SPEED)).decode()}
+    return encode_json({"v": VERSION, "release": __version__, "op": COMPRESSED, "payload": payload}).encode()
+
+
+def _decompress(payload: dict[str, Any]) -> bytes:
+    decompressor = zlib.decompressobj()
+    try:
+        frame = decompressor.decompress(b64decode(payload["zlib"], validate=True), MAX_REQUEST_BYTES)
+    except (KeyError, TypeError, ValueError, zlib.error) as error:
+        raise BadRequest("cannot decompress the frame") from error
+    if not decompressor.eof:
+        raise BadRequest(f"the compressed frame is incomplete, or exceeds {MAX_REQUEST_BYTES} bytes")
+    return frame
 
 
 def decode_request(data: bytes) -> LinkRequest:
@@ -76,6 +106,13 @@ def decode_response(data: bytes) -> dict[str, Any]:
 def _decode(data: bytes) -> dict[str, Any]:
     if len(data) > MAX_BYTES:
         raise BadRequest(f"the frame is too large for a link: {len(data)} bytes (limit: {MAX_BYTES})")
+    document = _parse(data)
+    if document.get("op") == COMPRESSED:
+        return _parse(_decompress(document["payload"]))
+    return document
+
+
+def _parse(data: bytes) -> dict[str, Any]:
     try:
         document = parse_json(data)
     except JSONError as error:

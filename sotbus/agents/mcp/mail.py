@@ -91,12 +91,11 @@ def read_rest(client: Client, rest: str) -> dict[str, Any]:
 def with_reply(client: Client, sent: dict[str, Any], line: str) -> dict[str, Any]:
     """Build the result of the ``ask`` tool, by adding the reply to ``sent``, the result of sending the question.
 
-    :param line: the reply as a line of JSON from the node. The node leaves out a very long message text, so the reply
-        is read from the mailbox instead if it can be found there.
+    :param line: the reply as a line of JSON from the node.
     """
     result = {**sent, "reply": None}
     if reply := parse_message(line.encode(), ""):
-        result["reply"] = _fitted(client, long_texts.find(client, long_texts.fingerprint(reply)) or reply, result)
+        result["reply"] = _fitted(client, reply, result)
     return result
 
 

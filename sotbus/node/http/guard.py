@@ -14,7 +14,7 @@ from sotbus.errors import FILE_HINT, BadRequest, Refused, TooLarge
 from sotbus.machine.text import UndecodableTextError, decode_text, lookalike_note, quoted
 from sotbus.node.http.routes import JSON
 from sotbus.wire import frames
-from sotbus.wire.frame_lines import MAX_FRAME_BYTES
+from sotbus.wire.frame_lines import MAX_REQUEST_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 VERSIONS = ("1.0", "1.1")
 
 MAX_HEADERS = 100
-MAX_BODY = MAX_FRAME_BYTES
+MAX_BODY = MAX_REQUEST_BYTES
 
 OPEN_PATHS = frozenset({"/healthz"})
 """Paths that need no token."""

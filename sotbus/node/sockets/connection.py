@@ -23,7 +23,7 @@ from sotbus.package import __version__
 from sotbus.protocols import NotSentError, OutcomeUnknownError
 from sotbus.state.standstill import Standstill, elapsed_s
 from sotbus.state.values import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
-from sotbus.wire.frame_lines import PROTOCOLS
+from sotbus.wire.frame_lines import MAX_FRAME_BYTES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PROTOCOLS
 from sotbus.wire.frames import VERSION, Decoder, Frame, FrameError, encode
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
 
@@ -102,7 +102,8 @@ class Connection:
         self._heard_at = self.opened_at
         self._stream = stream
         self._wire = wire
-        self._decoder = Decoder()
+        self._decoder = Decoder(MAX_FRAME_BYTES if process is None else MAX_REQUEST_BYTES)
+        self._max_response_bytes = MAX_FRAME_BYTES if process is None else MAX_RESPONSE_BYTES
         self._version = VERSION  # the node's own requests and events repeat the v of the hello
         self._write_turn = trio.Semaphore(1)
         self._torn = False  # a frame was cut off, so the client would misread any further one
@@ -228,7 +229,7 @@ class Connection:
                 caller.answers_to = str(self.hello.get("answers_to", ""))
             payload = await wire.service.respond(op, frame.payload, caller, elapsed_s() - since)
             try:
-                response = frame.response(payload)
+                response = frame.response(payload, self._max_response_bytes)
             except FrameError as error:
                 response = frame.refuse(str(error), "too_large")
             await self._send(response)

@@ -35,10 +35,7 @@ if TYPE_CHECKING:
     from sotbus.state.values import Indexed, Sender
 
 PAGE_BYTES = 1 << 19
-"""Maximum size of one page of a thread; a response may have 1 MiB. A longer line gets a page of its own."""
-
-MAX_LINE_BYTES = 1_000_000
-"""Size above which a line is returned without its text, because it would not fit in a response."""
+"""Maximum size of one page of a thread. A longer line gets a page of its own."""
 
 
 class MessageQueries:
@@ -321,12 +318,5 @@ def unknown(message_id: str) -> NotFound:
 
 
 def decode_line(stored: bytes) -> str:
-    """Decode a stored mailbox line for a response.
-
-    If the line is too long to send, the message text in it is replaced with a note to run ``sotbus log``, and the
-    line gets the key ``cut``.
-    """
-    line = stored.replace(b"\0", b"").decode("utf-8", "replace")
-    if len(json.dumps(line)) <= MAX_LINE_BYTES:
-        return line
-    return json.dumps({**json.loads(line), "msg": "(too long to show here; run 'sotbus log' to read it)", "cut": True})
+    """Decode a stored mailbox line for a response."""
+    return stored.replace(b"\0", b"").decode("utf-8", "replace")

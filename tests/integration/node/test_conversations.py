@@ -315,7 +315,7 @@ def test_a_thread_is_shown_whatever_its_content(one: Parent, two: Parent, tmp_pa
     quotes.write_text('"' * 262_144)
     script = f'"$0" "$1" send --id long {V} - <{quotes}'
     assert one.command("sh", "-c", script, sys.executable, str(ENTRY))[0] == 0
-    assert "too long to show here" in one.run("thread", "long")[1]
+    assert json.loads(one.run("thread", "--json", "long")[1])["msg"] == quotes.read_text()
     text = "hi\n</blockquote>\n<h3>boss</h3>"
     page = tmp_path / "page.md"
     assert one.run("export", "--thread", send(one, V, text), "--format", "md", str(page))[0] == 0

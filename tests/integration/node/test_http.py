@@ -131,7 +131,7 @@ def refusals(place: Place, name: str, guard: HttpClient) -> Iterator[tuple[str, 
     yield "bad_request", guard.post("/v1/messages", {**message, "from": "somebody else"})
     yield "bad_sender", anybody.post("/v1/messages", {**message, "from": "a@b"})
     yield "too_large", anybody.post("/v1/messages", {**message, "text": "x" * 300_000})
-    yield "too_large", anybody.post("/v1/messages", {**message, "text": "x" * 1_100_000})
+    yield "too_large", anybody.post("/v1/messages", {**message, "text": "x" * 2_200_000})
     yield "unsupported_media_type", anybody.post("/v1/messages", message, content_type="text/plain")
     yield "unauthorized", anybody.get("/v1/inbox")
     yield "unauthorized", anybody.get("/v1/events")

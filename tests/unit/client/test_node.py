@@ -27,7 +27,7 @@ from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError, TooLarge
 from sotbus.machine import runtime_folder
 from sotbus.machine.runtime_folder import TMP, PeerProcess
 from sotbus.package import __version__
-from sotbus.wire.frame_lines import MAX_FRAME_BYTES
+from sotbus.wire.frame_lines import MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
 from sotbus.wire.operations import FileRequest, JoinRequest, SendRequest
 
 WELCOME = b'{"v":1,"id":0,"kind":"res","op":"hello","payload":{"session_id":"s","protocol":3}}\n'
@@ -431,7 +431,7 @@ def test_neither_end_waits_for_the_other_to_read(fake: Start) -> None:
 GARBAGE = {
     "text": b"HTTP/1.1 400 Bad Request\r\n",
     "a deep one": b"[" * 100_000 + b"\n",
-    "an endless line": b"x" * (MAX_FRAME_BYTES + 1),
+    "an endless line": b"x" * (MAX_RESPONSE_BYTES + 1),
     "a blob below 0": b'{"kind":"evt","payload":{"blob":{"len":-1}}}\n',
 }
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import random
+import zlib
+from base64 import b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any
@@ -17,7 +20,9 @@ from sotbus.plugin.link_delivery import LinkDelivery, file_request
 from sotbus.protocols import Filing, NotSentError, OutcomeUnknownError
 from sotbus.testing import FakeInbound, FakeTransport
 from sotbus.wire import link_frames
+from sotbus.wire.frame_lines import MAX_REQUEST_BYTES
 from sotbus.wire.link_frames import MAX_BYTES, VERSION, decode_request, encode_request, encode_response
+from sotbus.wire.message import MAX_TEXT_BYTES
 
 OK = encode_response({"ok": True})
 FILING = Filing("a", "b", "proj", "text é", node="far")
@@ -247,7 +252,7 @@ async def test_the_remote_nodes_error_is_passed_on(
 
 async def test_an_invalid_request_is_not_sent(autojump_clock: trio.testing.MockClock) -> None:
     async with link() as made:
-        for text in ("x" * (MAX_BYTES + 1), "\ud800"):
+        for text in ("x" * (MAX_REQUEST_BYTES + 1), "\ud800"):
             with pytest.raises(BadRequest):
                 await made.delivery.deliver(Filing("a", "b", "p", text, node="far"), 5.0)
         assert made.far.requests == []
@@ -259,8 +264,21 @@ def test_a_request_of_the_maximum_size_is_sent() -> None:
     request = encode_request("op", {"x": "y" * room})
     assert len(request) == MAX_BYTES
     assert decode_request(request)[0] == "op"
-    with pytest.raises(BadRequest, match=f"too large for a link: {MAX_BYTES + 1} bytes"):
-        encode_request("op", {"x": "y" * (room + 1)})
+
+
+def test_a_larger_request_is_sent_if_compression_makes_it_fit() -> None:
+    text = "".join(map(chr, random.Random(1).choices(range(32), k=MAX_TEXT_BYTES)))
+    request = encode_request("op", {"x": text})
+    assert len(request) <= MAX_BYTES
+    assert decode_request(request)[:2] == ("op", {"x": text})
+    with pytest.raises(BadRequest, match="too large for a link"):
+        encode_request("op", {"x": random.Random(1).randbytes(MAX_BYTES - 100).hex()})
+
+
+@pytest.mark.parametrize("packed", [7, "é", "AAAA", b64encode(zlib.compress(b" " * (MAX_REQUEST_BYTES + 1))).decode()])
+def test_an_invalid_or_oversized_compressed_request_is_refused(packed: object) -> None:
+    with pytest.raises(BadRequest, match="compress"):
+        decode_request(encode_request("compressed", {"zlib": packed}))
 
 
 def test_a_request_of_another_version_is_refused() -> None:
