@@ -67,8 +67,8 @@ class KeptConnections:
     async def call(self, request: Request[R], fallback: Callable[[], object] | None = None) -> R:
         """Send a request on the connection that is kept open, and return its result.
 
-        If the node has certainly ignored the request, because the connection has failed or the node is stopping, the
-        request is retried with ``NodeClient.call`` in a thread.
+        If the node has certainly ignored the request, because the connection has failed, the node is stopping or it
+        finds no session for the caller, the request is retried with ``NodeClient.call`` in a thread.
 
         :param fallback: a blocking function to run instead of that retry.
 
@@ -85,9 +85,10 @@ class KeptConnections:
         except NoDaemonError:
             pass
         except Refused as error:
-            if not (request.for_agents and is_stopping(error)):
+            if request.for_agents and is_stopping(error):
+                self._open[request.for_agents].retire()
+            elif not error.no_session:
                 raise
-            self._open[request.for_agents].retire()
         finally:
             self._room.release()
             if self._closed:

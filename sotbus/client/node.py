@@ -72,6 +72,7 @@ class NodeClient:
     :param conversation: the ID of the calling conversation, if the process acts for several.
     :param pin: the self file that the caller's environment selects, as its slot; ``""`` for none, and None if unknown.
     :param find_handle: returns the handle to name on ``agent.sock`` if ``name`` is empty.
+    :param register: registers a caller in which the node finds no session, and returns whether to repeat the request.
     :param start: tries to start a node within a timeout in seconds, and returns whether a node now runs.
     :param start_hint: returns the remedy to suggest if no node is running.
     :param elsewhere: returns further paths of the main socket, to try if no path is set and the usual ones fail.
@@ -92,6 +93,7 @@ class NodeClient:
         conversation: str = "",
         pin: str | None = None,
         find_handle: Callable[[], str] = str,
+        register: Callable[[], bool] = lambda: False,
         start: Callable[[float], bool] = lambda _: False,
         start_hint: Callable[[], str] = lambda: "run 'sotbus serve' to start the node",
         elsewhere: Callable[[], list[str]] = list,
@@ -107,6 +109,7 @@ class NodeClient:
         self._agent_socket = agent_socket
         self._comm_home = comm_home
         self._find_handle = find_handle
+        self._register = register
         self._start = start
         self._start_hint = start_hint
         self._session: dict[str, object] = {"conversation": to_valid_unicode(conversation)} if conversation else {}
@@ -189,6 +192,14 @@ class NodeClient:
         *Cancellation*: KeyboardInterrupt closes the connection; the request may still be carried out.
         """
         timeout_s = wait_for(request) if timeout_s is None else timeout_s
+        try:
+            return self._call(request, timeout_s)
+        except Refused as error:
+            if not error.no_session or self._session.get("as_person") or not self._register():
+                raise
+        return self._call(request, timeout_s)
+
+    def _call(self, request: Request[R], timeout_s: float) -> R:
         frame, deadline = encode(FIRST_ID, request.op, request.payload()), time.monotonic() + timeout_s
         start_s = min(timeout_s, RESPONSE_WAIT_S)
         outcome = "; nothing was sent" if request.is_mail else ""

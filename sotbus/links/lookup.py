@@ -241,8 +241,8 @@ def _without_repeats(listings: list[Listing]) -> list[Listing]:
 
 
 def _is_at_home(row: Listed) -> bool:
-    """Check whether a row is a live handle whose session runs on the box that has listed it."""
-    return row.kind == HANDLE and row.live and not row.host
+    """Check whether a row is a handle that accepts mail, and whose session belongs to the box that has listed it."""
+    return row.kind == HANDLE and (row.live or row.parked) and not row.host
 
 
 def _remember(links: Links, name: str, listing: Listing) -> None:

@@ -165,7 +165,7 @@ class Node:
             self.store = await steps.run(lambda: Store(setup.store))
             try:
                 sessions = build_sessions(setup, self.store)
-                self.rows = Rows(setup.box, self.store, sessions.instances.processes)
+                self.rows = Rows(setup.box, self.store, sessions.instances)
                 limiter = await mount_limiter(root)
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
                 state = await steps.run(lambda: load_state(setup, self.store, sessions, client, self.log))

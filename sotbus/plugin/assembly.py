@@ -82,7 +82,14 @@ def assemble(
     settings.config_path, settings.reread, settings.peer_roles = config.path, reread, peer_roles
     client = kind(folder, box, environ, settings=settings, notify=notify, topology=topology, has_others=has_others)
     client.plugins = plugins
+    client.register_caller = _register_caller
     return client
+
+
+def _register_caller(client: Client) -> bool:
+    from sotbus.client.session.returning import register_caller  # few commands need it
+
+    return register_caller(client)
 
 
 def _report_once(notify: Callable[[str], None]) -> Callable[[SotbusError], None]:

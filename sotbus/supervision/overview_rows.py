@@ -48,7 +48,7 @@ from sotbus.wire.deadline import FOR_SERVICE, is_for_service
 from sotbus.wire.label import clean
 from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP, project_name
 from sotbus.wire.message import parse_mail, stamp, to_valid_unicode
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
+from sotbus.wire.resolve.local import HANDLE, INSTANCE, NEXT_RUN, SERVICE
 from sotbus.wire.results import Session
 
 if TYPE_CHECKING:
@@ -230,7 +230,7 @@ class LocalSessions:
         for name, entry in Entry.items(agents):
             if name not in taken and (entry.is_service or is_live(name, entry)) and is_handle(name):
                 handle = directory.handles.get(name)
-                if handle is not None and (handle.live or entry.is_service):
+                if handle is not None and (handle.live or handle.parked or entry.is_service):
                     status = self.handle_status(name, entry)
                     if status.doing != ENDED:
                         found.append(self.handle_row(name, entry, status, host))
@@ -253,8 +253,10 @@ class LocalSessions:
                 continue
             is_service_name = row.kind == HANDLE and row.state in SERVICE_STATES
             if not (row.live or is_service_name):
+                if row.parked and not row.state:
+                    row["state"] = PARKED
                 for ended in self._instances.with_id(row.instance or name)[-1:]:
-                    if not ended.is_named_bus:  # a program needs nobody to resume it
+                    if ended.harness:  # a program or terminal needs nobody to resume it
                         add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_in_commands(ended))
                 continue
             session = running.get(name if row.kind == INSTANCE else row.instance)
@@ -372,6 +374,8 @@ class LocalSessions:
         now = time.time()
         if (service := service_mark.read_run(entry, self._instances.processes, now)) is not None:
             return judge_service(service, now)
+        if self._recipients.has_exited(entry):
+            return Status(PARKED)
         return judge_spawn(self._mail.clients[HANDLE], name, entry) or Status(declared_state(entry))
 
     def handle_row(self, name: str, entry: Entry, status: Status, here: str) -> Local:
@@ -387,6 +391,8 @@ class LocalSessions:
             row.update(box=host, why="only the node of its own box can wake it")
         if status.doing in SERVICE_STATES:
             row["why"] = _why_request_waits(status)
+        elif status.doing == PARKED:
+            row["why"] = NEXT_RUN
         elif status.doing == STARTING:
             row.update(why=f"it {status.sentence()}", hint=status.remedy(name))
         boxes = [Mailbox(self._mail.clients[HANDLE], name)]

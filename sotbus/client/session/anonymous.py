@@ -46,11 +46,9 @@ def default_name(client: Client) -> str:
     """
     try:
         own = self_file.read(client.session.own_path)
-        return (
-            clean_script_name(own.handle)
-            if own and client.session.recorded_by(client.registry.find(own.handle))
-            else SCRIPT
-        )
+        if own and client.session.recorded_by(client.registry.find(own.handle)):
+            return clean_script_name(own.handle)
+        return clean_script_name(client.foreign_handle() or SCRIPT)
     except SotbusError:
         return SCRIPT
 

@@ -104,6 +104,7 @@ def make_node_client(
         name=name,
         conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
         find_handle=client.saved_handle,
+        register=lambda: client.register_caller(client),
         pin="" if client.bus_name else pin_in(client.environ, client.folder, client.box.declared_host),
         start=lambda wait_s: starts and _start_for_request(client, wait_s),
         start_hint=lambda: _hint(client),

@@ -11,7 +11,7 @@ from functools import cached_property
 
 from sotbus.client.session import self_file
 from sotbus.client.session.self_file import SelfFile
-from sotbus.client.session.session import Project, Session, project_here, session_here
+from sotbus.client.session.session import Project, Session, pinned_path, project_here, session_here
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.folder.context import Context
 from sotbus.folder.settings import NO_TOPOLOGY
@@ -74,6 +74,8 @@ class Client(Context):
             self.registry = registry
         self.not_joined: Callable[[Client], NotJoined] = _not_joined
         """A function that builds the error for a session without a handle."""
+        self.register_caller: Callable[[Client], bool] = lambda _: False
+        """A function that registers a caller that has joined but is unknown to the node, and returns whether it has."""
         self.bus_name = ""
         """The name that a Python program gave its ``Bus``, or ``""``.
 
@@ -297,12 +299,31 @@ class Client(Context):
         raise _without_handle(self.not_joined(self))
 
     def saved_handle(self) -> str:
-        """Return the handle in the session's self file, unchecked; ``""`` if none, or if the session is not known yet.
+        """Return the handle that a self file has for the caller, unchecked, or ``""``. *Errors*: FolderError.
 
-        *Errors*: FolderError.
+        This does not identify the session. Until something else has, only a pinned file counts.
         """
-        saved = self._session and self_file.read(self._session.own_path)
-        return saved.handle if saved else ""
+        if self._session is None:
+            path = pinned_path(self.environ, self.folder, self.box.declared_host)
+            saved = self_file.read(path) if path else None
+            return saved.handle if saved else ""
+        saved = self_file.read(self._session.own_path)
+        return saved.handle if saved else self.foreign_handle()
+
+    def foreign_handle(self) -> str:
+        """Return the handle under which another sot-comm program has joined for this session, or ``""``.
+
+        Outside a row, such a program saves it only in the machine-wide self file. *Errors*: FolderError.
+        """
+        saved = self_file.read(self.session.own_path) or self._shared()
+        if saved is None or saved.root != self.project.root:
+            return ""
+        try:
+            entry = self.registry.find(saved.handle)
+        except RegistryUnreadable:
+            return ""
+        is_foreign = entry is not None and not entry.has_slot and not self.session.is_outside(entry)
+        return saved.handle if is_foreign else ""
 
     def _shared(self) -> SelfFile | None:
         """Return the handle and project that were last joined on this machine, from the file that its sessions share.

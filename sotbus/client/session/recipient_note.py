@@ -17,6 +17,7 @@ from sotbus.client.session.status import (
     FAILURES,
     IN_TURN,
     NO_WATCHER,
+    PARKED,
     PAUSED,
     SUSPENDED,
     UNWAKEABLE,
@@ -36,9 +37,6 @@ if TYPE_CHECKING:
     from sotbus.folder.registry.entry import Entry
 
 ONCE = "do not send it again"
-
-NOT_RUNNING = "not running"
-"""The state of a terminal or a script that has exited. Its mail waits for the next run."""
 
 
 def describe(
@@ -138,8 +136,8 @@ def judge_holder(client: Client, handle: str, entry: Entry) -> Status:
         from sotbus.client.session.service_mark import read_run
 
         facts.service = read_run(entry, client.session, client.clock())
-    elif facts.is_alive is False and not entry.harness:
-        return Status(NOT_RUNNING)
+    elif entry.has_exited(client.session):
+        return Status(PARKED)
     if facts.is_alive is False and facts.record is not None:
         from sotbus.client.session.ending import find_ending
 

@@ -165,6 +165,20 @@ def register(client: Client, handle: str) -> None:
         client.notify(f"warning: @{handle} has a handle but no address yet: {shown(str(error))}")
 
 
+def register_as(client: Client, handle: str, instance: str) -> None:
+    """Register the caller's process for a session that joined earlier. A refusal changes nothing.
+
+    :param instance: the session's ID, or ``""`` if it has none yet.
+
+    *Errors*: NeedsNode; Refused; OSError; registry errors.
+    """
+    with OwnRecordEditor(client) as record:
+        conversation = harness_instance(client) or instance or choose_id(client, client.registry.agents())
+        request = _registration(client, handle, conversation.partition("~")[0])
+        assigned = make_node_client(client).call(request, WAIT_S).id
+        _store_id(client, record, assigned, handle, own_conversation(client))
+
+
 def _ask_for_id(client: Client, handle: str, proposed: str) -> str:
     """Register the session with the node, and return the session ID that the node assigns.
 

@@ -160,8 +160,13 @@ def find_pin(slot: str, host: str, harness: str = "") -> str:
 
 def pin_in(environ: Mapping[str, str], folder: Folder, host: str) -> str:
     """Return the :attr:`Session.pin` that an environment selects for a terminal or script."""
-    path = _pinned_path(folder, host, environ.get("SOT_COMM_SELF_FILE", ""), environ.get("SOT_WORKSPACE_ID", ""))
+    path = pinned_path(environ, folder, host)
     return path and find_pin(make_slot(path, host), host)
+
+
+def pinned_path(environ: Mapping[str, str], folder: Folder, host: str) -> str:
+    """Return the self file that an environment selects, or ``""``."""
+    return _pinned_path(folder, host, environ.get("SOT_COMM_SELF_FILE", ""), environ.get("SOT_WORKSPACE_ID", ""))
 
 
 def _pinned_path(folder: Folder, host: str, pin: str, row: str) -> str:
@@ -502,11 +507,11 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
         )
     caller = _identify_caller(box, environ, parent)
     pin, row = _own_pin_and_row(caller, environ)
-    pinned_path = _pinned_path(folder, box.declared_host, pin, row)
+    path = _pinned_path(folder, box.declared_host, pin, row)
     if pin:
-        return caller.make_session(pinned_path, row=find_row_id(pinned_path, box.declared_host))
+        return caller.make_session(path, row=find_row_id(path, box.declared_host))
     if row:
-        return caller.make_session(pinned_path, row=row)
+        return caller.make_session(path, row=row)
 
     from zlib import crc32
 

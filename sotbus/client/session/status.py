@@ -412,6 +412,8 @@ class Status:
 
     def sentence(self, *, with_detail: bool = True) -> str:
         """Describe the session, in words that follow its name."""
+        if self.doing == PARKED and not self.obstacle:  # a terminal or program, which nobody resumes
+            return "is not running"
         if not self.obstacle:
             return f"is {describe_state(self.doing)}"
         text = OBSTACLES[self.obstacle].sentence

@@ -43,7 +43,7 @@ LIVE_S = 600
 SPAWNING = "spawning"
 """The status of an entry whose session was started by ``sotbus spawn`` and has not joined yet."""
 
-PROCESS_FIELDS = ("conversation", "pid", "pidns", "shared_pid", "shared_start", "start")
+PROCESS_FIELDS = ("conversation", "exited", "pid", "pidns", "shared_pid", "shared_start", "start")
 """The fields that describe the session's process."""
 
 ROW_PREFIX, ROW_DIGITS = "ws-", 12
@@ -115,6 +115,8 @@ class Entry:
     """The agent program's ID for the conversation. It is set only if one process runs several conversations."""
     service_ended = _TextField()
     """When a service's program stopped serving; ``""`` if it serves, or nobody has recorded its end."""
+    exited = _TextField()
+    """When its own node found that a terminal or program had exited. The other hosts cannot see that."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self.fields = fields
@@ -275,6 +277,13 @@ class Entry:
             return observer.is_alive_elsewhere(process)
         # One namespace is unknown. A match of both PID and start tick is no accident, but a miss proves nothing.
         return observer.is_alive(process.pid, process.start) or None
+
+    def has_exited(self, observer: Observer) -> bool:
+        """Check whether the entry is of a terminal, or a program other than a service, whose process has exited."""
+        if self.harness or self.is_service:
+            return False
+        is_alive = self.is_alive(observer)
+        return bool(self.exited) if is_alive is None else not is_alive
 
     def is_starting(self, observer: Observer) -> bool:
         """Check whether the handle is reserved for a spawned program that runs on the observer's box.

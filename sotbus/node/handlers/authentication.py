@@ -4,7 +4,7 @@ The kernel reports which process connected. The node searches that process and t
 is registered as a session or service. Some agent programs run several conversations in one process. The conversation is
 then identified by an environment variable that the agent program set for the client. A client can choose the name
 that it sends under only by sending anonymously. It may name its self file, but that only chooses among the sessions of
-its own ancestors.
+its own ancestors. A later shell with that file must register first (:mod:`sotbus.client.session.returning`).
 
 A client in a container is identified in the same way, by its ancestors within the container. It may act as its own
 session, but is refused the requests that concern the whole host (docs/adr/0020-containers.md).
@@ -468,6 +468,8 @@ class Authenticator:
         else:  # reading a process's command line may block
             owner = await in_thread(partial(self._owner, caller), bound_s, self._threads)
         snapshot = await self._router.snapshot(trio.current_time() + bound_s)
+        if not isinstance(owner, str) and self._has_joined_apart(caller, owner, snapshot.agents):
+            raise NoSession(f"@{caller.name} is not registered for this process")
         sender = _make_sender(owner, self._recipients, snapshot.agents, caller.name)
         parent = None if isinstance(owner, str) else owner.instance
         user = self._children.user_of(parent, tool) if parent is not None and tool else None
@@ -483,6 +485,21 @@ class Authenticator:
                 raise Refused(f"a subagent cannot act as another, {quoted(child)}; nothing was sent", "op_denied")
             return sender.child(named[0], SAID)
         return sender.child(user, TOOL) if user is not None else sender
+
+    def _has_joined_apart(self, caller: Caller, owner: RegisteredSession, agents: Mapping[str, Any]) -> bool:
+        """Check whether the caller's self file names a handle for which it must register, though it runs in ``owner``.
+
+        It is then a script that joined in another shell, or a terminal that has joined through another program since.
+        """
+        entry = Entry.find(agents, caller.name)
+        if entry is None or entry.harness or owner.is_named_bus or entry.instance == str(owner.instance):
+            return False
+        if not entry.is_on(self._router.host):
+            return False
+        if entry.has_slot:
+            return entry.slot == self.family(caller).pin != owner.pin
+        has_own_join = (own := own_entry(owner, agents)) is not None and own.has_slot
+        return not (owner.harness or has_own_join)
 
     def script(self, caller: Caller, name: str) -> Sender:
         """Return the anonymous sender for a socket client that sends under a name of its choice.

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
-from sotbus.client.session.recipient_note import NOT_RUNNING, describe, judge_holder
+from sotbus.client.session.recipient_note import describe, judge_holder
 from sotbus.client.session.record import WORKING
-from sotbus.client.session.status import UNWAKEABLE, ServiceRun, Status, judge, judge_service
+from sotbus.client.session.status import PARKED, UNWAKEABLE, ServiceRun, Status, judge, judge_service
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.shared_thread import SharedThread
@@ -166,7 +166,7 @@ class RecipientNotes:
         if sent.kind == HANDLE:
             entry = Entry.find_or_empty(agents, sent.mailbox)
             name = sent.to_name or sent.mailbox
-            session = self._session(entry.instance)
+            session = None if self._router.recipients.outlasts_session(entry) else self._session(entry.instance)
             public_name = sent.mailbox if sent.to_name else None
             is_dead_service = entry.is_service and session is not None and not self._instances.is_live(session)
             if session is None or is_dead_service or not entry.is_on(self._router.host):
@@ -180,7 +180,7 @@ class RecipientNotes:
         else:
             return None
         if not (session.harness or self._instances.is_live(session)):
-            return _Recipient(name, Status(NOT_RUNNING), public_name=public_name)
+            return _Recipient(name, Status(PARKED), public_name=public_name)
         found = await self._describe(name, session, agents)
         return found._replace(public_name=public_name)
 

@@ -157,7 +157,7 @@ class ShowService:
             return self._show_session(bearers[0][1], agents) if bearers else None
         if entry.host and not entry.is_on(self._router.host):
             raise RunsElsewhere(name, bounded(entry.host))
-        session = self._find_session(entry.instance)
+        session = None if self._recipients.outlasts_session(entry) else self._find_session(entry.instance)
         if session is not None and (self._instances.is_live(session) or not entry.is_service):
             return self._show_session(session, agents)
         if not (entry.is_service or self._router.is_live(name, entry)):

@@ -64,6 +64,7 @@ class Handles(Mapping[str, Claim]):
     :param is_live: whether the session of an entry is live.
     :param is_known: whether this node knows an instance ID, so that its conversation can be resumed here.
     :param dead: returns an entry's instance ID if its agent has exited, otherwise None.
+    :param has_exited: whether an entry is of a terminal or program that no longer runs.
     :param observer: sees the processes of services.
     """
 
@@ -74,8 +75,10 @@ class Handles(Mapping[str, Claim]):
         is_live: Callable[[str, Entry], bool],
         is_known: Callable[[str], bool],
         dead: Callable[[Entry], Instance | None],
+        has_exited: Callable[[Entry], bool],
         observer: Observer,
     ) -> None:
+        self._has_exited = has_exited
         self._observer = observer
         self._node = node
         self._dead = dead
@@ -98,10 +101,13 @@ class Handles(Mapping[str, Claim]):
             return Claim(HANDLE, Name(name), self._node, live=self._is_live(name, entry), is_up=is_up)
         if (dead := self._dead(entry)) is not None:
             return Claim(HANDLE, Name(name), self._node, live=False, dead=dead)
-        if self._is_live(name, entry):
+        is_live = self._is_live(name, entry)
+        if self._has_exited(entry):
+            return Claim(HANDLE, Name(name), self._node, live=False, parked=is_live, instance=entry.instance)
+        if is_live:
             return Claim(HANDLE, Name(name), self._node, live=True)
         parkable = entry.harness in harnesses.parkable() and self._is_known(entry.instance)
-        return Claim(HANDLE, Name(name), self._node, live=False, parked=parkable)
+        return Claim(HANDLE, Name(name), self._node, live=False, parked=parkable, harness=entry.harness)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._agents)
@@ -180,7 +186,9 @@ class LocalRecipients:
             instances.sessions,
             instances.public_labels if is_public else instances.labels,
             self.services,
-            Handles(self.node, agents, is_live, instances.knows, self._ended_agent, instances.processes),
+            Handles(
+                self.node, agents, is_live, instances.knows, self._ended_agent, self.has_exited, instances.processes
+            ),
             self.children,
             self._parkable,
             instances.is_moving,
@@ -257,7 +265,8 @@ class LocalRecipients:
 
         :param agents: the registry's entries.
         :param is_live: checks whether the session of a registry entry is live.
-        :param parked: also list the conversations that are not running but can be resumed, and their handles.
+        :param parked: also list the conversations that are not running but can be resumed, and their handles. Those
+            that have only just ended may be listed anyway.
         :param only: list only these handles and session IDs, the sessions' handles and subagents, and the services.
         """
         directory = self.directory(agents, is_live)
@@ -275,8 +284,10 @@ class LocalRecipients:
                     row["instance"] = entry.instance
                 if not entry.is_on(self.instances.processes.host):
                     row["host"] = entry.host
-                if entry.expertise and (entry.is_service or (row.live and not self._has_exited(entry))):
+                if entry.expertise and (entry.is_service or row.live):
                     _add_topics(row, entry)
+                if row.parked and (project := project_name(entry.repo)):
+                    row["project"] = project
                 found.append(row)
         sessions: dict[Instance, RegisteredSession] = {}
         for recipient in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses
@@ -307,11 +318,21 @@ class LocalRecipients:
                 if waits and recipient.handle:
                     found[-1]["was"] = recipient.handle
                 found += map(self._listed_child, self.children.get(recipient.instance, ()) if not waits else ())
-        return [recipient for recipient in found if parked or not recipient.parked]
+        return found
 
-    def _has_exited(self, entry: Entry) -> bool:
-        """Check whether a handle's process has certainly ended. The handle stays live for some minutes after that."""
-        return entry.is_alive(self.instances.processes) is False
+    def has_exited(self, entry: Entry) -> bool:
+        """Check whether a handle's terminal or program has ended. Its mail is queued for some minutes after that."""
+        return entry.has_exited(self.instances.processes) and self.instances.find_live(entry.instance) is None
+
+    def outlasts_session(self, entry: Entry) -> bool:
+        """Check whether a handle may still be in use, though the terminal that registered for it has closed.
+
+        An entry that another sot-comm program wrote names no process, so any shell may have registered for it.
+        """
+        if entry.has_slot or not entry.is_live():
+            return False
+        sessions = self.instances.with_id(entry.instance)
+        return bool(sessions) and not any(session.harness or self.instances.is_live(session) for session in sessions)
 
     def list_services(self, agents: Mapping[str, Any]) -> list[ServiceStatus]:
         """List the registered services, and the marked handles that none of those hides. This blocks."""

@@ -3,6 +3,8 @@
 A session's ID is its conversation's UUID, whichever process runs it. If a second process registers a conversation that
 is already running, it gets a separate session, called a fork (``UUID~2``, ``UUID~3``, ...). Fork numbers are never
 reused.
+
+Scripts that use one self file are not forks. They are one session, which runs for as long as any of them does.
 """
 
 from __future__ import annotations
@@ -66,6 +68,7 @@ class Instances:
         self._remember_s = remember_s
         self._mutex = threading.Lock()
         self._by_process: dict[tuple[int, int], tuple[RegisteredSession, ...]] = {}
+        self._sharers: dict[tuple[Instance, str], frozenset[ProcessId]] = {}  # by session, its other processes
         self._natives: dict[tuple[str, str], str] = {}
         self._last_in: Counter[str] = Counter()  # by harness, the conversations that it ran last and has not closed
         self._called: dict[tuple[Instance, str], float] = {}  # call times that may be newer than the store's
@@ -121,10 +124,22 @@ class Instances:
         return next(filter(self.is_live, self.with_id(instance)), None)
 
     def is_live(self, session: RegisteredSession) -> bool:
-        """Check whether a session is open and its process is running."""
+        """Check whether a session is open, and its process or another that shares it is running."""
         if session.process is None or session.ended:
             return False
-        return self.processes.runs(session.process)
+        return self.processes.runs(session.process) or bool(self._list_sharers(session))
+
+    def _list_sharers(self, session: RegisteredSession) -> list[ProcessId]:
+        """Return a session's running processes besides ``session.process``.
+
+        They are not stored. After a restart of the node, each registers again with its next request.
+        """
+        return [process for process in self._sharers.get(session.key, ()) if self.processes.runs(process)]
+
+    def runs_script(self, instance: str, handle: str) -> bool:
+        """Check whether a terminal or script runs with this ID and handle, perhaps in a later shell than its first."""
+        session = self.find_live(instance)
+        return session is not None and not session.harness and session.handle == handle
 
     def is_parked(self, instance: Instance) -> bool:
         """Check whether a session is parked: this node knows it, no process runs it, and it has not ended for good."""
@@ -155,7 +170,10 @@ class Instances:
     def run_by(self, process: ProcessId) -> tuple[RegisteredSession, ...]:
         """Return the open sessions that a process runs."""
         several = self._by_process.get(process[:2], ())
-        return tuple(session for session in several if session.process == process and not session.ended)
+        own = [session for session in several if session.process == process]
+        shared = (self._newest(*key) for key, sharers in list(self._sharers.items()) if process in sharers)
+        own += (session for session in shared if session is not None and session.process not in (None, process))
+        return tuple(session for session in own if not session.ended)
 
     def register(
         self,
@@ -183,7 +201,8 @@ class Instances:
             own = (
                 known for known in self.run_by(process) if (known.instance.uuid, known.harness) == (assigned, harness)
             )
-            instance = next((known.instance for known in own), None) or self._free(assigned, process)
+            joined = None if harness or shared else self._find_shared(assigned, process, handle or "", pin)
+            instance = next((known.instance for known in own), joined) or self._free(assigned, process)
             now = self._clock()
             before = self._newest(instance, harness) or RegisteredSession(instance, harness, since=now)
             session = replace(
@@ -200,6 +219,8 @@ class Instances:
                 pin=pin,
             )
             self._save([session, *(replace(other, process=None) for other in self._displaced_by(session))])
+            if before.process is not None:
+                self._note_sharers(session, [before.process, *self._list_sharers(before)])
             return session
 
     def restore(self, new: RegisteredSession, *, is_open: bool) -> None:
@@ -244,7 +265,10 @@ class Instances:
                 if self.seen(session) < now - 86_400 and self.is_live(session):
                     self.note_call(session)
             dead = [session for session in self.running() if session.process and self.has_exited(session.process)]
-            self._save([replace(session, process=None) for session in sorted(dead, key=lambda session: session.seen)])
+            dead.sort(key=lambda session: session.seen)
+            self._save([replace(session, process=next(iter(self._list_sharers(session)), None)) for session in dead])
+            for session in filter(None, [self._newest(*key) for key in self._sharers]):
+                self._note_sharers(session, self._sharers[session.key])
             self._parked_at = version
 
     def has_exited(self, process: ProcessId) -> bool:
@@ -369,6 +393,25 @@ class Instances:
             found = next((session.instance.uuid for session in same), None)
         return found or str(uuid.uuid4())
 
+    def _find_shared(self, conversation: str, process: ProcessId, handle: str, pin: str) -> Instance | None:
+        """Return the ID of the running script that has this UUID, if ``process`` uses the same self file.
+
+        Without a pin that is the machine-wide file, which shows in their having the same handle.
+        """
+        session = self._newest(Instance(conversation), "")
+        if session is None or session.shared or session.process is None or session.process.pidns != process.pidns:
+            return None
+        has_same_file = session.pin == pin and bool(pin or (handle and handle == session.handle))
+        return session.instance if has_same_file and self.is_live(session) else None
+
+    def _note_sharers(self, session: RegisteredSession, processes: Iterable[ProcessId]) -> None:
+        """Remember those of these processes that still run a session besides its own."""
+        others = frozenset(filter(self.processes.runs, processes)) - {session.process}
+        if others and session.process is not None and not session.harness:
+            self._sharers[session.key] = others
+        else:
+            self._sharers.pop(session.key, None)
+
     def _free(self, conversation: str, process: ProcessId) -> Instance:
         """Choose the session ID under which a process runs a conversation.
 
@@ -423,6 +466,7 @@ class Instances:
             if all(indexed.native != old.native for indexed in self.sessions.get(old.instance.uuid, ())):
                 self._natives.pop((old.harness, old.native), None)
             self._called.pop(old.key, None)
+            self._sharers.pop(old.key, None)
         self.version += 1
 
 

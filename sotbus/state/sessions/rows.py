@@ -35,6 +35,7 @@ from sotbus.machine.processes import is_alive, pid_namespace
 from sotbus.machine.text import bounded, quoted
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import tick
+from sotbus.state.sessions.instances import Instances
 from sotbus.state.store.database import StoreError
 from sotbus.state.store.store import Store, WatchedRow
 from sotbus.state.tasks import Step
@@ -81,14 +82,15 @@ class Rows:
     sot-comm calls each a "row". Thread-safe; changes are serialized and block on the disk.
 
     :param store: keeps the rows across restarts.
-    :param processes: the process monitor. Other parts of the node share it, so that no process is monitored twice.
+    :param instances: the node's sessions. Their process monitor is shared, so that no process is monitored twice.
 
     *Durability*: a row and its handle are synced before :meth:`give` and :meth:`declare` return.
     """
 
-    def __init__(self, box: Box, store: Store, processes: Processes | None = None) -> None:
+    def __init__(self, box: Box, store: Store, instances: Instances | None = None) -> None:
         self._box = box
-        self.processes = processes or Processes(box)
+        self._instances = instances or Instances(Processes(box), store, time.time)
+        self.processes = self._instances.processes
         self._store = store
         self._changing = threading.Lock()
         self._rows: dict[str, WatchedRow] = {}  # replaced whole, never changed
@@ -234,12 +236,12 @@ class Rows:
 
         While this value and the registry stay the same, an earlier result of :meth:`held` is still valid.
         """
-        return self.processes.version(), self._rows
+        return self.processes.version(), self._rows, self._instances.version
 
     def held(self, agents: Mapping[str, Any]) -> frozenset[str]:
         """Return the handles of this box's sessions whose process is running.
 
-        A session's process is known from its registry entry, or from this node's own table of monitored sessions.
+        A session's process is known from its registry entry, or from this node's own tables.
         """
         rows = list(self._rows.values())
         found = {
@@ -249,7 +251,8 @@ class Rows:
         for handle, entry in Entry.items(agents):
             if handle in found or entry.service_ended:
                 continue
-            if entry.is_alive(self.processes) and not has_moved(entry, moved):
+            runs = entry.is_alive(self.processes) or self._instances.runs_script(entry.instance, handle)
+            if runs and entry.is_on(self.processes.host) and not has_moved(entry, moved):
                 found.add(handle)
         found.update(handle for handle, entry in Entry.items(agents) if entry.is_starting(self.processes))
         return frozenset(found)
@@ -282,6 +285,7 @@ class Heartbeat:
         self._trouble = ""
         self._look_took_s = 0.0
         self._has_dead_service = False
+        self._has_new_exit = False
         self.passes = 0
 
     @property
@@ -350,11 +354,11 @@ class Heartbeat:
             await run_in_thread(self._record_deaths, self._limiter)
         clock_s = self._client.clock()
         due = began >= self._stamped_at + STAMP_S or abs(clock_s - self._stamped_clock_s) >= STAMP_S
-        if not due and (held is self._stamped or held == self._stamped):
+        if not (due or self._has_new_exit) and (held is self._stamped or held == self._stamped):
             return
         if due:
             await self._report(node_presence.announce)
-        if held:
+        if held or self._has_new_exit:
             await run_in_thread(lambda: self._stamp(held), self._limiter)
         self._stamped, self._stamped_at, self._stamped_clock_s = held, began, clock_s
         self.passes += 1
@@ -392,23 +396,36 @@ class Heartbeat:
         if self._found is None or self._found[0] != version:
             self._has_dead_service = bool(service_mark.find_dead(self._agents, self._rows.processes))
             self._found = version, self._rows.held(self._agents)
+            self._has_new_exit = bool(self._find_new_exits(self._agents, self._found[1]))
         return self._found[1]
+
+    def _find_new_exits(self, agents: Mapping[str, Any], held: frozenset[str]) -> list[Entry]:
+        """Return the entries of this box's terminals and programs that have exited, and do not say so yet."""
+        unmarked = (entry for handle, entry in Entry.items(agents) if handle not in held and not entry.exited)
+        now_s = self._client.clock()
+        return [entry for entry in unmarked if entry.is_live(now_s) and entry.has_exited(self._rows.processes)]
 
     def _record_deaths(self) -> None:
         """Record the end of each service that has died, which the other hosts of the comm folder cannot see."""
         service_mark.record_deaths(self._client, self._rows.processes, self._stamped, LOCK_S)
 
     def _stamp(self, held: frozenset[str]) -> None:
+        """Update the ``last_seen`` of these handles, and record the exits that :meth:`_find_new_exits` finds."""
         now = message.stamp(self._client.clock())
 
         def change(agents: dict[str, Any]) -> bool:
             changed = False
             for handle in held:
                 entry = Entry.find(agents, handle)
-                if entry is not None and entry.last_seen != now:
+                if entry is not None and (entry.last_seen != now or entry.exited):
                     entry.last_seen = now
+                    entry.remove("exited")
                     changed = True
+            for entry in self._find_new_exits(agents, held):
+                entry.exited = now
+                changed = True
             return changed
 
         self._client.registry.update(lambda document: change(document["agents"]), LOCK_S)
         change(self._agents)  # so that the next check finds nothing new in this write
+        self._has_new_exit = False

@@ -183,7 +183,8 @@ class RecipientStates:
             return self._describe_session(session, filed, snapshot)
 
         ran_here = entry.is_on(self._router.host) and self._instances.knows(entry.instance)
-        if ran_here or entry.is_alive(self._instances.processes) is False:
+        has_ended = ran_here and not self._recipients.outlasts_session(entry)
+        if has_ended or entry.is_alive(self._instances.processes) is False:
             return self._describe_ended(entry.instance, snapshot)
         is_live = self._router.is_live(filed.mailbox, entry)
         return RecipientState(id=entry.instance, state=RUNNING if is_live else "")

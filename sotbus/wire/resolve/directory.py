@@ -89,11 +89,12 @@ class Claim(NamedTuple):
     A recipient that is neither ``live`` nor ``parked`` keeps its name, but accepts no mail.
 
     :param kind: ``INSTANCE`` (a session, known by its ID), ``SERVICE`` or ``HANDLE``.
-    :param parked: true if the recipient is not running, but its conversation can be resumed.
+    :param parked: true if the recipient is not running, but its mail is queued: its conversation can be resumed, or it
+        is the handle of a terminal or program that was seen a few minutes ago.
     :param dead: the ID of the session that held this handle, if its process is known to have exited; otherwise None. It
         is set only for this node's own handles.
     :param is_up: for a handle that is marked as a service, whether its program runs; otherwise None.
-    :param instance: for another node's handle, the ID of its session, if that node has named it.
+    :param instance: for a handle that is not running or is another node's, the ID of its session if that is known.
     """
 
     kind: str

@@ -119,6 +119,8 @@ HERE, ANY_BOX = "", "*"
 
 MOVING = "the conversation is moving to another process, which will get the mail"
 
+NEXT_RUN = "it is not running; its next run gets the mail"
+
 LIST_HINT = "run 'sotbus recipients' to list addresses"
 
 
@@ -251,6 +253,9 @@ class _Search:
                 hint=LIST_HINT,
             )
         last = seen[-1]
+        if self._exact and self._has_next_run(last):
+            self._note("seen before", "a script with its own self file")
+            return ResolvedTarget(INSTANCE, self._at(wanted), NEXT_RUN)
         if wanted.fork > 1:
             self._note("seen before", "a fork that has ended")
             raise Gone(f"the fork {wanted} has ended and cannot be resumed")
@@ -263,6 +268,13 @@ class _Search:
         if self._in.is_moving(str(wanted)):
             return ResolvedTarget(INSTANCE, self._at(wanted), MOVING)
         return ResolvedTarget(INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it")
+
+    def _has_next_run(self, session: RegisteredSession) -> bool:
+        """Check whether a script still has its handle, so that its next shell is the same session."""
+        if not session.pin or session.ended:
+            return False
+        claim = self._in.handles.get(session.handle)
+        return claim is not None and claim.instance == str(session.instance)
 
     def _subagent(self, wanted: Subagent) -> ResolvedTarget:
         if not self._exact:
@@ -335,6 +347,9 @@ class _Search:
         if (dead := claim.dead) is not None:
             self._note("handle", f"its process has exited; its session was {dead}")
             return self._instance(dead)
+        if claim.parked and not claim.harness:
+            self._note("handle", "its process has exited, but it still accepts mail")
+            return ResolvedTarget(HANDLE, self._at(Name(text)), NEXT_RUN)
         if claim.parked:
             self._note("handle", "its conversation is parked")
             return ResolvedTarget(HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed")

@@ -74,7 +74,7 @@ with open_bus("nightly") as bus, bus.poll() as new:
 
     assert run_worker() == ""
     with open_bus("planner") as boss:
-        assert boss.send("nightly", "job").outcome == "delivered"
+        assert boss.send("nightly", "job").outcome == "queued"
         assert run_worker() == "job\n"
         assert [mail.text for mail in boss.messages(wait_s=0)] == ["done"]
 
