@@ -16,6 +16,8 @@ from sotbus.api import LockManager, LockTimeoutError, Mount, hookimpl
 
 RETRY_S = 0.02
 
+F_OFD_SETLK = 37  # some of conda's Pythons lack fcntl.F_OFD_SETLK
+
 
 @dataclass(frozen=True)
 class Settings:
@@ -57,7 +59,7 @@ def try_lock(fd: int, kind: int) -> bool:
     request = struct.pack("hhqqi4x", kind, os.SEEK_SET, 0, 0, 0)  # struct flock
     try:
         # Unlike F_SETLK, this lock belongs to the open file and not to the process, so it excludes other threads too.
-        fcntl.fcntl(fd, fcntl.F_OFD_SETLK, request)
+        fcntl.fcntl(fd, F_OFD_SETLK, request)
     except (BlockingIOError, PermissionError):
         return False
     return True

@@ -34,6 +34,9 @@ NONE = "none"
 A writer with this name may never append to inboxes, even if the ``inbox-lock-manager`` file says ``none`` too.
 """
 
+F_OFD_SETLK = 37
+"""The fcntl command of that name (asm-generic/fcntl.h). A Python that was built for an old Linux does not define it."""
+
 STRUCT_FLOCK_BYTES = 64
 """An upper bound on the size of ``struct flock``. Its first field is the lock's type; zeros mean the whole file."""
 
@@ -165,7 +168,7 @@ def _try_fcntl(fd: int, exclusive: bool) -> bool:
     """Try once to take an open file description lock, which lasts until ``fd`` is closed. *Errors*: OSError."""
     kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
     try:
-        fcntl.fcntl(fd, fcntl.F_OFD_SETLK, kind.to_bytes(2, sys.byteorder).ljust(STRUCT_FLOCK_BYTES, b"\0"))
+        fcntl.fcntl(fd, F_OFD_SETLK, kind.to_bytes(2, sys.byteorder).ljust(STRUCT_FLOCK_BYTES, b"\0"))
     except OSError as error:
         if error.errno in flock.HELD_ERRNOS:
             return False

@@ -101,7 +101,8 @@ def test_the_specifications_lock_manager_wins_over_a_declaration(folder: Folder)
 
 
 @pytest.mark.parametrize(("mount", "waits"), [(GPFS, True), (LUSTRE, False)])
-def test_on_gpfs_the_lock_is_also_an_fcntl_lock(folder: Folder, mount: str, waits: bool) -> None:
+def test_on_gpfs_the_lock_is_also_an_fcntl_lock(folder: Folder, mount: str, waits: bool, monkeypatch) -> None:
+    monkeypatch.delattr(fcntl, "F_OFD_SETLK", raising=False)  # as in some of conda's Pythons
     manager = gate.writer_manager(folder.folder, box_on(folder, mount, name(mount)), NO_TOPOLOGY)
     path = folder.folder.inbox_lock("a")
 
