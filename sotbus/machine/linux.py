@@ -32,6 +32,9 @@ MAX_SOCKET_PATH_BYTES = 107
 FILE_DATED_NOW = "/proc/self"
 NEW_SESSION: tuple[str, ...] = ("setsid",)
 
+CLOCK_BOOTTIME = 7
+"""The clock that also runs during a suspend (linux/time.h). A Python that was built for an old Linux lacks its name."""
+
 AT_EMPTY_PATH = 0x1000
 AT_STATX_FORCE_SYNC = 0x2000
 STATX_BASIC_STATS = 0x7FF
@@ -110,7 +113,7 @@ def has_global_ipv6() -> bool:
 
 
 def elapsed_s() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(CLOCK_BOOTTIME)
 
 
 def booted_s(proc: str) -> float:

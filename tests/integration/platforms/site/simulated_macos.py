@@ -33,6 +33,8 @@ OPEN_MAX = 10_240
 INOTIFY_CALLS = {"x86_64": (253, 294), "aarch64": (26,)}
 LINUX_FILES = ("/proc", "/sys/", "/run/user", "/etc/machine-id")
 
+CLOCK_BOOTTIME = 7
+
 NAP_EVERY_S, NAP_S = 2.0, 0.1
 """The Mac dozes off all the time: the monotonic clock stops for ``NAP_S``, and the others run on."""
 
@@ -48,8 +50,8 @@ def begin():
     refuse((*PIDFD_CALLS, *INOTIFY_CALLS[os.uname().machine]))
     set_platform("darwin")
     conda()
-    remove(os, "fdatasync posix_fadvise posix_fallocate O_DIRECT O_PATH O_TMPFILE O_NOATIME")
-    remove(fcntl, "F_SETLEASE F_SETSIG F_OFD_SETLK")
+    remove(os, "fdatasync posix_fadvise posix_fallocate O_DIRECT O_NOATIME")
+    remove(fcntl, "F_SETLEASE F_SETSIG")
     files()
     host_name()
     syncs()
@@ -147,7 +149,7 @@ def clocks():
     """
     with open(f"{sys.prefix}/slept", "rb") as file:
         slept = memoryview(mmap.mmap(file.fileno(), 8, prot=mmap.PROT_READ)).cast("d")
-    wall, awake, read, boottime = time.time, time.monotonic, time.clock_gettime, time.CLOCK_BOOTTIME
+    wall, awake, read = time.time, time.monotonic, time.clock_gettime
 
     def monotonic():
         naps, since_s = divmod(awake(), NAP_EVERY_S)
@@ -156,7 +158,7 @@ def clocks():
     def clock_gettime(clock):
         if clock != time.CLOCK_MONOTONIC:
             return read(clock)
-        return read(boottime) + slept[0] - 3600 * is_broken("clock")
+        return read(CLOCK_BOOTTIME) + slept[0] - 3600 * is_broken("clock")
 
     # Callable objects, because a plain function would become a method of a class that keeps it.
     time.monotonic = time.perf_counter = staticmethod(monotonic)
@@ -164,7 +166,6 @@ def clocks():
     time.time = staticmethod(lambda: wall() + slept[0])
     time.time_ns = staticmethod(lambda real=time.time_ns: real() + int(slept[0] * 1e9))
     time.clock_gettime = clock_gettime
-    remove(time, "CLOCK_BOOTTIME")
 
 
 def limits():

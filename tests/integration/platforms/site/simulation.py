@@ -2,9 +2,12 @@
 
 import ctypes
 import errno
+import fcntl
 import os
+import resource
 import signal
 import sys
+import time
 import types
 
 PRODUCT_SCRIPTS = ("/jobs/supervisor.py", "/antigravity/relay.py")
@@ -48,7 +51,11 @@ def remove(module, names):
 
 
 def conda():
-    remove(os, "pidfd_open memfd_create copy_file_range P_PIDFD")
+    """conda-forge's 3.11.9 and 3.12.3, which were built with the headers of Linux 2.6."""
+    remove(os, "pidfd_open memfd_create copy_file_range getrandom P_PIDFD O_PATH O_TMPFILE SEEK_DATA SEEK_HOLE")
+    remove(fcntl, "F_OFD_GETLK F_OFD_SETLK F_OFD_SETLKW F_GETPIPE_SZ F_SETPIPE_SZ")
+    remove(time, "CLOCK_BOOTTIME CLOCK_TAI")
+    remove(resource, "prlimit")
     remove(signal, "pidfd_send_signal")
 
 
