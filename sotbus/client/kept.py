@@ -15,7 +15,7 @@ from sotbus.client.connection import (
     NO_SIGNAL,
     RESPONSE_WAIT_S,
     NoDaemonError,
-    encode,
+    encode_request,
     is_stopping,
     wait_for,
 )
@@ -241,7 +241,7 @@ class Multiplexer:
         """
         self._last_id += 1
         number, connection = self._last_id, self.connection
-        frame = encode(number, request.op, request.payload())
+        frame = encode_request(number, request)
         pending = self._pending[number] = InFlightRequest(request.op)
         try:
             with trio.move_on_after(timeout_s, shield=shield) as timeout:

@@ -17,6 +17,7 @@ from sotbus.client.connection import (
     NoResponse,
     ProtocolMismatch,
     encode,
+    encode_request,
     wait_for,
 )
 from sotbus.client.served_folder import SECOND_NODE, OtherFolderError, describe_mismatch, is_served, read_served_folder
@@ -200,7 +201,7 @@ class NodeClient:
         return self._call(request, timeout_s)
 
     def _call(self, request: Request[R], timeout_s: float) -> R:
-        frame, deadline = encode(FIRST_ID, request.op, request.payload()), time.monotonic() + timeout_s
+        frame, deadline = encode_request(FIRST_ID, request), time.monotonic() + timeout_s
         start_s = min(timeout_s, RESPONSE_WAIT_S)
         outcome = "; nothing was sent" if request.is_mail else ""
         try:
