@@ -29,9 +29,10 @@ class JobsBySession:
 
     def __init__(self, jobs: Iterable[TrackedJob], current: Callable[[str], str]) -> None:
         current = cache(current)
+        self._jobs = list(jobs)
         self._started: defaultdict[str, dict[int, TrackedJob]] = defaultdict(dict)
         self._awaited: defaultdict[str, dict[int, TrackedJob]] = defaultdict(dict)
-        for job in jobs:
+        for job in self._jobs:
             for by_name, name in ((self._started, job.owner), (self._awaited, job.recipient)):
                 if name:
                     by_name[current(name)][job.id] = job
@@ -48,9 +49,19 @@ class JobsBySession:
         self.add_to(row, node)
         return [f"#{job.id} {job.name}" for job in row.jobs if job.awaited]
 
+    def give_rest_to(self, name: str, rows: Iterable[Session], node: str) -> bool:
+        """Count the jobs that none of these local rows has as started by ``name``. Return whether there are any."""
+        names = {each for row in rows for each in _list_names(row, node)}
+        shown: set[int] = set()
+        for each in names & self.names:
+            shown.update(self._awaited.get(each, ()), self._started.get(each, ()))
+        rest = {job.id: job for job in self._jobs if job.id not in shown}
+        self._started[name].update(rest)
+        return bool(rest)
+
     def add_to(self, row: Session, node: str, most: int = LISTED) -> None:
         """Add a local row's jobs to it: first those that it awaits, and otherwise the oldest first."""
-        names = (row.id, row.address, *((f"@{row.handle}", f"{row.handle}@{node}") if row.handle else ()))
+        names = _list_names(row, node)
         awaited, started = (
             {number: job for name in names for number, job in by_name.get(name, {}).items()}
             for by_name in (self._awaited, self._started)
@@ -59,6 +70,11 @@ class JobsBySession:
             first = sorted(jobs, key=lambda number: (number not in awaited, number))[:most]
             row["jobs"] = [_summary(jobs[number], number in awaited) for number in first]
             row.update(job_count=len(jobs), awaited_count=len(awaited))
+
+
+def _list_names(row: Session, node: str) -> tuple[str, ...]:
+    """Return the names under which a job may have a local row as its owner or recipient."""
+    return (row.id, row.address, *((f"@{row.handle}", f"{row.handle}@{node}") if row.handle else ()))
 
 
 def _summary(job: TrackedJob, is_awaited: bool) -> SessionJob:

@@ -76,7 +76,7 @@ def with_work(
             left.pop(work.address, None)
             names = (*WORK_FIELDS, "state", "status") if work.state == PARKED else WORK_FIELDS
             row.update({name: work[name] for name in names if name in work})
-    found += (row for row in left.values() if row.state == PARKED)
+    found += (row for row in left.values() if row.state == PARKED or row.jobs)
     for row in found:
         if (node := row.address.partition("@")[2]) in reported and not row.local:
             row.setdefault("unread", 0)

@@ -48,6 +48,7 @@ from sotbus.wire.deadline import FOR_SERVICE, is_for_service
 from sotbus.wire.label import clean
 from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP, project_name
 from sotbus.wire.message import parse_mail, stamp, to_valid_unicode
+from sotbus.wire.resolve.directory import ServiceStatus
 from sotbus.wire.resolve.local import HANDLE, INSTANCE, NEXT_RUN, SERVICE
 from sotbus.wire.results import Session
 
@@ -63,7 +64,7 @@ if TYPE_CHECKING:
     from sotbus.state.sessions.successors import Successors
     from sotbus.supervision.expect.table import ExpectationTable
     from sotbus.supervision.jobs.table import JobTable
-    from sotbus.wire.resolve.directory import Directory, RegisteredSession, ServiceStatus
+    from sotbus.wire.resolve.directory import Directory, RegisteredSession
     from sotbus.wire.results import Listed
 
 
@@ -234,6 +235,10 @@ class LocalSessions:
                     status = self.handle_status(name, entry)
                     if status.doing != ENDED:
                         found.append(self.handle_row(name, entry, status, host))
+        person = recipients.person
+        has_rest = jobs.give_rest_to(person.own_address, (local.row for local in found), recipients.node)
+        if has_rest and person.mailbox and not person.name:  # an inbox on another node has no row here
+            found.append(self.service_row(ServiceStatus(person.mailbox, up=True)))
         for local in found:
             jobs.add_to(local.row, recipients.node)
         return found
@@ -334,7 +339,14 @@ class LocalSessions:
 
     def list_jobs(self) -> JobsBySession:
         """Take a snapshot of the unfinished jobs."""
-        return JobsBySession(self._jobs.outstanding(), self._successors.current)
+        return JobsBySession(self._jobs.outstanding(), self._find_holder)
+
+    def _find_holder(self, name: str) -> str:
+        """Return the ID or address that now stands for a job's owner or recipient. The person has one on each box."""
+        person = self._recipients.person
+        if name == person.address or person.is_own_address(name):
+            return person.own_address
+        return self._successors.current(name)
 
     def session_row(self, session: RegisteredSession, agents: Mapping[str, Any], facts: Facts | None = None) -> Local:
         """Build a session's row, without its jobs. The ``facts`` are by default those that the node has cached."""

@@ -1,14 +1,18 @@
 """What ``top`` and ``human`` say about the user's other boxes."""
 
+import base64
 import json
 import os
 import signal
+from types import SimpleNamespace
 
 import pytest
 from support.federation import TALK
 from support.jobs import gated as gated
 from support.jobs import until_notice
 from support.world import until
+
+from sotbus.admin.link.remote_command import Call
 
 pytestmark = pytest.mark.slow
 
@@ -59,6 +63,38 @@ def test_work_on_another_spoke_is_shown_without_its_text_until_it_is_read(lab, g
     train.end()
     (row,) = until(lambda: [row for row in overview(laptop)["sessions"] if row["state"] == "parked"])
     assert (row["box"], row["job_count"], row["hint"]) == ("gpu", 1, f"sotbus on gpu spawn --resume {train.id}")
+
+
+@pytest.mark.parametrize("inbox", ["human", "human@ann.laptop"])
+def test_a_job_that_no_session_has_is_shown_below_the_person(federation, gated, inbox):
+    laptop, gpu = map(federation.site, ("ann.laptop", "ann.gpu"))
+    federation.star(gpu, laptop)
+    gpu.more_config += f'[human]\ninbox = "{inbox}"\n'
+    federation.start()
+
+    def start_as(person, name):
+        """Start a job as ``sotbus on gpu run`` does for the person at this address, or for a script."""
+
+        def run(*words):
+            call = Call(words=list(words), name="gpu", program="", may_hop=False, person=person)
+            done = gpu.command("on", "--encoded", "gpu", base64.urlsafe_b64encode(json.dumps(call).encode()).decode())
+            return done.returncode, done.stdout, done.stderr
+
+        return gated(SimpleNamespace(run=run), "--name", name)
+
+    def list_jobs(site):
+        rows = (row for row in overview(site)["sessions"] if row.get("jobs"))
+        return {row["address"]: [job["name"] for job in row["jobs"]] for row in rows}
+
+    jobs = [start_as("human@ann.laptop", "fit"), start_as("", "sweep")]
+    train = gpu.agent("train")
+    gated(train, "--name", "own")
+    for site in (gpu, laptop):
+        assert list_jobs(site) == {"human@ann.gpu": ["fit", "sweep"], train.address: ["own"]}
+        assert "#1 fit" in site.command("top", "--once").stdout
+    for job in jobs:
+        job.finish()
+    until(lambda: list_jobs(laptop) == {train.address: ["own"]})
 
 
 @pytest.mark.real_timeouts
