@@ -196,8 +196,8 @@ def test_sigterm_is_a_death_and_only_the_unfinished_request_is_reported(sites, s
     [death] = find_deaths(program)
     assert long_id in death
     assert not {"wait gate", "echo open", "echo close"} & set(program.lines())
-    inbox = sites["desk"].state / "mail" / "service" / "human.jsonl"
-    until(lambda: inbox.exists() and long_id in inbox.read_text())
+    [inbox] = until(lambda: list(sites["desk"].base.glob("state/sotbus/**/service/human.jsonl")))
+    until(lambda: long_id in inbox.read_text())
     report = json.loads(inbox.read_text().splitlines()[-1])["msg"]
     assert f"from {client.handle}" in report
     assert report.endswith("> wait gate")

@@ -5,18 +5,18 @@ import json
 import signal
 import subprocess
 import sys
-import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
+from support.bus.stage import ASK, Stage, asking, at, is_filed, open_client
 from support.federation import NFS4, Federation
 from support.mcp_client import CLIENT
 from support.paths import SUPPORT
 from support.world import ENTRY, WAIT_S, until
 
-from sotbus import aio, sync
+from sotbus import aio
 from sotbus.client.kept import ReplyWaits
 from sotbus.errors import NeedsNode
 from sotbus.folder.mailbox.withdrawals import Withdrawals
@@ -25,8 +25,6 @@ from sotbus.folder.registry.entry import Entry
 pytestmark = pytest.mark.never_rerun
 
 SHORT_S = 0.3
-
-ASK = ("ask", "--from", "cron")  # or the command would act for a bus of this process
 
 INTERRUPTED_EARLY = """
 import signal, sotbus_command, sotbus.cli.ask
@@ -47,55 +45,6 @@ def sites(tmp_path_factory):
         yield {"desk": desk, "hub": hub, "rig": rig}
 
 
-@contextmanager
-def at(site):
-    with pytest.MonkeyPatch.context() as monkeypatch:
-        monkeypatch.setattr("os.environ", site.environ())
-        yield
-
-
-class Stage:
-    """A service in this process. ``hold`` lasts until ``gate`` is set."""
-
-    def __init__(self, site):
-        self.site = site
-        self.name = f"stage-{uuid.uuid4().hex[:8]}"
-        self.address = f"{self.name}@{site.host}"
-        self.begun = []
-        self.gate = threading.Event()
-
-    def handle(self, request):
-        self.begun.append(request.text)
-        if request.text == "hold":
-            self.gate.wait(WAIT_S)
-        return f"did {request.text}"
-
-    def open(self):
-        with at(self.site):
-            return sync.open_bus(self.name, expertise=[self.name])
-
-    @contextmanager
-    def serving(self, client):
-        self.gate.clear()
-        with ThreadPoolExecutor(1) as thread, self.open() as bus:
-            thread.submit(bus.serve, self.handle)
-            try:
-                assert client.ask(self.address, "ping", WAIT_S).text == "did ping"
-                yield
-            finally:
-                self.gate.set()
-
-    def after_restart(self, client):
-        """Serve what has been waiting, and return all that has begun."""
-        with self.serving(client):
-            return [text for text in self.begun if text != "ping"]
-
-
-def open_client(site):
-    with at(site):
-        return sync.open_bus(f"client-{uuid.uuid4().hex[:8]}")
-
-
 @pytest.fixture
 def client(sites):
     with open_client(sites["desk"]) as bus:
@@ -112,20 +61,6 @@ def stage(request, sites, client):
 
 def new_id():
     return uuid.uuid4().hex
-
-
-def is_filed(stage, text):
-    return text in [line["msg"] for line in stage.site.lines(stage.name)]
-
-
-@contextmanager
-def asking(site, *words):
-    command = [sys.executable, SUPPORT / "sotbus_command.py", *ASK, *words]
-    with subprocess.Popen(command, env=site.environ(), cwd=site.base, stderr=subprocess.PIPE, text=True) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
 
 
 def test_a_reply_comes_with_the_result_of_its_question_only_if_it_is_quick(sites, client, monkeypatch):
@@ -292,6 +227,16 @@ def test_a_cancelled_ask_withdraws_its_question(sites, client, stage):
     with at(sites["desk"]):
         asyncio.run(cancel())
     assert stage.after_restart(client) == []
+
+
+def test_a_question_that_ended_before_its_recipient_first_served_never_runs(sites, client):
+    stage = Stage(sites["desk"])
+    with stage.open():
+        with asking(sites["desk"], stage.address, "move 40") as process:
+            until(lambda: is_filed(stage, "move 40"))
+            process.send_signal(signal.SIGINT)
+        until(lambda: list(stage.site.home.glob(f"state/*{stage.name}/*.abandoned")))
+        assert stage.after_restart(client) == []
 
 
 def test_a_question_that_waited_for_a_blocked_event_loop_never_runs(sites, client):

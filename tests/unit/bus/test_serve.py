@@ -35,7 +35,9 @@ from sotbus.errors import NeedsNode, NotJoined, PublicError, Refused, SotbusErro
 from sotbus.folder.mailbox import blocks, prune, served
 from sotbus.folder.mailbox.reader import read_marks
 from sotbus.folder.mailbox.results import ResultFolder
+from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.state.filing.unread_limit import UnreadLimit
+from sotbus.wire.deadline import Moment
 from sotbus.wire.message import stamp
 from sotbus.wire.results import Addressed, SendResult
 
@@ -58,6 +60,7 @@ class Node:
         self.filed = {}
         self.reports = {}
         self.fault = lambda _: None
+        self.catch_up = lambda: None
 
     def put(self, *texts, to="stage", **fields):
         with self.world.inbox("stage").open("a") as inbox:
@@ -68,7 +71,7 @@ class Node:
     async def call(self, request):
         await trio.lowlevel.checkpoint()
         if request.op == "sotbus.end_waits":
-            return None
+            return self.catch_up()
         if request.to == "human":
             self.reports[request.key] = request.text
             return None
@@ -911,6 +914,32 @@ async def test_the_service_waits_for_a_full_disk(node, monkeypatch, caplog):
             tasks.start_soon(serve_until, lambda: node.cursor() == 2, shout)
             await until(lambda: "no space" in caplog.text)
     assert node.replies == [("a", "A"), ("b", "B")]
+
+
+async def test_a_start_or_a_full_disk_lets_the_node_catch_up_with_withdrawals_first(node, monkeypatch):
+    ended = ["before the start"]
+    begun = []
+    advance = MailboxReader.advance
+
+    def withdraw():
+        lines = map(json.loads, node.world.inbox("stage").read_text().splitlines())
+        for number, line in enumerate(lines, start=1):
+            if line["msg"] in ended:
+                Withdrawals(node.world.folder, "stage").settle(line, number)
+
+    def fail_once(reader, seen):
+        if begun and "on a full disk" not in ended:
+            ended.append("on a full disk")
+            raise SotbusError("no space")
+        advance(reader, seen)
+
+    monkeypatch.setattr(service, "DISK_RETRY_S", 0.001)
+    monkeypatch.setattr(service, "CURSOR_S", 0)
+    monkeypatch.setattr(MailboxReader, "advance", fail_once)
+    node.catch_up = withdraw
+    node.put("before the start", "first", "on a full disk", "last", until=Moment.now().plus(3600).fields())
+    await serve_until(lambda: node.cursor() == 4, lambda request: begun.append(request.text))
+    assert begun == ["first", "last"]
 
 
 async def test_a_legacy_cursor_does_not_repeat_a_running_request(node):

@@ -31,6 +31,8 @@ pytestmark = pytest.mark.never_rerun
 HOLD_DAYS = 7
 MAX_HELD = 3
 
+WAIT_ID = "0" * 32
+
 FULL, CUT = "the mailbox is full", "the message is filed, and the link is cut before the response"
 
 
@@ -51,6 +53,11 @@ class Laptop:
         op, payload, *_ = link_frames.decode_request(request)
         if op == "send":
             return link_frames.encode_response(await self._file(payload))
+        if op == "message" and payload.get("withdraw"):
+            self.filed.append("a withdrawal")
+            facts = [{"state": state, "at": "", "by": ""} for state in ("filed", "will not run")]
+            receipt = {"id": payload["sotbus"]["id"], "state": "will not run", "address": "api@u.laptop"}
+            return link_frames.encode_response({"ok": True, **receipt, "facts": facts})
         if op == "message":
             return link_frames.encode_response({"error": "unknown message", "code": "not_found"})
         return link_frames.encode_response({"ok": True})
@@ -133,6 +140,22 @@ async def test_only_mail_for_others_overtakes_a_message_that_a_full_mailbox_refu
     await desk.deliver()
     assert laptop.filed == ["other", "first", "second"]
     assert desk.returned() == []
+
+
+async def test_a_withdrawal_is_resent_until_it_arrives_and_goes_before_older_mail(desk, laptop, autojump_clock):
+    laptop.is_up = True
+    asked = await desk.post("move", wait_s=DAY_S, wait_id=WAIT_ID)
+    laptop.is_up = False
+    await desk.post("held")
+    desk.askers.end_waits([WAIT_ID])
+    [question] = await desk.askers.take_ended()
+    assert desk.pipeline.held.hold_withdrawal(question, desk.receipts.crossings.own(asked))
+    await desk.deliver()
+    assert desk.askers.has(question)
+    laptop.is_up = True
+    await desk.deliver()
+    assert laptop.filed == ["move", "a withdrawal", "held"]
+    assert not desk.askers.has(question)
 
 
 async def test_the_sender_is_told_when_mail_expires_after_an_unanswered_attempt(desk, laptop, autojump_clock):
