@@ -14,6 +14,7 @@ from sotbus.bus.values import Message, parse_message
 from sotbus.client.session import service_mark
 from sotbus.client.session.mail import mailboxes, own_mailboxes, read_claim
 from sotbus.client.session.outbox import check_same_handle, touch
+from sotbus.client.session.service_pause import ProgramPause
 from sotbus.client.session.subagent_mail import child_mailboxes
 from sotbus.client.state_folder import find_state_folder
 from sotbus.errors import RegistryUnreadable, SotbusError
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import Mailbox, Mailboxes
 
 
 def keep_live(client: Client, handle: str) -> None:
@@ -51,6 +52,15 @@ def update_presence(client: Client, handle: str, is_serving: Callable[[], bool])
     if client.bus_name:
         with suppress(SotbusError, OSError):
             service_mark.update(client, handle, is_serving)
+
+
+def open_mailboxes(client: Client, handle: str) -> Mailboxes:
+    """Return the mailboxes that a bus reads. Its program gets no mail from them while it is paused."""
+    boxes = mailboxes(client, handle)
+    pause = ProgramPause(client, handle)
+    for box in boxes:
+        box.pauses.append(pause.is_paused)
+    return boxes
 
 
 def warn_if_outranked(client: Client, handle: str, boxes: Iterable[Mailbox]) -> None:
@@ -133,6 +143,10 @@ class MailboxReader:
         *Errors*: as :meth:`read` and :meth:`advance`; the next step begins where this one failed.
         """
         self.confirm()
+        if self._mailbox.holds_back():
+            self.queue.clear()
+            self._read_whole = None
+            return
         self._refill()
         while self.queue and not self._withdrawals.may_hand_out(self.queue[0].message.raw, self.queue[0].seen.total):
             self.advance(self.queue[0].seen)
@@ -270,12 +284,20 @@ class Follower:
     :param unread: if true, the first call of :meth:`lines` returns the unread lines. If false, that call returns
         nothing, and only lines that arrive after it are returned.
     :param is_ours: returns whether the session still owns the mailbox. While it does not, no lines are returned.
+    :param is_paused: returns whether the reader is a paused service, whose lines wait.
     """
 
     def __init__(
-        self, client: Client, handle: str, *, unread: bool = False, is_ours: Callable[[], bool] = lambda: True
+        self,
+        client: Client,
+        handle: str,
+        *,
+        unread: bool = False,
+        is_ours: Callable[[], bool] = lambda: True,
+        is_paused: Callable[[], bool] = lambda: False,
     ) -> None:
         self._is_ours = is_ours
+        self._is_paused = is_paused
         self.client = client
         self.handle = handle
         self._unread = unread
@@ -291,6 +313,8 @@ class Follower:
         if not self._is_ours():
             return []
         before = self._position
+        if (before is not None or self._unread) and self._is_paused():
+            return []
         if before is None:
             seen = reader.look_at(self.client, self.handle, self.client.notify)
         else:

@@ -28,6 +28,7 @@ from sotbus.bus.asks import Ask, Asks
 from sotbus.bus.blocking import (
     MailboxReader,
     mark_shown,
+    open_mailboxes,
     pass_over_returned,
     update_presence,
     warn_if_outranked,
@@ -182,7 +183,7 @@ async def open_bus_over(
         finally:
             anonymous._close()
         return
-    boxes = await worker.run(partial(mailboxes, reading, handle))
+    boxes = await worker.run(partial(open_mailboxes, reading, handle))
     if boxes.missing and not (boxes and boxes[0].owner == handle):
         raise boxes.missing
     bus = Bus(handle, limiter, clients, boxes)
@@ -450,7 +451,7 @@ class Bus(Replier):
             asked_at = time.monotonic()
             async with self._waits.waiting() as wait:
                 request.wait_id = wait.id
-                question = SentQuestion(request, await send(request), asked_at)
+                question = SentQuestion(request, await send(request), asked_at, notify=self._reading.notify)
                 answer = await question.wait_for_answer(self._replies.first, send)
                 wait.is_settled = answer.is_settled
             if answer.line:
@@ -578,7 +579,7 @@ class Bus(Replier):
         try:
             async with self._waits.waiting() as wait:
                 request.message["wait_id"] = wait.id
-                await gather_replies(send, self._replies, request, wait_s, take)
+                await gather_replies(send, self._replies, request, wait_s, take, notify=self._reading.notify)
                 wait.is_settled = all(outcome.reply for outcome in outcomes)
         finally:
             self._asks.end(ask)
@@ -794,7 +795,7 @@ class Bus(Replier):
 
         Replies, broadcasts, notices and expired requests are skipped. Mail without an ID is handled, but not answered.
         Problems are logged to ``sotbus.bus``. The name of a named bus is watched as a service from now on, and is
-        ``up`` while this call runs.
+        ``up`` while this call runs. After ``sotbus pause``, no request begins until ``sotbus resume``.
 
         A mailbox has one server. If this process already serves it, on any bus, this call takes over: the older one
         returns once its running handlers have finished, and this one begins then.

@@ -137,7 +137,9 @@ async def follow(
     *Cancellation*: stops watching the mailboxes, which are unchanged.
     """
     worker = worker or await get_worker(boxes[0].client)
-    followers = [Follower(box.client, box.key, unread=unread, is_ours=box.is_ours) for box in boxes]
+    followers = [
+        Follower(box.client, box.key, unread=unread, is_ours=box.is_ours, is_paused=box.holds_back) for box in boxes
+    ]
     watch = MailWatch(boxes, worker)
     look_at = trio.current_time() + IDLE_S
     try:

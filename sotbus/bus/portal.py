@@ -186,7 +186,7 @@ class HandlerCall:
     def begin(self) -> bool:
         """Return whether the handler may be called now. A request that has waited for this thread is checked again.
 
-        *Errors*: RequestEndedError, OSError.
+        *Errors*: RequestEndedError, ServicePausedError, OSError.
         """
         if system.elapsed_s() - self._checked_at > HAND_OVER_S:
             self._check()

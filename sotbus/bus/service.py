@@ -28,7 +28,7 @@ from sotbus.bus.arguments import read_count, read_flag
 from sotbus.bus.mail import find_oldest
 from sotbus.bus.service_exit import is_death
 from sotbus.bus.service_progress import Progress, Stretch, name_result
-from sotbus.bus.service_reader import NO_MESSAGE, Ending
+from sotbus.bus.service_reader import NO_MESSAGE, Ending, ServicePausedError
 from sotbus.bus.service_reply import (
     Reply,
     check_reply,
@@ -42,6 +42,7 @@ from sotbus.bus.service_sender import AT_ONCE_S, ReplySender
 from sotbus.bus.values import kind_to_skip
 from sotbus.client.questions import NOT_RUN
 from sotbus.client.session.mail import merged
+from sotbus.client.watch import PAUSED_POLL_S
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.machine import system
 from sotbus.machine.text import quoted
@@ -86,7 +87,7 @@ keep_late: ContextVar[Callable[[str | None], None]] = ContextVar("keep_late")
 """For a handler that runs in another thread, the blocking function that stores a result which comes after a stop."""
 
 check_again: ContextVar[Callable[[], None]] = ContextVar("check_again")
-"""For such a handler, the blocking function that raises :class:`RequestEndedError` if it must no longer begin."""
+"""For such a handler, the blocking function that raises if it must not begin now."""
 
 log = logging.getLogger("sotbus.bus")
 
@@ -405,7 +406,9 @@ class Service:
 
     async def _work(self, begun: _Begun) -> None:
         """Handle and answer one request. While its result can be neither filed nor synced, the worker stays busy."""
-        await self._handle(begun)
+        while not await self._handle_unless_paused(begun):
+            if not await self._wait_for_resume(begun):
+                return
         reply = begun.stretch.reply
         if reply is not None:
             await self._write_result(reply)
@@ -414,6 +417,24 @@ class Service:
                 self._backlog[reply] = begun.progress
         begun.progress.finish(begun.stretch)
         await self._keep_trying(self._save)
+
+    async def _handle_unless_paused(self, begun: _Begun) -> bool:
+        try:
+            await self._handle(begun)
+        except ServicePausedError:
+            return False
+        return True
+
+    async def _wait_for_resume(self, begun: _Begun) -> bool:
+        """Record a request as waiting until the pause ends. Return False if a newer ``serve`` takes over meanwhile."""
+        begun.progress.set_running(begun.stretch, is_running=False)
+        await self._keep_trying(self._save)
+        while await self._keep_trying(partial(self._disk.run, begun.reader.is_paused)):
+            if self._intake.cancel_called:
+                return False
+            await trio.sleep(PAUSED_POLL_S)
+        begun.progress.set_running(begun.stretch, is_running=True)
+        return True
 
     async def _write_result(self, reply: Reply) -> None:
         """Try to store a result before anybody can see its reply. The next save makes up for a failure."""
@@ -443,7 +464,10 @@ class Service:
             await self._keep_trying(self._save)
 
     async def _handle(self, begun: _Begun) -> None:
-        """Run the handler unless the request is given up or has ended, and set the reply to send, if any."""
+        """Run the handler unless the request is given up or has ended, and set the reply to send, if any.
+
+        *Errors*: ServicePausedError; the handler was not called.
+        """
         if begun.refusal:
             await self._refuse(begun)
             return
@@ -466,7 +490,7 @@ class Service:
         def check() -> Ending | None:
             nonlocal checked_at
             checked_at = system.elapsed_s()
-            return begun.reader.check_time(begun.request, is_resumed=begun.stretch.is_resumed)
+            return begun.reader.check_beginning(begun.request, is_resumed=begun.stretch.is_resumed)
 
         ending = await self._keep_trying(partial(self._save_mailbox, begun.reader, begun.progress, check))
         is_behind = self._may_miss_withdrawals or self._asking_node.locked()
@@ -522,6 +546,8 @@ class Service:
             text = await self._call_shielded(request)
         except RequestEndedError as ended:
             self._pass_over(begun, ended.ending)
+        except ServicePausedError:
+            raise
         except NotBegunError:
             begun.progress.set_running(begun.stretch, is_running=False)
             await trio.sleep_forever()  # this task is cancelled, and the next run begins the request
@@ -551,7 +577,7 @@ class Service:
             self._handlers.add(scope)
             try:
                 return await interrupts.defer_interrupts(call_handler(self._handler, request))
-            except (NotBegunError, RequestEndedError):
+            except (NotBegunError, RequestEndedError, ServicePausedError):
                 raise
             except Exception:
                 if not scope.cancel_called:  # otherwise the error comes from its clean-up
@@ -700,7 +726,7 @@ def _count_death(running: Sequence[Stretch]) -> None:
 
 
 def _check_again(begun: _Begun) -> None:
-    ending = begun.reader.check_time(begun.request, is_resumed=begun.stretch.is_resumed)
+    ending = begun.reader.check_beginning(begun.request, is_resumed=begun.stretch.is_resumed)
     if ending is not None:
         raise RequestEndedError(ending)
 

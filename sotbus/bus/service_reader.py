@@ -37,6 +37,10 @@ class Ending(Enum):
     INTERRUPTED = "an earlier run has begun it"
 
 
+class ServicePausedError(Exception):
+    """A request must wait, because its service is paused."""
+
+
 class ServiceReader(MailboxReader):
     """A reader that goes on before earlier messages are marked as read.
 
@@ -111,6 +115,7 @@ class ServiceReader(MailboxReader):
         """Add the next block of messages to ``queue``. After an error, the next call begins where this one failed."""
         self._check_ours()
         self.has_more = False
+        self._mailbox.was_paused = False  # the read below finds out, if there is anything to hold back
         now = read_signature(self._mailbox.path)
         if self._is_unchanged(now):
             return
@@ -122,6 +127,16 @@ class ServiceReader(MailboxReader):
             self._last_queued = seen.hint
         self.has_more = seen.has_more
         self._note_read(now, seen)
+
+    def is_paused(self) -> bool:
+        return self._mailbox.is_paused()
+
+    def check_beginning(self, request: Message, *, is_resumed: bool) -> Ending | None:
+        """Do as :meth:`check_time`. *Errors*: ServicePausedError if the request could begin but for a pause."""
+        ending = self.check_time(request, is_resumed=is_resumed)
+        if ending is None and self.is_paused():
+            raise ServicePausedError
+        return ending
 
     def check_time(self, request: Message, *, is_resumed: bool) -> Ending | None:
         """Return how a request has ended, or None. It may begin only if it was recorded as running before this call.

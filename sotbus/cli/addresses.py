@@ -66,7 +66,8 @@ def run_service(given: Namespace) -> int:
         return 0
     if given.action is None:
         for service in node.call(ServiceRequest("list")).services:
-            output.out(f"{service.name:<32}  {service_state(is_up=service.up)}")
+            pause = ", paused" if service.paused else ""
+            output.out(f"{service.name:<32}  {service_state(is_up=service.up)}{pause}")
         return 0
     if given.action == "release":
         node.call(ServiceRequest("release", given.name))

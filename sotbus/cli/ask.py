@@ -76,7 +76,7 @@ def run_ask(given: Namespace) -> int:
     if sent.recipient is not None:
         notes.add(sent.recipient.note)
     request = build_request(given, given.targets[0], text, wait_s=wait_s)
-    question = SentQuestion(request, sent, asked_at, yields=is_agent(client, given))
+    question = SentQuestion(request, sent, asked_at, yields=is_agent(client, given), notify=notes.add)
     try:
         line = _wait_for_reply(client, given, question)
     except SotbusError as error:

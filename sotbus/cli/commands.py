@@ -1229,11 +1229,13 @@ def _show(parser: Parser) -> None:
     parser.flag("--json", "print one JSON object")
 
 
-@command(SESSIONS, "pause", "stop mail from waking an agent")
+@command(SESSIONS, "pause", "stop mail from waking an agent, or hold a service's requests")
 def _pause(parser: Parser) -> None:
     parser.describe(
         "Pause an agent on any of your boxes. It finishes its current turn. Its mail is still filed, but only yours "
-        "wakes it. The pause lasts until you type into the agent or run 'sotbus resume'.",
+        "wakes it. The pause lasts until you type into the agent or run 'sotbus resume'. "
+        "A service finishes its running requests, and begins no other until you run 'sotbus resume', even if it "
+        "is restarted.",
         "  sotbus pause lead\n"
         "  sotbus pause --all\n"
         "  sotbus pause --all --node gpu\n\n"
@@ -1244,10 +1246,11 @@ def _pause(parser: Parser) -> None:
     parser.add("--node", "only on this box, given by name, nickname or host", metavar="BOX", default="")
 
 
-@command(SESSIONS, "pause", "let mail wake a paused agent again")
+@command(SESSIONS, "pause", "end the pause of an agent or a service")
 def _resume(parser: Parser) -> None:
     parser.describe(
-        "End an agent's pause, and restore its whole wake budget. It is woken if it has unread mail.",
+        "End an agent's pause, and restore its whole wake budget. It is woken if it has unread mail. "
+        "A service must be resumed by name, and then begins its waiting requests.",
         "  sotbus resume lead\n"
         "  sotbus resume --all\n\n"
         "exit status: 0 success, 1 no such running session, or a box could not be asked (the others are resumed)",

@@ -110,6 +110,9 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
             "replaced; showing all of it. To free space, use 'sotbus prune' instead"
         )
 
+    for box in boxes:
+        if box.was_paused:
+            warnings.to_stderr(f"note: {box.key} is paused, so its mail waits for 'sotbus resume {box.key}'")
     _hide_ended_requests(boxes, snapshots)
     printer = _MailPrinter(client, given, room=_room_for_messages(client, boxes, given, warnings))
     page = printer.select_page(snapshots)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 
+from sotbus.client.questions import is_paused
 from sotbus.client.waiting import Answer, Awaited, no_reply_note, reply_to, run_blocking
 from sotbus.errors import SotbusError
 from sotbus.machine.times import MAX_WHOLE_S
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sotbus.client.node import NodeClient
+    from sotbus.wire.results import Receipt
     from sotbus.wire.sending import SendRequest, SendResult
 
     Wait = Callable[[Awaited, float], Awaitable[Answer]]
@@ -37,9 +39,20 @@ class SentQuestion:
 
     :param asked_at: the time just before the first send, by ``time.monotonic``. The expiry counts from then.
     :param yields: see :class:`FirstReplyRequest`.
+    :param notify: is told once if the recipient is a paused service, unless the result of the send has said so.
     """
 
-    def __init__(self, request: SendRequest, sent: SendResult, asked_at: float, *, yields: bool = False) -> None:
+    def __init__(
+        self,
+        request: SendRequest,
+        sent: SendResult,
+        asked_at: float,
+        *,
+        yields: bool = False,
+        notify: Callable[[str], object] = lambda _: None,
+    ) -> None:
+        self._notify = notify
+        self._knows_of_pause = sent.recipient is not None and bool(sent.recipient.paused)
         self.sent = sent
         self._request = request
         self._expires_at = asked_at + request.expires_s
@@ -59,7 +72,15 @@ class SentQuestion:
             sender=request.sender,
             expires_s=request.expires_s,
             is_renewable=self._is_renewable(),
+            on_receipt=self._tell_of_pause,
         )
+
+    def _tell_of_pause(self, receipt: Receipt) -> None:
+        if is_paused(receipt) and not self._knows_of_pause:
+            self._knows_of_pause = True
+            self._notify(
+                f"{self._request.to or self.sent.to.address} is paused by its user, and begins no request until it is resumed"
+            )
 
     async def wait_for_answer(self, wait: Wait, send: Send) -> Answer:
         """Wait for as long as the request says, and send it again if its key has found one that will not run.

@@ -134,6 +134,7 @@ async def gather_replies(
     on_sent: TakeCopy = lambda _: None,
     *,
     yields: bool = False,
+    notify: Callable[[str], object] = lambda _: None,
 ) -> None:
     """Ask many, and pass the response of each recipient and each unasked box to ``take`` as it comes.
 
@@ -141,6 +142,7 @@ async def gather_replies(
     :param wait_s: the seconds from now after which a recipient counts as silent.
     :param on_sent: gets each copy that was sent, before the wait for its reply.
     :param yields: see :class:`FirstReplyRequest`.
+    :param notify: see :class:`SentQuestion`.
 
     *Errors*: those of :func:`send_copies`, once the known recipients have been waited for; those of ``take``.
     """
@@ -161,7 +163,7 @@ async def gather_replies(
         if copy.sent is None:
             return Response(copy, error=copy.refusal())
         left_s = question_s(max(LAST_LOOK_S, asked_at + wait_s - time.monotonic()))
-        question = SentQuestion(options.replace(wait_s=left_s), copy.sent, asked_at, yields=yields)
+        question = SentQuestion(options.replace(wait_s=left_s), copy.sent, asked_at, yields=yields, notify=notify)
         try:
             answer = await question.wait_for_answer(replies.first, partial(send_again, copy))
         except SotbusError as error:

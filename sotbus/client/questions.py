@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sotbus.wire import message
 from sotbus.wire.questions import TURN_ENDED, OpenQuestionsRequest
-from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, WILL_NOT_RUN
+from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, SERVICE_PAUSED, WILL_NOT_RUN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -39,6 +39,11 @@ def has_turn_ended(receipt: Receipt | None) -> bool:
     return any(fact.state == TURN_ENDED for fact in receipt.facts)
 
 
+def is_paused(receipt: Receipt | None) -> bool:
+    """Check whether a question's receipt says that it is for a paused service, which has not begun it."""
+    return receipt is not None and any(fact.state == SERVICE_PAUSED for fact in receipt.facts)
+
+
 def describe_fate(receipt: Receipt | None) -> str:
     """Say what became of a withdrawn question. Return ``""`` if it still stands, as one to an agent does.
 
@@ -46,6 +51,8 @@ def describe_fate(receipt: Receipt | None) -> str:
     """
     if receipt is None or receipt.state == "unknown":
         return UNASKED
+    if is_paused(receipt) and receipt.state in VERDICTS:
+        return f"It is paused by its user. {VERDICTS[receipt.state]}"
     if receipt.state != HELD:
         return VERDICTS.get(receipt.state, "")
     reason = receipt.facts[0].reason

@@ -56,6 +56,7 @@ class Awaited:
     :param is_asker: the wait ends when the recipient has finished without replying.
     :param expires_s: the seconds from now after which it has expired, or 0. Its receipt is checked then.
     :param is_renewable: the asker sends it again if it will not run, so its receipt is checked early.
+    :param on_receipt: called with each receipt that the wait fetches.
     """
 
     def __init__(
@@ -67,7 +68,9 @@ class Awaited:
         is_asker: bool = True,
         expires_s: float = 0,
         is_renewable: bool = False,
+        on_receipt: Callable[[Receipt], object] = lambda _: None,
     ) -> None:
+        self.on_receipt = on_receipt
         self.id = message_id
         self.sender = sender
         self._hold_s = FIRST_CHECK_S if is_renewable else LONG_POLL_S
@@ -176,6 +179,7 @@ async def until_state(
             if not is_temporary(error):
                 raise
         else:
+            awaited.on_receipt(receipt)
             if any(fact.state in wanted for fact in receipt.facts):
                 return receipt
             if awaited.is_asker and has_turn_ended(receipt):
@@ -250,6 +254,7 @@ def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_
     """
     if receipt is None:
         return Answer(None)
+    awaited.on_receipt(receipt)
     if receipt.state == "replied":
         return Answer(first_reply(node, receipt, awaited.sender))
     if receipt.state == RETURNED:

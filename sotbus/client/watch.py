@@ -36,6 +36,9 @@ if TYPE_CHECKING:
 SLOW_POLL_S = 10.0
 """The polling interval while inotify is in use, in seconds."""
 
+PAUSED_POLL_S = 0.5
+"""Seconds between two looks of a paused service at its pause."""
+
 
 class MailWatch:
     """A watch on a reader's mailboxes. :meth:`wait` returns when any of them may have grown.
@@ -70,7 +73,7 @@ class MailWatch:
         """Wait until a mailbox may have grown since the previous call returned. The first call returns immediately.
 
         It may return although there is no new mail. It always returns if a message was appended after the previous call
-        returned.
+        returned, and at intervals while the reader is paused.
 
         *Errors*: :class:`trio.ClosedResourceError` once the watch is closed.
         *Cancellation*: a cancelled call has no effect, and can be repeated.
@@ -78,6 +81,10 @@ class MailWatch:
         if self._next_check is None:
             await self._check()
             return
+        if any(box.was_paused for box in self._boxes):
+            await trio.sleep(PAUSED_POLL_S)
+            if not self.closed:
+                return
         while not self.closed:
             has_changed = await self._event()
             if trio.current_time() >= self._next_check:

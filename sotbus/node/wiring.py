@@ -76,6 +76,7 @@ from sotbus.supervision.overview_jobs import JobsBySession
 from sotbus.supervision.overview_rows import LocalSessions
 from sotbus.supervision.pauses import Pauses
 from sotbus.supervision.pruning.probes import is_probe
+from sotbus.supervision.service_pauses import ServicePauses
 from sotbus.supervision.stalls.copies import NoticeCopies
 from sotbus.supervision.stalls.disk import DiskStalls
 from sotbus.supervision.stalls.inspector import SessionInspector
@@ -137,6 +138,7 @@ class Bus:
     held: HeldMail
     returns: Returns
     courier: Courier
+    service_pauses: ServicePauses
     forwarder: Forwarder
 
 
@@ -269,6 +271,7 @@ def _build_bus(state: State, router: Router, writers: Mapping[str, FolderWriter]
         held=held,
         returns=returns,
         courier=courier,
+        service_pauses=ServicePauses(router, state.setup.make_client()),
         forwarder=forwarder,
     )
 
@@ -426,7 +429,7 @@ def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str]
     task_stalls = _build_task_stalls(state, disk, notifications, log)
     stalls = _build_stall_watch(state, bus, disk, task_stalls, notifications)
     recipient_states = _build_recipient_states(state, bus, stalls, disk)
-    fates = Fates(state.receipts.index, bus.pipeline.deadlines.sees_record)
+    fates = Fates(state.receipts.index, bus.pipeline.deadlines.sees_record, bus.service_pauses.holds)
     expectations = _build_expectations(state, bus, recipient_states, fates)
     open_questions = OpenQuestions(state.receipts, bus.waking.mail, state.sessions.successors)
     asks = OpenAsks(
@@ -649,7 +652,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
     )
     bus.pipeline.subscribe(filed=asked.note_filed)
     bus.pipeline.will_not_run = asked.will_not_run
-    bus.waiters.has_turn_ended = asked.has_turn_ended
+    bus.waiters.has_news = asked.has_news
     listed = _build_session_list(state, bus)
     roster = Roster(router=router, clients=clients, sessions=listed)
     overview, boxes = _build_overview(state, bus, supervision.stalls, listed)
@@ -792,6 +795,7 @@ def _build_session_service(state: State, bus: Bus, auth: Authenticator, notes: R
         reconciler=state.reconciler,
         hand_over=state.hand_over,
         pauses=bus.waking.pauses,
+        service_pauses=bus.service_pauses,
         pruner=state.pruner,
         probes=state.probes,
     )

@@ -254,6 +254,8 @@ class LocalSessions:
             name = row.address.partition("@")[0]
             if row.kind == SERVICE and self._recipients.services.is_inbox(name):
                 row["state"] = INBOX
+            elif row.kind == SERVICE and (service := self._recipients.services.get(name.lower())) and service.is_paused:
+                add_status(row, judge_service(ServiceRun(is_up=service.up, is_paused=True), time.time()), name)
             if row.kind not in (INSTANCE, HANDLE):
                 continue
             is_service_name = row.kind == HANDLE and row.state in SERVICE_STATES
@@ -362,8 +364,7 @@ class LocalSessions:
         local = self._with_mail(
             row, [box for box in self._mail.mailboxes(session, agents) if box.client is not services]
         )
-        if status.pause:
-            row["paused"] = status.pause
+        _add_pause(row, status)
         if status.obstacle in (BUDGET, PAUSED):
             row["why"] = PAUSE_REASONS.get(status.pause, "paused")
             row["hint"] = status.remedy(row.handle or row.id)
@@ -373,9 +374,10 @@ class LocalSessions:
 
     def service_row(self, service: ServiceStatus) -> Local:
         """Build the row of a registered service, or of the person's inbox."""
-        status = judge_service(ServiceRun(is_up=service.up), time.time())
+        status = judge_service(ServiceRun(is_up=service.up, is_paused=service.is_paused), time.time())
         row = self._row(SERVICE, f"{service.name}@{self._recipients.node}", status.state)
         add_status(row, status, service.name)
+        _add_pause(row, status)
         row.update(label=service.name, why=_why_request_waits(status))
         if self._recipients.services.is_inbox(service.name):
             row.update(state=INBOX, why="this is your inbox; 'sotbus poll' shows its mail")
@@ -395,6 +397,7 @@ class LocalSessions:
         row = self._row(HANDLE, f"@{name}", status.state)
         host = entry.host[:MAX_TEXT]
         add_status(row, status, name)
+        _add_pause(row, status)
         row.update(handle=name, id=entry.instance[:MAX_TEXT])
         row.update(harness=entry.harness[:MAX_TEXT], summary=entry.summary[:MAX_TEXT])
         if entry.is_on(here):
@@ -436,7 +439,14 @@ class LocalSessions:
         return Local(row, boxes)
 
 
+def _add_pause(row: Session, status: Status) -> None:
+    if status.pause:
+        row["paused"] = status.pause
+
+
 def _why_request_waits(status: Status) -> str:
+    if status.obstacle == PAUSED:
+        return PAUSE_REASONS[status.pause]
     return "a service reads its own mail" if status.doing == UP else "the service is down"
 
 

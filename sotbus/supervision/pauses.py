@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from sotbus.client.session import budget
-from sotbus.errors import BadRequest, FolderError
+from sotbus.errors import FolderError
 from sotbus.state.sessions.names import name_or_id
 from sotbus.wire.resolve.errors import Unavailable
 
@@ -56,15 +56,13 @@ class Pauses:
         Each takes a sync. So they are changed in the order of their IDs, from the one that follows ``after``, until
         ``within_s`` has passed. Return those sessions, and the last ID if others are left.
 
-        *Errors*: BadRequest, Unavailable, FolderError.
+        *Errors*: Unavailable, FolderError.
         """
         deadline = time.monotonic() + within_s
         actions: dict[str, Callable[[Record], None]] = {
             "pause": partial(budget.pause, now_s=time.time()),
             "resume": budget.resume,
         }
-        if action not in actions:
-            raise BadRequest("pause: 'action' must be pause or resume")
         if not after:
             self._reconciler.run()  # a session may have just started
         later = (session for session in self._instances.running() if _id(session) > after)

@@ -22,6 +22,9 @@ HELD, RETURNED = "held", "returned"
 WILL_NOT_RUN, MAY_HAVE_BEGUN = "will not run", "may have begun"
 """The states of an unanswered request whose time has ended. The first is certain."""
 
+SERVICE_PAUSED = "paused"
+"""The entry of a receipt for a request that a paused service has not begun. It is never the receipt's state."""
+
 NOT_WITHDRAWN = "not withdrawn"
 """The reason for a receipt's ``unknown`` if the node that has a question could not store its withdrawal."""
 
@@ -355,6 +358,7 @@ class Bound(Result):
 class Service(Result):
     name: str
     up: bool
+    paused: bool = False
 
 
 class Services(Result):

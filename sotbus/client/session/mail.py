@@ -107,14 +107,27 @@ class Mailbox:
     :param key: the mailbox's recipient: a handle, a session ID, or a service's name in lower case.
     :param is_ours: returns whether the session still owns the mailbox. It is called before each read: while a reader
         waits for mail, another session can take over the service, or the session's ID can change.
+
+    ``pauses`` has the checks of which any may hold its mail back. ``was_paused`` is their result at the last read.
     """
 
-    __slots__ = ("client", "is_ours", "key")
+    __slots__ = ("client", "is_ours", "key", "pauses", "was_paused")
 
     def __init__(self, client: Client, key: str, is_ours: Callable[[], bool] = lambda: True) -> None:
         self.client = client
         self.key = key
         self.is_ours = is_ours
+        self.pauses: list[Callable[[], bool]] = []
+        self.was_paused = False
+
+    def is_paused(self) -> bool:
+        """Check whether the reader is a paused service, which must not be given any mail. *Errors*: FolderError."""
+        return any(check() for check in self.pauses)
+
+    def holds_back(self) -> bool:
+        """Do as :meth:`is_paused` before a read, and remember the result for the reader's next wait."""
+        self.was_paused = self.is_paused()
+        return self.was_paused
 
     @property
     def path(self) -> str:
@@ -155,11 +168,11 @@ class Mailbox:
         one_block: bool = False,
         lazy: bool = False,
     ) -> Snapshot:
-        """Return the unread lines, or an empty snapshot if the session no longer owns the mailbox.
+        """Return the unread lines, or an empty snapshot if the session is paused or no longer owns the mailbox.
 
         See :func:`sotbus.folder.mailbox.reader.look_at` for the parameters and errors.
         """
-        if not self.is_ours():
+        if not self.is_ours() or self.holds_back():
             return Snapshot(Position(0, 0), b"")
         return reader.look_at(self.client, self.key, warn, waits=waits, after=after, one_block=one_block, lazy=lazy)
 
@@ -365,7 +378,14 @@ def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailb
         latest = claim and load_own_record(client).services.get(name, claim)  # the session may register again
         return holds_service(client.session, state, name, latest)
 
-    return Mailbox(folder, name, is_ours)
+    def is_paused() -> bool:
+        from sotbus.client.session.service_pause import is_registered_paused  # most sessions have no service
+
+        return is_registered_paused(folder.folder, name)
+
+    box = Mailbox(folder, name, is_ours)
+    box.pauses.append(is_paused)
+    return box
 
 
 def _borrowed_id(client: Client, handle: str) -> str:

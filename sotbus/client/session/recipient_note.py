@@ -28,7 +28,7 @@ from sotbus.client.session.status import (
 )
 from sotbus.machine import harnesses
 from sotbus.machine.processes import is_stopped
-from sotbus.wire.listing import DOWN
+from sotbus.wire.listing import DOWN, SERVICE_STATES
 from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
@@ -52,6 +52,10 @@ def describe(
     start = f"{name} {_condition(status)}"
     if status.obstacle in (DIED, ENDED):
         return f"{start}, and reads no mail until it is resumed"
+    if status.pause and status.doing in SERVICE_STATES and has_deadline:
+        return f"{start}, and runs your request only if it is resumed in time"
+    if status.pause and status.doing in SERVICE_STATES:
+        return f"{start}. Your message is stored, and is handled when its user resumes it; {ONCE}"
     if status.doing == DOWN and has_deadline:
         return f"{start}, and runs your request only if it starts again in time"
     if status.doing == DOWN:

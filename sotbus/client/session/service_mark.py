@@ -9,6 +9,7 @@ from __future__ import annotations
 from sotbus.client.session.status import ServiceRun
 from sotbus.errors import Conflict
 from sotbus.folder.registry.entry import Entry, age_s
+from sotbus.package import __version__
 from sotbus.wire.message import shown, stamp
 
 TYPE_CHECKING = False
@@ -45,7 +46,9 @@ def read_run(entry: Entry, observer: Observer, now_s: float) -> ServiceRun | Non
         return None
     runs = is_up(entry, observer, now_s)
     age = age_s(entry.joined if runs else entry.service_ended or entry.last_seen, now_s)
-    return ServiceRun(is_up=runs, changed_at=0.0 if age is None else now_s // 1 - max(0, age))
+    return ServiceRun(
+        is_up=runs, changed_at=0.0 if age is None else now_s // 1 - max(0, age), is_paused=entry.is_paused
+    )
 
 
 def is_served_elsewhere(entry: Entry, host: str) -> bool:
@@ -54,15 +57,18 @@ def is_served_elsewhere(entry: Entry, host: str) -> bool:
 
 
 def inherit(client: Client, earlier: Entry, now: str) -> dict[str, Any]:
-    """Return the fields that a program's new entry takes from the one that it replaces.
+    """Return the fields of a named program's new entry, given the one that it replaces.
 
-    A service is down until the program serves, unless another bus of the same process is serving it.
+    A service is down until the program serves, unless another bus of the same process is serving it. It stays paused.
     """
-    if not earlier.is_service:
-        return {}
-    if client.session.recorded_by(earlier) and not earlier.service_ended:
-        return {"service": True}
-    return {"service": True, "service_ended": earlier.service_ended or now}
+    entry = Entry({"release": __version__})
+    is_same_run = client.session.recorded_by(earlier)
+    entry.is_paused = earlier.is_paused and (earlier.is_service or is_same_run)
+    if earlier.is_service:
+        entry.fields["service"] = True
+        if earlier.service_ended or not is_same_run:
+            entry.service_ended = earlier.service_ended or now
+    return entry.fields
 
 
 def update(client: Client, handle: str, is_serving: Callable[[], bool]) -> None:
@@ -131,6 +137,7 @@ def release(client: Client, handle: str) -> bool:
                 hint="stop that process first",
             )
         entry.remove("service", "service_ended")
+        entry.is_paused = False
         return True
 
     return is_marked(client, handle) and client.registry.edit(handle, change, client.settings.lock_wait_s)

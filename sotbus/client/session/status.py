@@ -261,8 +261,9 @@ class ServiceRun:
     :param changed_at: when it started if it is up, or else when it ended.
     """
 
-    def __init__(self, *, is_up: bool, changed_at: float = 0.0) -> None:
+    def __init__(self, *, is_up: bool, changed_at: float = 0.0, is_paused: bool = False) -> None:
         self.is_up = is_up
+        self.is_paused = is_paused
         self.changed_at = changed_at
         self.waiting_since = 0.0
         """Since when a request has waited. One that is running does not wait."""
@@ -382,8 +383,11 @@ class Status:
 
     @property
     def state(self) -> str:
-        """The ``state`` of listings: ``doing``, or ``paused`` if resuming the session would help."""
-        return PAUSED if self.pause and self.doing not in (BLOCKED, SUSPENDED, PARKED) else self.doing
+        """The ``state`` of listings: ``doing``, or ``paused`` if resuming the session would help.
+
+        A service stays ``up`` or ``down``, by which listings know it. Its pause is an obstacle.
+        """
+        return PAUSED if self.pause and self.doing not in (BLOCKED, SUSPENDED, PARKED, UP, DOWN) else self.doing
 
     @property
     def needs_terminal(self) -> bool:
@@ -429,6 +433,8 @@ class Status:
         """Return what the person can do about the obstacle, or ``""`` if there is none."""
         if self.has_menu:
             return "answer the menu in its own terminal"
+        if self.obstacle == PAUSED and self.doing == UP:
+            return f"run 'sotbus resume {name}'"
         if self.needs_terminal and self.obstacle in (BUDGET, PAUSED):
             return f"run 'sotbus resume {name}', and type a prompt into it, since no mail can wake it"
         if self.retry_at and not self.hint:
@@ -463,7 +469,7 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
     status.is_in_turn = _is_in_turn(facts)
     status.shows_turns = facts.is_busy is not None or bool(facts.record and facts.record.activity)
     status.is_confirmed = (facts.has_dialog if status.doing == BLOCKED else facts.is_busy) is not None
-    status.pause = pause_reason(facts.record, facts.budget)
+    status.pause = _find_pause(facts)
     gets_watcher = facts.starts_watcher and (status.is_in_turn or now < facts.watcher_by)
     if not gets_watcher:
         status.unwakeable = facts.unwakeable
@@ -479,6 +485,15 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
     return status
 
 
+def _find_pause(facts: Facts) -> str:
+    """Return why a running session is paused. A program's pause is in its entry, or belongs to its service."""
+    if facts.service is not None:
+        return MANUAL if facts.service.is_paused else ""
+    if facts.entry is not None and facts.entry.is_paused:
+        return MANUAL
+    return pause_reason(facts.record, facts.budget)
+
+
 def judge_service(service: ServiceRun, now: float) -> Status:
     """Do as :func:`judge` for a service, if nothing is known about its session."""
     facts = Facts(None, None, 0, is_agent=False)
@@ -488,6 +503,7 @@ def judge_service(service: ServiceRun, now: float) -> Status:
 
 def _judge_down(service: ServiceRun, now: float) -> Status:
     status = Status(DOWN, *_service_obstacle(service, now))
+    status.pause = MANUAL if service.is_paused else ""
     status.delay = "the service is down"
     status.mail_wakes = False
     status.person_wakes = False
@@ -505,6 +521,8 @@ def _service_obstacle(service: ServiceRun, now: float) -> tuple[str, float]:
         return DOWN, restarts[0] if is_restarting else service.changed_at
     if service.unsent_since:
         return UNSENT, service.unsent_since
+    if service.is_paused:
+        return PAUSED, 0.0
     quiet_since = max(service.waiting_since, service.active_at, service.changed_at)
     if service.waiting_since and now - quiet_since >= STUCK_S:
         return STUCK, quiet_since

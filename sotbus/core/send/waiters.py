@@ -41,7 +41,7 @@ class Waiters:
     Each waits on a topic: a mailbox, or the replies to a message. Topics ignore case, as typed message IDs do.
 
     ``may_miss`` is true once a send has had an unknown outcome: its line may be written later, without an event.
-    ``has_turn_ended`` is :meth:`AskedQuestions.has_turn_ended`. Another node's verdict is no event here, so a wait for
+    ``has_news`` is :meth:`AskedQuestions.has_news`. Another node's verdict is no event here, so a wait for
     a reply asks for it, except in its first ``LOOK_EVERY_S``.
     """
 
@@ -51,7 +51,7 @@ class Waiters:
         self._closed = False
         self._brief: set[object] = set()  # the askers in reply_at_once()
         self.may_miss = False
-        self.has_turn_ended: Callable[[str], Awaitable[bool]] | None = None
+        self.has_news: Callable[[str], Awaitable[bool]] | None = None
 
     def next(self, kind: str, name: str) -> trio.Event:
         """Return an event that is set when the next message arrives for a mailbox, or the next reply to a message.
@@ -129,7 +129,7 @@ class Waiters:
             nursery.cancel_scope.cancel()
 
         async def watch_recipient() -> None:
-            if self.has_turn_ended is not None and await self.has_turn_ended(name):
+            if self.has_news is not None and await self.has_news(name):
                 self.end(name)
 
         is_first_look = True

@@ -121,9 +121,13 @@ class Withdrawals:
         *Durability*: the withdrawal and a certain result are synced when this returns.
         """
         self._add_mark(request, WITHDRAWN)
-        if sees_record and self._last_reached() < number and not _may_be_forgotten(request):
+        if sees_record and not self.may_have_begun(number) and not _may_be_forgotten(request):
             self._add_mark(request, NOT_RUN)
         return self.is_not_run(request)
+
+    def may_have_begun(self, number: int) -> bool:
+        """Check whether any reader has recorded the request in this line, or a later one."""
+        return number <= self._last_reached()
 
     def skip(self, request: Stored) -> None:
         """Record that the service passes an ended request without ever having begun it."""

@@ -117,6 +117,8 @@ class Entry:
     """When a service's program stopped serving; ``""`` if it serves, or nobody has recorded its end."""
     exited = _TextField()
     """When its own node found that a terminal or program had exited. The other hosts cannot see that."""
+    release = _TextField()
+    """The release of sotbus that a named program runs, which may be older than its node's."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self.fields = fields
@@ -161,6 +163,18 @@ class Entry:
     def is_service(self) -> bool:
         """Whether a program has served requests under this handle; see :mod:`sotbus.client.session.service_mark`."""
         return self.fields.get("service") is True
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether a named program is paused; see :mod:`sotbus.client.session.service_pause`."""
+        return self.fields.get("paused") is True
+
+    @is_paused.setter
+    def is_paused(self, is_paused: bool) -> None:
+        if is_paused:
+            self.fields["paused"] = True
+        else:
+            self.remove("paused")
 
     @property
     def is_spawning(self) -> bool:

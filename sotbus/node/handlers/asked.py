@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.client.ended_waits import check_wait_id
-from sotbus.client.questions import has_turn_ended
+from sotbus.client.questions import has_turn_ended, is_paused
 from sotbus.errors import SotbusError
 from sotbus.state.messages.crossings import Crossing
 from sotbus.state.messages.fates import is_withdrawn
@@ -22,7 +22,6 @@ from sotbus.state.store.store import FILED, NOT_FILED
 from sotbus.state.tasks import Step
 from sotbus.state.values import FEDERATED_S, in_thread
 from sotbus.wire import results
-from sotbus.wire.resolve.local import SERVICE
 
 if TYPE_CHECKING:
     from sotbus.core.send.held import HeldMail
@@ -43,7 +42,7 @@ UNFILED_S = 600.0
 """Seconds for which a question that is not found may still be filed, by a send that hangs."""
 
 SPACING_S = 0.05
-"""Minimum seconds between two checks for a turn's end. This bounds their cost while many wait for a slow service."""
+"""Minimum seconds between two checks of a recipient. This bounds their cost while many wait for a slow service."""
 
 THREADS = 4
 
@@ -121,8 +120,8 @@ class AskedQuestions:
             return receipt.state == results.WILL_NOT_RUN
         return False
 
-    async def has_turn_ended(self, typed_id: str) -> bool:
-        """Check whether a question's recipient, on whichever node, is known to have finished without replying."""
+    async def has_news(self, typed_id: str) -> bool:
+        """Check whether a question's recipient, on whichever node, has finished without replying or is paused."""
         async with self._spacing:
             await trio.sleep(SPACING_S)
 
@@ -130,15 +129,17 @@ class AskedQuestions:
             message_id = self._messages.canonical(typed_id)
             if crossing := self._messages.receipts.crossings.own(message_id):
                 return crossing
+            entry = self._messages.find(message_id)
+            if entry is not None and self._fates.is_paused(entry):
+                return True
             return self._fates.has_turn_ended(message_id) and not self._has_reply(message_id)
 
         with suppress(SotbusError):
             found = await in_thread(look_up, FEDERATED_S, self._threads)
             if not isinstance(found, Crossing):
                 return found
-            if found.kind != SERVICE:
-                deadline = trio.current_time() + FEDERATED_S
-                return has_turn_ended(await self._pipeline.deliveries.remote.receipt(found, deadline))
+            receipt = await self._pipeline.deliveries.remote.receipt(found, trio.current_time() + FEDERATED_S)
+            return has_turn_ended(receipt) or is_paused(receipt)
         return False
 
     def _has_reply(self, message_id: str) -> bool:

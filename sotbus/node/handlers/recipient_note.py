@@ -189,9 +189,9 @@ class RecipientNotes:
         if recipients.person.has_received(sent):
             return Status(INBOX)
         service = recipients.services.get(sent.mailbox)
-        if service is not None and not service.up:
-            return judge_service(ServiceRun(is_up=False), time.time())
-        return Status(UP)
+        if service is None:
+            return Status(UP)
+        return judge_service(ServiceRun(is_up=service.up, is_paused=service.is_paused), time.time())
 
     def _session(self, instance: str) -> RegisteredSession | None:
         """Return the session with this ID, preferably one that runs."""

@@ -75,4 +75,6 @@ class ServiceNames:
         now = trio.current_time()
         snapshot = await self._router.snapshot(now + bound_s, since=now)
         listed = await in_thread(partial(self._recipients.list_services, snapshot.agents), bound_s, self._threads)
-        return results.Services(services=[results.Service(name=each.name, up=each.up) for each in listed])
+        return results.Services(
+            services=[results.Service(name=each.name, up=each.up, paused=each.is_paused) for each in listed]
+        )

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from sotbus.state.values import Caller
     from sotbus.supervision.pauses import Pauses
     from sotbus.supervision.pruning.pruner import Pruner
+    from sotbus.supervision.service_pauses import ServicePauses
     from sotbus.wire import operations as ops
     from sotbus.wire.resolve.directory import Child, RegisteredSession
 
@@ -59,6 +60,7 @@ class SessionService:
         reconciler: Reconciler,
         hand_over: HandOver,
         pauses: Pauses,
+        service_pauses: ServicePauses,
         pruner: Pruner,
         probes: Probes,
     ) -> None:
@@ -71,6 +73,7 @@ class SessionService:
         self._reconciler = reconciler
         self._hand_over = hand_over
         self._pauses = pauses
+        self._service_pauses = service_pauses
         self._pruner = pruner
         self._probes = probes
         self._pruning = trio.CapacityLimiter(1)
@@ -146,12 +149,25 @@ class SessionService:
         return results.NameCheck(is_name=is_here)
 
     async def pause(self, request: ops.PauseRequest, caller: Caller, bound_s: float) -> results.Paused:
-        """Pause or resume sessions. Any process of this user may ask, since it could edit their records itself."""
+        """Pause or resume sessions or a service. Any process of this user may ask, since it could edit their files."""
+        if request.action not in ("pause", "resume"):
+            raise BadRequest("pause: 'action' must be pause or resume")
         if bool(request.address) == request.everyone:
             raise BadRequest("pause: give either 'address' or 'everyone'")
         await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         deadline = trio.current_time() + bound_s
-        instance = await self._router.own_session(request.address, deadline) if request.address else ""
+        instance = ""
+        if request.address:
+            agents = (await self._router.snapshot(deadline, trio.current_time())).agents
+            service = self._service_pauses.find_named(request.address, agents)
+            if service is None:
+                instance = await self._router.own_session(request.address, deadline)
+                service = self._service_pauses.find_session(instance, agents)
+            if service is not None:
+                change_service = partial(self._service_pauses.change, service, is_paused=request.action == "pause")
+                await in_thread(change_service, bound_s, self._threads)
+                await self._router.snapshot(deadline, trio.current_time())  # so that the next send says so
+                return results.Paused(sessions=[service.name])
         change = partial(self._pauses.change, request.action, instance, request.after, bound_s / 4)
         sessions, stopped_after = await in_thread(change, bound_s, self._threads)
         if request.action == "resume":

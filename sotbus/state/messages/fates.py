@@ -12,7 +12,7 @@ from sotbus.wire import message
 from sotbus.wire.deadline import is_for_service, read_deadline
 from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.resolve.local import HANDLE
-from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, NOT_WITHDRAWN, RETURNED, WILL_NOT_RUN, Fact
+from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, NOT_WITHDRAWN, RETURNED, SERVICE_PAUSED, WILL_NOT_RUN, Fact
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 NOT_BEGUN = "the service had not begun it when its time ended"
 
 UNSETTLED = "its time has ended; if the service has not begun it, it never will"
+
+PAUSED = "the service is paused by its user, and begins no request until it is resumed"
 
 FINISHED = "the recipient ended its turn without replying; a later reply still arrives"
 
@@ -46,9 +48,13 @@ class Fates:
     """The judge of the requests in this node's mailboxes. Call it in a worker thread.
 
     :param sees_record: checks whether this node reads the record of a handle's service as it is now.
+    :param is_paused: checks whether a message is in the mailbox of a paused service.
     """
 
-    def __init__(self, index: MessageIndex, sees_record: Callable[[str], bool]) -> None:
+    def __init__(
+        self, index: MessageIndex, sees_record: Callable[[str], bool], is_paused: Callable[[Indexed], bool]
+    ) -> None:
+        self.is_paused = is_paused
         self._index = index
         self._sees_record = sees_record
 
@@ -88,6 +94,13 @@ class Fates:
         except OSError as error:
             return [describe_failed_withdrawal(str(error.strerror or error))]
         return [Fact(state=MAY_HAVE_BEGUN, at="", by=UNSETTLED)]
+
+    def explain_wait(self, entry: Indexed) -> list[Fact]:
+        """Return the entry that a message's receipt needs if a paused service has not begun it."""
+        with suppress(OSError):
+            if self.is_paused(entry) and not self._marks(entry).may_have_begun(entry.number):
+                return [Fact(state=SERVICE_PAUSED, at="", by=PAUSED)]
+        return []
 
     def has_turn_ended(self, message_id: str) -> bool:
         """Check whether the recipient of a question in these mailboxes has finished without replying."""

@@ -170,6 +170,7 @@ class MessageQueries:
         entry = self._index.first_of(entry)
         facts = self.receipts.of(entry)
         facts += self._fates.judge(entry, facts, withdraw=withdraw and sender.has_sent(entry))
+        facts += self._fates.explain_wait(entry)
         return Receipt(
             id=message_id, state=message_state(facts), address=f"{entry.mailbox}@{self.receipts.node}", facts=facts
         )

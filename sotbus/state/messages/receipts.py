@@ -21,7 +21,7 @@ from sotbus.wire import message
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
-from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, RETURNED, WILL_NOT_RUN, Fact
+from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, RETURNED, SERVICE_PAUSED, WILL_NOT_RUN, Fact
 
 if TYPE_CHECKING:
     import sqlite3
@@ -36,7 +36,20 @@ if TYPE_CHECKING:
 FILED, SHOWN, ACKED, REPLIED = "filed", "shown", "acked", "replied"
 HANDED_OVER, EXPIRED, MUTED, UNKNOWN = "handed over", "expired unread", "muted", "unknown"
 STATES = frozenset(
-    {FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, UNKNOWN, WILL_NOT_RUN, MAY_HAVE_BEGUN, TURN_ENDED}
+    {
+        FILED,
+        SHOWN,
+        ACKED,
+        REPLIED,
+        HANDED_OVER,
+        EXPIRED,
+        MUTED,
+        UNKNOWN,
+        WILL_NOT_RUN,
+        MAY_HAVE_BEGUN,
+        TURN_ENDED,
+        SERVICE_PAUSED,
+    }
 )
 
 KEPT_STEP_S = 1e-5

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.blocking import parts
 from sotbus.bus.values import as_data
+from sotbus.client.session.service_pause import is_registered_paused
 from sotbus.errors import BadRequest
 from sotbus.folder.mailbox import cursor, reader, streamed
 from sotbus.folder.mailbox.cursor import Cursor, Hint, cksum
@@ -37,7 +38,7 @@ class ServiceMailbox:
         self._key = key
 
     def read(self, after: str, *, peek: bool = False, is_streamed: bool = False) -> Messages:
-        """Return the next page of messages, each with its ``position``.
+        """Return the next page of messages, each with its ``position``. A paused service gets none.
 
         :param after: the position of the last message that the service received. The cursor advances to it, but never
             moves back. With ``""``, reading starts at the cursor, which does not move.
@@ -58,6 +59,8 @@ class ServiceMailbox:
             reader.advance(self._client, self._key, _line_before(seen))
         if after and seen.offset and is_streamed:
             self._record_streamed(_line_before(seen).hint)
+        if is_registered_paused(folder, self._key):
+            return Messages(messages=[], more=False)
         found: list[Message] = []
         size, now = 0, message.stamp(self._client.clock())
         withdrawals = Withdrawals(folder, self._key)

@@ -339,7 +339,8 @@ class LocalRecipients:
         found = [service for service in self.services.listed() if not self.services.is_inbox(service.name)]
         for name, entry in Entry.items(agents):
             if entry.is_service and _is_name(name) and name.lower() not in self.services:
-                found.append(ServiceStatus(name, service_mark.is_up(entry, self.instances.processes)))
+                is_up = service_mark.is_up(entry, self.instances.processes)
+                found.append(ServiceStatus(name, is_up, is_paused=entry.is_paused))
         return found
 
     def _list_registered(self) -> list[Listed]:

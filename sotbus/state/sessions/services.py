@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from sotbus.client.session import mail, service_stop
+from sotbus.client.session import mail, service_pause, service_stop
 from sotbus.client.state_folder import StateMail
 from sotbus.errors import BadRequest, Conflict
 from sotbus.folder.folder import replace_file
@@ -77,6 +77,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         self._mutex = threading.Lock()
         self._registered: dict[str, ServiceRegistration] = {}
         self._stopped: dict[str, ProcessId | None] = {}
+        self._paused: frozenset[str] = frozenset()
         self._inbox = ""
         self.version = 0  # rises after each change
 
@@ -97,6 +98,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         rows = self._store.read(f"SELECT {_COLUMNS} FROM services")
         with self._mutex:
             self._registered = {name.lower(): _from_row(name, *rest) for name, *rest in rows}
+        self._read_pauses()
 
     def recover(self, *, is_new_store: bool) -> None:
         """Bring the store and the services' claim files into agreement.
@@ -117,6 +119,22 @@ class ServiceTable(Mapping[str, ServiceStatus]):
                 claim = mail.read_claim(self._state, service.name) or ""
                 if not claim.startswith(f"{service.process.pid} {service.process.start} "):
                     self._write_claim(service.name, service)
+        self._read_pauses()
+
+    def _read_pauses(self) -> None:
+        if self._state:
+            folder = StateMail(self._state, "service")
+            self._paused = frozenset(key for key in self if service_pause.is_registered_paused(folder, key))
+
+    def set_paused(self, name: str, *, is_paused: bool) -> None:
+        """Pause or resume a service. *Errors*: OSError."""
+        with self._mutex:
+            self._set_paused(name.lower(), is_paused=is_paused)
+
+    def _set_paused(self, key: str, *, is_paused: bool) -> None:
+        service_pause.set_registered(StateMail(self._state, "service"), key, is_paused=is_paused)
+        self._paused = self._paused | {key} if is_paused else self._paused - {key}
+        self.version += 1
 
     def reserve(self, name: str, *, is_listed: bool = True) -> None:
         """Keep a name for the person's inbox while this node runs. Nobody can then hold it.
@@ -190,9 +208,9 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         is_always_up = bool(service.token) or self.is_inbox(service.name)
         is_live = is_always_up or self._processes.runs(service.process)
         program = self._stopped.get(service.name.lower())
-        if is_live and program is not None and self._processes.runs(program):
-            return ServiceStatus(service.name, up=False, is_stopped=True)
-        return ServiceStatus(service.name, up=is_live)
+        is_stopped = is_live and program is not None and self._processes.runs(program)
+        is_paused = service.name.lower() in self._paused
+        return ServiceStatus(service.name, up=is_live and not is_stopped, is_stopped=is_stopped, is_paused=is_paused)
 
     def registered(self, name: str) -> ServiceRegistration | None:
         """Return the registration of a name, ignoring case, or None."""
@@ -282,6 +300,9 @@ class ServiceTable(Mapping[str, ServiceStatus]):
             del self._registered[name.lower()]
             self.version += 1
             self._write_claim(name, None)
+            if name.lower() in self._paused:
+                with suppress(OSError):
+                    self._set_paused(name.lower(), is_paused=False)
 
 
 def _from_row(name: str, *rest: Any) -> ServiceRegistration:

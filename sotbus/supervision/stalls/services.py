@@ -15,7 +15,17 @@ from sotbus.bus.values import kind_to_skip, parse_message
 from sotbus.client.session.mail import Mailbox
 from sotbus.client.session.node_presence import NodePresence
 from sotbus.client.session.service_mark import read_run, service_subject
-from sotbus.client.session.status import DOWN_S, DYING_RUNS, NEVER, STUCK, UNSENT, ServiceRun, Status, judge_service
+from sotbus.client.session.status import (
+    DOWN_S,
+    DYING_RUNS,
+    NEVER,
+    PAUSED,
+    STUCK,
+    UNSENT,
+    ServiceRun,
+    Status,
+    judge_service,
+)
 from sotbus.core.send.held import STILL_HELD_S
 from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox import served, shown_replies, streamed
@@ -172,7 +182,9 @@ class ServiceStalls:
                 continue
             if not (service.is_live and registration.process in agents):
                 box = Mailbox(self._clients[SERVICE], service.name.lower())
-                yield _Found(service.name, [box], ServiceRun(is_up=service.up), registration.process)
+                yield _Found(
+                    service.name, [box], ServiceRun(is_up=service.up, is_paused=service.is_paused), registration.process
+                )
 
     def _marked(self, snapshot: RegistrySnapshot, now: float) -> Iterator[_Found]:
         """Yield the marked handles of this host. The comm folder's owner adds those of hosts that run no node."""
@@ -276,7 +288,7 @@ def _judge(service: _Found, watched: _Watched, holders: Mapping[str, float], now
     run.active_at = watched.active_at
     run.restarts = watched.restarts
     status = judge_service(run, now)
-    if not status.obstacle:
+    if status.obstacle in ("", PAUSED):  # its owner knows why requests wait
         return Stall(service_subject(service.name))
     if status.obstacle == UNSENT:
         return _build_stall(service, status, [], holders, replies, mark=min(replies.values()))

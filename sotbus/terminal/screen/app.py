@@ -24,7 +24,7 @@ from sotbus.terminal.screen.prompt import LineEditor
 from sotbus.terminal.screen.tables import StyledLine, display_name
 from sotbus.terminal.screen.widgets import MARGIN, Items, Lines, wrapped
 from sotbus.wire.boxes import STALL, is_plain_word
-from sotbus.wire.listing import PARKED
+from sotbus.wire.listing import INBOX, PARKED
 from sotbus.wire.message import shown
 from sotbus.wire.results import PastMessage, Session
 
@@ -437,8 +437,8 @@ class Top(App[int]):
     def _pause(self, action: str, selected: Session | None, *, everyone: bool) -> None:
         if everyone:
             self.run_worker(self._ask_to_pause(action, ""))
-        elif selected is not None and selected.kind == "service":
-            self._status = [StyledLine(f"{display_name(selected)} is not an agent, so nothing wakes it.")]
+        elif selected is not None and selected.state == INBOX:
+            self._status = [StyledLine(f"{display_name(selected)} is an inbox, so nothing wakes it.")]
         elif selected is not None and selected.colleague:
             where = f"{display_name(selected)} is on {shown(selected.box)}; ask its owner to {action} it."
             self._status = [StyledLine(where)]

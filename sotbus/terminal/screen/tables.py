@@ -15,7 +15,7 @@ from sotbus.terminal.caller import for_caller
 from sotbus.terminal.layout import cells, padded
 from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.label import SHORT_ID, is_reserved, qualify
-from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES
+from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES, UP
 from sotbus.wire.message import shown, shown_text
 
 if TYPE_CHECKING:
@@ -183,9 +183,10 @@ class Table:
         unread = str(session.unread) if session.local or "unread" in session else "?"
         oldest = "" if session.oldest_s is None else age(session.oldest_s)
         names = (display_name(session), shown(session.box), program_name(session))
+        state = "paused" if session.paused and session.state == UP else session.state
         row = StyledLine(
-            self._row(names, shown(session.state), unread, oldest, shown(summary(session))),
-            STATE_STYLES.get(session.state, ""),
+            self._row(names, shown(state), unread, oldest, shown(summary(session))),
+            STATE_STYLES.get(state, ""),
         )
         notes = (StyledLine(shown(reason(session)), "yellow"), StyledLine(jobs_line(session), "cyan"))
         return [row, *(StyledLine(f"  └ {text}", style) for text, style in notes if text)]

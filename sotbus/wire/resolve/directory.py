@@ -77,6 +77,7 @@ class ServiceStatus:
     name: str
     up: bool
     is_stopped: bool = False
+    is_paused: bool = False
 
     @property
     def is_live(self) -> bool:

@@ -67,6 +67,16 @@ def test_a_script_and_a_service_hold_a_conversation(place: Place) -> None:
     assert place.anybody.get(path).body["facts"][1]["state"] == "shown"
 
 
+def test_a_paused_service_gets_no_mail(place: Place) -> None:
+    name, guard = place.service()
+    assert place.world.command("pause", name).returncode == 0
+    sent = guard.post("/v1/messages", {"to": name, "text": "move"})
+    assert guard.get("/v1/inbox").body == {"messages": [], "more": False}
+    assert "paused" in [fact["state"] for fact in guard.get(f"/v1/messages/{sent.body['id']}").body["facts"]]
+    assert place.world.command("resume", name).returncode == 0
+    assert [message["text"] for message in guard.get("/v1/inbox").body["messages"]] == ["move"]
+
+
 def test_a_service_that_only_asks_does_not_fill_its_mailbox(place: Place) -> None:
     (name, guard), (client_name, client) = place.service(), place.service()
     place.send(client_name, "unread")
