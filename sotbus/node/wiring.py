@@ -35,6 +35,7 @@ from sotbus.node.handlers.asked import AskedQuestions
 from sotbus.node.handlers.authentication import Authenticator, Callers
 from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.dismissals import DismissalService
+from sotbus.node.handlers.edits import ConfigEdits
 from sotbus.node.handlers.fan_out import FanOutService
 from sotbus.node.handlers.feed import FeedService
 from sotbus.node.handlers.feed_workers import FeedWorkers
@@ -702,6 +703,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         inbox=inbox,
         fan_out=FanOutService(agents=agents, router=router, roster=roster),
         names=ServiceNames(auth=auth, router=router, client=state.setup.make_client()),
+        edits=ConfigEdits(setup=state.setup, links=router.links),
         dismissals=DismissalService(auth=auth, router=router, stalls=supervision.stalls),
         held=HeldService(auth=auth, held=bus.held, receipts=state.receipts, returns=bus.returns, nodes=router.nodes),
         moved=moved,

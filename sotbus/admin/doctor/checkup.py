@@ -68,6 +68,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("record", lock_checks.record),
         ("record-manager", lock_checks.record_manager),
         ("node", node_checks.node),
+        ("node-config", node_checks.node_config),
         ("login-pool", pool_checks.login_pool),
         ("all-boxes", grant_checks.all_boxes),
         ("targets", target_checks.targets),

@@ -53,6 +53,7 @@ from sotbus.wire import operations as ops
 from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire.boxes import BoxesRequest, Needs, NeedsRequest, PeerBox, PeerSpokeBoxes
 from sotbus.wire.deadline import Moment
+from sotbus.wire.edits import EditsRequest
 from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
 from sotbus.wire.feed import FeedRequest
 from sotbus.wire.fields import Request
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
     from sotbus.core.send.pipeline import Pipeline
     from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.dismissals import DismissalService
+    from sotbus.node.handlers.edits import ConfigEdits
     from sotbus.node.handlers.fan_out import FanOutService
     from sotbus.node.handlers.held import HeldService
     from sotbus.node.handlers.inbox import InboxService
@@ -128,6 +130,7 @@ class Handlers:
     boxes: BoxService
     oversight: Oversight
     show: ShowService
+    edits: ConfigEdits
     notifications: Notifications
 
 
@@ -429,6 +432,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.RowRequest, CLIENTS, NodeService.row),
         _own(ops.StatusRequest, CLIENTS, NodeService.status),
         _own(ops.ReloadRequest, CLIENTS, NodeService.reload, math.inf),
+        _own(EditsRequest, CLIENTS, lambda service, *arguments: service.handlers.edits.find(*arguments)),
         _own(ops.PeersRequest, CLIENTS, NodeService.peers),
         _of_boxes(BoxesRequest, CLIENTS, BoxService.boxes),
         _own(OwnBoxesRequest, AGENTS, lambda service, *arguments: service.handlers.oversight.list_boxes(*arguments)),

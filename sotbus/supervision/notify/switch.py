@@ -110,6 +110,7 @@ class NotifierSwitch:
             self._take_variables(plugins.variables())
             if not self._is_enabled:
                 plugins.require_settings(config)
+                self._setup.plugins.settings.update(plugins.settings)  # later edits are compared with these
                 self._wakers = [*self._wakers, *plugins.wakers(self._setup.facts())]
         else:
             self._wakers = [(name, waker) for name, waker in self._wakers if name != NOTIFY_PLUGIN]

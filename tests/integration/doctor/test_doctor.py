@@ -152,6 +152,7 @@ def test_a_healthy_folder_passes_every_check_in_order(seeded: World) -> None:
         "linger",
         "login-pool",
         "nfs-recovery",
+        "node-config",
         *lock_checks,
     }
     assert all((check.remedy != "") == (check.status == FAULT) for check in checks.values())

@@ -22,6 +22,7 @@ from sotbus.machine import NO_NODE, system
 from sotbus.machine.text import clock_difference, counted
 from sotbus.machine.times import DAY_S
 from sotbus.wire.boxes import DOWN, BoxesRequest
+from sotbus.wire.edits import EditsRequest
 from sotbus.wire.message import shown
 from sotbus.wire.operations import PeersRequest
 from sotbus.wire.results import LinkStatus
@@ -110,6 +111,20 @@ def hub_obstacle(place: Place, text: str) -> Check | None:
         if hub.report is not None and (finding := hand_over_fault(boxes.own, boxes.role, hub.report)):
             return fault(f"{text}; {finding.text}", finding.remedy)
     return None
+
+
+def node_config(place: Place) -> Check:
+    """Warn if the config or the peers file has an edit that the running node has not applied."""
+    if place.node.status is None or place.node.version_problem:
+        raise NotChecked("no node of this release is running (see node)")
+    try:
+        edits = place.node_client.call(EditsRequest())
+    except SotbusError as error:  # other checks report an invalid file, and a node that does not answer
+        raise NotChecked(f"the node cannot compare its files: {error}") from error
+    changed = [*edits.settings, *(f"the peer {name}" for name in edits.peers)]
+    if changed:
+        return warning(shown(f"the running node has not applied the edit of {some(changed)}"), RESTART_HINT)
+    return ok("the node runs with the present config and peers file")
 
 
 def link_clocks(place: Place) -> Check:
