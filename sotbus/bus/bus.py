@@ -53,6 +53,7 @@ from sotbus.bus.values import (
     make_outcome,
     make_sent,
     parse_message,
+    stored_sender,
 )
 from sotbus.client.asking import SentQuestion, question_s
 from sotbus.client.connection import is_stopping
@@ -610,17 +611,18 @@ class Bus(Replier):
         reply is not delivered, but is kept in the message's thread.
         """
         self._check_joined()
+        handle = stored_sender(message.raw)
         if not message.id:
-            return await self.send(f"@{message.sender}", text, expect_s=expect_s)
+            return await self.send(f"@{handle}", text, expect_s=expect_s)
         _check_texts(text=text)
         request = SendRequest("", text, re=message.id, expect_s=_whole_seconds("expect_s", expect_s))
         try:
             sent = await self._send(request, hold)
         except (NeedsNode, Refused) as error:
             has_no_way = isinstance(error, NeedsNode) or error.unattested or error.subcode == NO_WAY_BACK
-            if not (has_no_way and is_handle(message.sender)):
+            if not (has_no_way and is_handle(handle)):
                 raise
-            sent = await self.send(f"@{message.sender}", text, expect_s=expect_s)
+            sent = await self.send(f"@{handle}", text, expect_s=expect_s)
         self._unreplied.discard(message.id)
         return sent
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.wire import message
+from sotbus.wire.label import clean
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -62,9 +63,12 @@ class Replier(Protocol):
 class Message:
     """A received message. Fields that the stored line lacks are empty.
 
-    ``sender`` and ``to`` are handles without the ``@``; ``to`` is empty in a copy of a broadcast. ``ts`` is the time of
-    sending by the sender's clock, in UTC, to the second. ``unread`` is false for a broadcast, for mail from a handle to
-    the same ``@handle``, for a reply that ``ask`` has already returned, and for a request that ``serve`` has finished.
+    ``sender`` is the sending session's name on its own box: its handle, or else its label. Any other sender appears as
+    in ``sotbus poll``. A session chooses its name, so only :attr:`node` and :attr:`address` prove who sent a message.
+
+    ``to`` is a handle without the ``@``, and empty in a copy of a broadcast. ``ts`` is the time of sending by the
+    sender's clock, in UTC, to the second. ``unread`` is false for a broadcast, for mail from a handle to the same
+    ``@handle``, for a reply that ``ask`` has already returned, and for a request that ``serve`` has finished.
     ``raw`` is the whole stored object, including any extra fields.
     """
 
@@ -86,11 +90,15 @@ class Message:
 
     @property
     def node(self) -> str:
-        """The sender's node, as ``USER.HOST``, also if that is this one; ``""`` for plain mail from a handle."""
-        more = self.raw.get("sotbus")
-        origin = more.get("origin") if isinstance(more, dict) else None
-        found = origin.get("node") if isinstance(origin, dict) else None
-        return found if isinstance(found, str) else ""
+        """The sender's node, as ``USER.HOST``, also if that is this one; ``""`` for this user's plain mail."""
+        found = _read_origin(self.raw).get("node")
+        return found if isinstance(found, str) else message.other_users_node(self.raw)
+
+    @property
+    def address(self) -> str:
+        """The sender's attested address, ``ID@NODE`` or ``SERVICE@NODE``; ``""`` for anonymous or plain mail."""
+        origin = _read_origin(self.raw)
+        return f"{origin.get('id')}@{self.node}" if origin.get("attested") is True else ""
 
     @property
     def re(self) -> str:
@@ -213,8 +221,27 @@ def parse_message(line: bytes, handle: str) -> Message | None:
     value = mail or message.parse(line)
     if value is None:
         return None
-    sender, to, repo, ts = (_plain(value.get(key)) for key in ("from", "to", "repo", "ts"))
+    to, repo, ts = (_plain(value.get(key)) for key in ("to", "repo", "ts"))
+    sender = _name_session(_read_origin(value)) or stored_sender(value)
     return Message(sender, to, repo, _plain(message.message_text(value)), ts, mail is not None, value)
+
+
+def stored_sender(value: Mapping[str, Any]) -> str:
+    """Return a stored message's ``from``. Unlike a sender's name, it is a handle only if ``@handle`` can answer."""
+    return _plain(value.get("from"))
+
+
+def _read_origin(value: Mapping[str, Any]) -> Mapping[str, Any]:
+    more = value.get("sotbus")
+    origin = more.get("origin") if isinstance(more, dict) else None
+    return origin if isinstance(origin, dict) else {}
+
+
+def _name_session(origin: Mapping[str, Any]) -> str:
+    """Return the name of the session in an origin, or ``""``. It has no ``@``, so it cannot pass for an address."""
+    if origin.get("kind") != "instance":
+        return ""
+    return clean(origin.get("handle")) or clean(origin.get("label")) or ""
 
 
 def kind_to_skip(mail: Message) -> str:

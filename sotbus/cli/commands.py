@@ -841,7 +841,7 @@ def _reply(parser: Parser) -> None:
 def _send(parser: Parser) -> None:
     parser.describe(
         "Send a message, and print one result line per recipient: 'delivered' (it is on disk), 'queued' (the "
-        "conversation is parked), 'held' (its node is unreachable; see 'sotbus held') or 'FAILED'. At a terminal that "
+        "recipient is parked), 'held' (its node is unreachable; see 'sotbus held') or 'FAILED'. At a terminal that "
         "has not joined, you send as 'human', and 'sotbus poll' shows the answer. A script is anonymous. "
         "To send to several recipients, list them before --. "
         "Options go before the target, or after a text of one argument, so quote the text.\n\n"

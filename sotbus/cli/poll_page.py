@@ -130,9 +130,10 @@ def render_part(whole: Message, start: int, render: Render, room: int | None) ->
     from bisect import bisect_right
 
     from sotbus.bus.long_texts import MAX_FIELD, fingerprint
+    from sotbus.bus.values import stored_sender
 
     text = whole.text[start:]
-    head = {"ts": whole.ts[:MAX_FIELD], "from": whole.sender[:MAX_FIELD], "repo": whole.repo[:MAX_FIELD]}
+    head = {"ts": whole.ts[:MAX_FIELD], "from": stored_sender(whole.raw)[:MAX_FIELD], "repo": whole.repo[:MAX_FIELD]}
     # Longer metadata would leave no room for the text.
     if _size(render({**whole.raw, **head, "msg": ""})) < (room or MESSAGE_BYTES) // 2:
         head = {**whole.raw, **head}
