@@ -1,4 +1,4 @@
-"""Sends by name to 32 idle agents, each with the note on its recipient, beside the last release and two brokers."""
+"""Sends by name to 32 idle agents, each with the note on its recipient, beside an earlier release and two brokers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from benchmarks.crowd import crowd, report_status
 from benchmarks.harness import RegressionLimit, at_least, at_most, cpu_s, sized, skip, until_idle
 from benchmarks.node_place import NodePlace, must, sending
 from benchmarks.rival import Rival
-from benchmarks.round_trip import BASELINE, install_baseline
+from benchmarks.round_trip import install_baseline
+
+BASELINE = "eefc4f33"
+"""Release 0.6.0, from whose CPU time and rate the targets were set."""
 
 AGENTS = sized(32, 2)
 CLIENTS = 64

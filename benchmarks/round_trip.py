@@ -18,10 +18,10 @@ from benchmarks.harness import RegressionLimit, at_most, cpu_s, running, sized, 
 from benchmarks.node_place import NodePlace
 from benchmarks.rival import Rival
 
-BASELINE = "eefc4f33"
-"""Release 0.6.0, from whose CPU time the targets were set. It does not store a handler's result."""
+BASELINE = "86260d42"
+"""Release 0.7.0, from whose CPU time the target was set. It does not sync the record that a request has begun."""
 
-TARGET = 0.95
+TARGET = 1.25
 
 MESSAGES = "bus.messages"
 SERVE = "bus.serve"

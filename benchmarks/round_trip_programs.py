@@ -49,7 +49,7 @@ async def serve() -> None:
 
 
 async def ask() -> None:
-    """Ask under two names, because the baseline and ``messages`` count each question against the asker's rate."""
+    """Ask under two names, because a service that uses ``messages`` counts each question against the asker's rate."""
     async with sotbus.aio.open_bus("asker") as first, sotbus.aio.open_bus("asker2") as second:
         for number, text in enumerate(requests()):
             bus = first if number < SWITCH_AT else second
