@@ -21,25 +21,24 @@ BASE = Path("/disk", NODE)
 RUNTIME = Path("/run/node")
 CONFIG = 'plugins = ["filesystem", "claude"]\n[node]\nuser = "ann"\n[limits]\nsender_per_min = 1000000\n'
 IN_FLIGHT = 8
+ENVIRON = {
+    "SOT_COMM_HOME": f"{BASE}/comm",
+    "XDG_STATE_HOME": f"{BASE}/state",
+    "XDG_RUNTIME_DIR": str(RUNTIME),
+    "SOTBUS_CONFIG": f"{RUNTIME}/config.toml",
+}
+SOTBUS = (sys.executable, "-m", "sotbus")
 
 
-def serve_and_send(orders: list[dict[str, Any]], first: bool) -> Iterator[list[Any]]:
-    """Start the node, and make each ``send`` as the service; notes its index and response.
-
-    :param first: on a new disk: join the handle and register the conversation, which is parked at the next boot.
-    """
+def configure() -> None:
+    """Write the config, which a boot does not keep."""
     RUNTIME.mkdir(mode=0o700)
     (RUNTIME / "config.toml").write_text(CONFIG)
-    environ = os.environ | {
-        "SOT_COMM_HOME": f"{BASE}/comm",
-        "XDG_STATE_HOME": f"{BASE}/state",
-        "XDG_RUNTIME_DIR": str(RUNTIME),
-        "SOTBUS_CONFIG": f"{RUNTIME}/config.toml",
-    }
-    sotbus = [sys.executable, "-m", "sotbus"]
-    if first:
-        subprocess.run([*sotbus, "join", "--name", HANDLE], env=environ, check=True, start_new_session=True)
-    node = subprocess.Popen([*sotbus, "serve"], env=environ)
+
+
+def start_node() -> Wire:
+    """Start the node, and return a connection to it."""
+    node = subprocess.Popen([*SOTBUS, "serve"], env=os.environ | ENVIRON)
 
     def connect() -> Wire | None:
         assert node.poll() is None, "the node does not start"
@@ -47,7 +46,21 @@ def serve_and_send(orders: list[dict[str, Any]], first: bool) -> Iterator[list[A
             return Wire(f"{RUNTIME}/sotbus/agent.sock").greet()
         return None
 
-    wire = until(connect, 300)
+    wire: Wire = until(connect, 300)
+    return wire
+
+
+def serve_and_send(orders: list[dict[str, Any]], first: bool) -> Iterator[list[Any]]:
+    """Start the node, and make each ``send`` as the service; notes its index and response.
+
+    :param first: on a new disk: join the handle and register the conversation, which is parked at the next boot.
+    """
+    configure()
+    if first:
+        subprocess.run(
+            [*SOTBUS, "join", "--name", HANDLE], env=os.environ | ENVIRON, check=True, start_new_session=True
+        )
+    wire = start_node()
     if first:
         pid = subprocess.Popen(["sleep", "infinity"]).pid
         session = {"harness": "claude", "conversation": CONVERSATION, "pid": pid, "start": int(start_ticks(pid))}

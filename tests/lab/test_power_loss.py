@@ -9,6 +9,7 @@ from lab import in_box_power
 from lab.in_box_power import READER
 from lab.power import PowerBox
 from lab.power_rounds import rounds
+from lab.power_scan import MOMENTS, scan_through_cuts
 
 pytestmark = pytest.mark.lab
 
@@ -37,6 +38,13 @@ def test_acknowledged_mail_survives_a_hundred_power_losses(lab_tools: None, tmp_
 def test_without_syncs_a_power_loss_loses_acknowledged_lines(lab_tools: None, tmp_path: Path) -> None:
     _, found = rounds(tmp_path / "disk", MUTANT_ROUNDS, "no_sync")
     assert [fault for fault in found["faults"] if fault.startswith(f"@{READER}: ") and fault.endswith("were filed")]
+
+
+@pytest.mark.never_rerun
+@pytest.mark.parametrize("workers", [1, 4])
+@pytest.mark.parametrize("turns", [1, pytest.param(5, marks=pytest.mark.slow)])
+def test_no_request_of_a_scan_begins_twice(lab_tools: None, tmp_path: Path, turns: int, workers: int) -> None:
+    assert not scan_through_cuts(tmp_path / "disk", MOMENTS * turns, workers)
 
 
 def test_the_registry_lock_of_a_box_that_lost_power_is_taken_over_at_the_next_boot(
