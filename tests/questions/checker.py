@@ -2,7 +2,6 @@
 
 import math
 from collections import Counter, defaultdict
-from itertools import pairwise
 from typing import NamedTuple
 
 INSTANT_S = 1.0
@@ -16,6 +15,9 @@ RECOVERY_S = 3.0
 STOP_S = 5.0
 """Seconds that a clean stop gives a running handler."""
 
+LEARNING_S = 5.0
+"""Seconds for which the way must be clear after a wait has ended, until the service's box knows of that."""
+
 SEND_S = 20.0
 """Seconds after which a send gives up on its node."""
 
@@ -26,6 +28,11 @@ SILENCE_S = 45.0
 """Seconds without a fault within which the service works off any backlog of a run."""
 
 WILL_NOT_RUN = "will not run"
+
+VERDICTS = (WILL_NOT_RUN, "may have begun")
+"""The receipts which show that the service's box knows of a wait's end."""
+
+INTERRUPTED = "error: stage stopped during this request. It may have partly run, and will not run again."
 
 UNSENT = ("not_found", "not filed")
 """The receipts of an ask that has ended before its request was sent."""
@@ -44,10 +51,14 @@ class Failure(NamedTuple):
 
 
 class Outage(NamedTuple):
+    """A fault. It may have effects from ``start`` to ``end``, and certainly has all between the other two times."""
+
     who: str
     name: str
     start: float
     end: float
+    struck_at: float
+    repairing_at: float
 
     def overlap_s(self, start, end):
         return max(0, min(self.end, end) - max(self.start, start))
@@ -78,7 +89,7 @@ class Checker:
             self._check_ends(history)
             self._check_receipts(history)
             self._check_beginnings(history)
-            self._check_reruns(history)
+            self._check_answered(history)
             self._check_replies(history)
 
     def _fail(self, entry, text):
@@ -89,7 +100,7 @@ class Checker:
             self._fail(entry, f"stuck: {entry.what}")
         for entry in _find(self._entries, "exited"):
             was_ready = _find(self._entries, "ready", pid=entry.pid)
-            is_disk_full = any(outage.touches(entry.since, entry.at) for outage in self._find_outages("fill"))
+            is_disk_full = any(outage.touches(entry.since, entry.at) for outage in self._find_disk_outages())
             if is_disk_full and not was_ready:
                 self.seen["starts that failed on a full disk"] += 1
             else:
@@ -153,44 +164,83 @@ class Checker:
         return not self._is_way_clear(since, receipt.at)
 
     def _check_beginnings(self, history):
-        """A handler begins only while an asker waits for it."""
-        for position, began in enumerate(history):
-            if began.kind != "began":
-                continue
-            self.seen["runs"] += 1
-            deadlines = [self._find_deadline(asking, history) for asking in _find(history[:position], "asking")]
-            deadline = max(deadlines, default=-math.inf)
-            if deadline == -math.inf:
-                self._fail(began, f"run {began.run} began, although no request was sent")
-            elif self._running_s(deadline, began.at) > self._instant_s:
-                self._fail(began, f"run {began.run} began {began.at - deadline:.1f} s after its asker's wait")
-
-    def _find_deadline(self, asking, history):
-        """Return the time after which the request of an ask must not begin."""
-        ended = _first(history, "ended", attempt=asking.attempt)
-        if ended is None:
-            return math.inf
-        if ended.outcome == "failed" and ended.is_certain:
-            return -math.inf
-        if ended.outcome == "timeout":
-            return ended.at
-        if ended.outcome == "cancelled" and self._is_way_clear(asking.at, ended.at + WITHDRAWAL_S):
-            return ended.at + WITHDRAWAL_S
-        # Nothing has withdrawn it. Its wait began before now, unless it was cancelled during a send, which goes on.
-        sending_s = SEND_S if ended.outcome == "cancelled" else 0
-        return ended.at + sending_s + asking.wait_s
-
-    def _check_reruns(self, history):
-        """A request runs again only if the service ended before it could store the result."""
+        """A handler begins at most once, and not after its box has learnt that nobody waits for it."""
         runs = _find(history, "began")
-        for earlier, later in pairwise(runs):
-            excuse = self._find_excuse(earlier, history)
-            if excuse and earlier.pid != later.pid:
-                self.seen[f"reruns: {excuse}"] += 1
-            else:
-                self._fail(later, f"it ran again as {later.run}, after run {earlier.run}")
+        for later in runs[1:]:
+            self._fail(later, f"it began again as {later.run}, after run {runs[0].run}")
+        self._count_abandoned(history)
+        if not runs:
+            return
+        self.seen["runs"] += 1
+        began = runs[0]
+        deadline = self._find_deadline(_find(history[: history.index(began)], "asking"), history)
+        if deadline == -math.inf:
+            self._fail(began, f"run {began.run} began, although no request had left its asker's box during a wait")
+        elif self._running_s(deadline, began.at) > self._instant_s:
+            self._fail(began, f"run {began.run} began {began.at - deadline:.1f} s after its box had to know of the end")
 
-    def _find_excuse(self, began, history):
+    def _count_abandoned(self, history):
+        """Count the waits that were given up during a fault, and whose requests have not begun."""
+        for ended in _find(history, "ended"):
+            has_begun = any(began.at < ended.at for began in _find(history, "began"))
+            if ended.outcome not in ("cancelled", "killed") or has_begun:
+                continue
+            for outage in self._find_obstacles():
+                if outage.struck_at < ended.at < outage.repairing_at:
+                    part = outage.who.partition("@")[0]
+                    self.seen[f"waits for unbegun requests that were {ended.outcome} during {outage.name} {part}"] += 1
+
+    def _find_deadline(self, askings, history):
+        """Return the time after which the request of these asks must not begin. It is ``-inf`` if it never may."""
+        deadline = limit = -math.inf
+        for asking in askings:
+            ended = _first(history, "ended", attempt=asking.attempt)
+            if ended is None:
+                return math.inf
+            if (ended.outcome == "failed" and ended.is_certain) or self._was_held(asking, ended):
+                continue
+            if deadline < asking.at:  # otherwise its key may have found the earlier request, with that one's limit
+                limit = -math.inf
+            limit = max(limit, _find_limit(asking, ended))
+            deadline = max(deadline, min(limit, self._find_learnt_at(ended, history)))
+        return deadline
+
+    def _was_held(self, asking, ended):
+        """Check whether no message could leave the asker's box, from before a wait until after its end."""
+        return any(
+            outage.name in ("reset", "kill", "stop")
+            and outage.struck_at < asking.at
+            and ended.at + self._instant_s < outage.repairing_at
+            for outage in self._find_obstacles()
+        )
+
+    def _find_learnt_at(self, ended, history):
+        """Return the time by which the service's box must know that a wait has ended."""
+        receipts = _find(history, "receipt", attempt=ended.attempt)
+        verdict_at = min((receipt.at for receipt in receipts if receipt.state in VERDICTS), default=math.inf)
+        if self._is_busy:
+            return verdict_at
+        clear_at = ended.at
+        for outage in self._find_obstacles():
+            if outage.start < clear_at + LEARNING_S:
+                clear_at = max(clear_at, outage.end)
+        return min(verdict_at, clear_at + LEARNING_S)
+
+    def _check_answered(self, history):
+        """A request that has begun is answered, or its service's owner is told that it was interrupted."""
+        began = _first(history, "began")
+        if began is None:
+            return
+        is_answered = _find(history, "ended", outcome="reply") or _find(history, "receipt", state="replied")
+        is_reported = _find(history, "reported")
+        if is_reported:
+            self.seen["interrupted requests that the owner was told of"] += 1
+        if is_reported and not self._find_loss(began, history):
+            self._fail(began, f"run {began.run} was reported as interrupted, although its result must be stored")
+        if not (is_answered or is_reported):
+            self._fail(began, f"run {began.run} was neither answered nor reported as interrupted")
+
+    def _find_loss(self, began, history):
         """Return why the result of a run may be lost, or None."""
         gone = _first(self._entries, "gone", who="service", pid=began.pid)
         if gone is None:
@@ -209,23 +259,27 @@ class Checker:
 
     def _was_disk_full(self, returned_at, ended_at):
         """Check whether the service has had no time to write between these times."""
-        full = [outage for outage in self._find_outages("fill") if outage.who == SERVICE_DISK]
+        full = [outage for outage in self._outages if outage.who == SERVICE_DISK]
         full = [outage for outage in full if outage.start <= ended_at and returned_at <= outage.end]
         full_s = sum(outage.overlap_s(returned_at, ended_at) for outage in full)
         free_s = self._running_s(returned_at, ended_at) - full_s
         return bool(full) and free_s < RECOVERY_S + self._instant_s
 
     def _check_replies(self, history):
-        """Each reply is what a handler has returned. Only a request that lost its result gets another error."""
+        """Each reply is what a handler has returned. Only a request that lost its result is called interrupted."""
         for position, reply in enumerate(history):
             if (reply.kind, reply.outcome) != ("ended", "reply"):
                 continue
             before = history[:position]
             if _find(before, "returned", text=reply.text, error=reply.error):
                 continue
-            has_result = any(not self._find_excuse(began, history) for began in _find(before, "began"))
-            if reply.error and WILL_NOT_RUN not in reply.text and not has_result and self._has_died(history):
-                self.seen["error replies for interrupted requests"] += 1
+            began = _first(before, "began")
+            if began:
+                loss = self._find_loss(began, history)
+            else:
+                loss = "an end before the handler's first line" if self._has_died(history) else None
+            if reply.error and reply.text == INTERRUPTED and loss:
+                self.seen[f"replies that said interrupted: {loss}"] += 1
             else:
                 self._fail(reply, f"{reply.attempt} got a reply that no handler has returned: {reply.text!r}")
 
@@ -233,27 +287,40 @@ class Checker:
         """Check whether the service ended while this question may have been running, or about to."""
         return any(history[0].at < gone.at < history[-1].at for gone in _find(self._entries, "gone", who="service"))
 
-    def _find_outages(self, name):
-        return [outage for outage in self._outages if outage.name == name]
+    def _find_disk_outages(self):
+        return [outage for outage in self._outages if outage.who.startswith("disk@")]
+
+    def _find_obstacles(self):
+        """Return the outages of nodes, links and disks, in the order of their starts."""
+        return [outage for outage in self._outages if "@" in outage.who]
 
     def _is_way_clear(self, start, end):
         """Check that all nodes, links and disks were in order between these times."""
         if self._is_busy:
             return False
-        return not any("@" in outage.who and outage.touches(start, end) for outage in self._outages)
+        return not any(outage.touches(start, end) for outage in self._find_obstacles())
 
     def _running_s(self, start, end):
         """Return the seconds between two times in which the service was not paused."""
-        pauses = [outage for outage in self._find_outages("pause") if outage.who == "service"]
+        pauses = [outage for outage in self._outages if (outage.who, outage.name) == ("service", "pause")]
         return end - start - sum(pause.overlap_s(start, end) for pause in pauses)
+
+
+def _find_limit(asking, ended):
+    """Return the time at which the request of an ask ends, even if nothing withdraws it."""
+    if ended.outcome == "timeout":
+        return ended.at
+    sending_s = SEND_S if ended.outcome == "cancelled" else 0  # its wait begins after the send, which goes on
+    return ended.at + sending_s + asking.wait_s
 
 
 def _list_outages(entries):
     outages = []
     for position, fault in enumerate(entries):
         if fault.kind == "fault":
-            healed = _first(entries[position:], "healed", who=fault.who)
-            outages.append(Outage(fault.who, fault.name, fault.at, healed.at if healed else math.inf))
+            steps = [_first(entries[position:], kind, who=fault.who) for kind in ("healed", "struck", "repairing")]
+            times = [step.at if step else math.inf for step in steps]
+            outages.append(Outage(fault.who, fault.name, fault.at, *times))
     return outages
 
 

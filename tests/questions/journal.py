@@ -11,9 +11,13 @@ ended      question, attempt, and an outcome: reply (text, error), timeout, canc
 receipt    question, attempt, state; is_final once all faults are over
 began      question, run, pid; the handler's first line
 returned   question, run, pid, text, error; its last line
+released   question; the player lets the handler of a long request return
+reported   question; the service's owner has a message about it, once all faults are over
 ready      pid; a program has opened its bus
 fault      name; written just before it strikes
 gone       pid; a fault has ended this process
+struck     the fault has its full effect from now on
+repairing  it has had that until now
 healed     name; written once the target works again
 exited     pid, status, since; a process that was started at that time has ended by itself
 stuck      what; the player has given up waiting for it
@@ -29,7 +33,7 @@ from collections import defaultdict
 
 from nights.journal import Entry
 
-SHOWN = 80
+SHOWN = 120
 """Number of characters of a text that the journal keeps."""
 
 

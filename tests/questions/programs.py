@@ -1,22 +1,28 @@
 """The programs of a run, which use only the documented API and record what they see in the journal.
 
-``JOURNAL serve API WORKERS`` is the service. ``JOURNAL named`` and ``JOURNAL anonymous`` are askers, which read their
-orders from standard input, one JSON object on each line. SIGINT stops each of them cleanly.
+``JOURNAL serve API WORKERS`` is the service. ``JOURNAL named``, ``anonymous`` and ``notebook`` are askers, which read
+their orders from standard input, one JSON object on each line. SIGINT stops each of them cleanly.
 """
 
 import asyncio
 import itertools
 import json
 import logging
+import math
 import os
+import signal
 import sys
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from functools import partial
 
 from questions.journal import Journal, abridge
 from support.sotbus_command import use_test_machine
 
 from sotbus import SotbusError, aio, sync
+
+LOOK_S = 0.05
+"""Seconds between two looks at whether a long request is released."""
 
 
 class Stage:
@@ -27,20 +33,31 @@ class Stage:
         self._numbers = itertools.count()
 
     async def handle(self, request):
-        run, work_s = self._begin(request)
-        await asyncio.sleep(work_s)
+        run = self._begin(request)
+        for work_s in self._work(request):
+            await asyncio.sleep(work_s)
         return self._finish(request, run)
 
     def handle_blocking(self, request):
-        run, work_s = self._begin(request)
-        time.sleep(work_s)
+        run = self._begin(request)
+        for work_s in self._work(request):
+            time.sleep(work_s)
         return self._finish(request, run)
 
     def _begin(self, request):
-        question, work_s, *_ = request.text.split()
+        question, *_ = request.text.split()
         run = f"{os.getpid()}.{next(self._numbers)}"
         self._journal.note("began", "service", question=question, run=run, pid=os.getpid())
-        return run, float(work_s)
+        return run
+
+    def _work(self, request):
+        """Yield the seconds of each step of a request's work."""
+        question, work_s, *_ = request.text.split()
+        if float(work_s) < math.inf:
+            yield float(work_s)
+            return
+        while not self._journal.find("released", question=question):
+            yield LOOK_S
 
     def _finish(self, request, run):
         question, _, result, padding, *_ = request.text.split()
@@ -66,6 +83,29 @@ def serve_blocking(journal, workers):
         bus.serve(Stage(journal).handle_blocking, workers=workers)
 
 
+class RecordedAsk:
+    """A context manager that records a call of ``ask`` and its end. It consumes the errors that end only this call."""
+
+    def __init__(self, journal, who, question, attempt, wait_s, key):
+        self.reply = None
+        self._note = partial(journal.note, who=who, question=question, attempt=attempt)
+        self._note("asking", wait_s=wait_s, key=key)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, _kind, error, _trace):
+        if isinstance(error, SotbusError):
+            self._note("ended", outcome="failed", is_certain=not error.outcome_unknown, code=error.code, why=str(error))
+        elif isinstance(error, TimeoutError | asyncio.CancelledError | KeyboardInterrupt):
+            self._note("ended", outcome="cancelled")
+        elif self.reply is not None:
+            self._note("ended", outcome="reply", text=abridge(self.reply.text), error=self.reply.error)
+        elif error is None:
+            self._note("ended", outcome="timeout")
+        return isinstance(error, SotbusError | TimeoutError | CellInterrupt)
+
+
 class Asker:
     def __init__(self, journal, who):
         self._journal = journal
@@ -82,25 +122,9 @@ class Asker:
                 tasks.create_task(getattr(self, order.pop("action"))(**order))
 
     async def ask(self, question, attempt, address, text, wait_s, key, cancel_after_s):
-        def note_end(outcome, **fields):
-            self._journal.note("ended", self._who, question=question, attempt=attempt, outcome=outcome, **fields)
-
-        self._journal.note("asking", self._who, question=question, attempt=attempt, wait_s=wait_s, key=key)
-        try:
+        with RecordedAsk(self._journal, self._who, question, attempt, wait_s, key) as recorded:
             async with asyncio.timeout(cancel_after_s):
-                reply = await self._bus.ask(address, text, wait_s, id=attempt, key=key)
-        except asyncio.CancelledError:
-            note_end("cancelled")
-            raise
-        except TimeoutError:
-            note_end("cancelled")
-        except SotbusError as error:
-            note_end("failed", is_certain=not error.outcome_unknown, code=error.code, why=str(error))
-        else:
-            if reply is None:
-                note_end("timeout")
-            else:
-                note_end("reply", text=abridge(reply.text), error=reply.error)
+                recorded.reply = await self._bus.ask(address, text, wait_s, id=attempt, key=key)
 
     async def check(self, question, attempt, states, wait_s, is_final):
         """Record a receipt's state, or the code of its error, once it is one of ``states`` or the wait has ended."""
@@ -118,12 +142,47 @@ class Asker:
             return error.code
 
 
+class CellInterrupt(KeyboardInterrupt):
+    """Ctrl-C in a notebook, which ends a cell. The process and its bus go on."""
+
+
+@contextmanager
+def interrupted_after(seconds):
+    """Interrupt the block after this time, unless that is None."""
+
+    def interrupt(_number, _frame):
+        raise CellInterrupt
+
+    signal.signal(signal.SIGALRM, interrupt)
+    signal.setitimer(signal.ITIMER_REAL, seconds or 0)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def run_notebook(journal):
+    """Ask with a blocking bus. The other anonymous asker fetches the receipts."""
+    with sync.open_bus() as bus:
+
+        def ask(action, question, attempt, address, text, wait_s, key, cancel_after_s):
+            recorded = RecordedAsk(journal, "notebook", question, attempt, wait_s, key)
+            with recorded, interrupted_after(cancel_after_s):
+                recorded.reply = bus.ask(address, text, wait_s, id=attempt, key=key)
+
+        journal.note("ready", "notebook", pid=os.getpid())
+        for line in sys.stdin:
+            ask(**json.loads(line))
+
+
 def main(path, role, api=None, workers=None):
     use_test_machine()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(message)s")
     journal = Journal(path)
     with suppress(KeyboardInterrupt):
-        if role != "serve":
+        if role == "notebook":
+            run_notebook(journal)
+        elif role != "serve":
             asyncio.run(Asker(journal, role).run())
         elif api == "aio":
             asyncio.run(serve(journal, int(workers)))

@@ -4,6 +4,8 @@ from questions.journal import describe
 
 MAX_HISTORIES = 3
 
+SURROUNDINGS = ("fault", "gone", "repairing", "healed", "released", "exited", "calm")
+
 
 def format_report(story, entries, failures):
     """Return the story, the failures, and the histories of the first failed questions with the faults around them."""
@@ -19,5 +21,5 @@ def format_history(entries, question):
     own = [entry for entry in entries if entry.question == question]
     for entry in entries:
         is_near = own[0].at - 10 < entry.at <= own[-1].at
-        if entry.question == question or (is_near and entry.kind in ("fault", "gone", "healed", "exited", "calm")):
+        if entry.question == question or (is_near and entry.kind in SURROUNDINGS):
             yield describe(entry, start)

@@ -1,11 +1,15 @@
 """The things that a fault can strike. Each has a context manager for each of its faults, which ends once it works."""
 
+import errno
+import shutil
 import signal
 import subprocess
 import sys
 import threading
 import time
+import uuid
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from faults.full_disk import FullDisk
 from questions.story import PATIENT_S
@@ -16,6 +20,8 @@ from support.world import until
 
 RESTART_S = 0.5
 """Least time between two starts of a process that keeps exiting, in seconds."""
+
+INODES = 4096
 
 
 class Supervised:
@@ -144,22 +150,38 @@ class Disk:
     """A small file system of a box. This needs a mount namespace."""
 
     def __init__(self, mount):
-        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=32m", "tmpfs", mount], check=True)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", f"size=32m,nr_inodes={INODES}", "tmpfs", mount], check=True)
         self._disk = FullDisk(mount)
-        self._is_full = False
+        self._empty_files = mount / "empty"
+        self._take = None
         self._lock = threading.Lock()
 
-    @contextmanager
     def fill(self):
-        self._is_full = True
+        return self._kept_full(partial(self._disk.fill, leave=0), self._disk.free)
+
+    def use_inodes(self):
+        self._empty_files.mkdir()
+        return self._kept_full(self._create_empty_files, partial(shutil.rmtree, self._empty_files))
+
+    def _create_empty_files(self):
+        try:
+            while True:
+                (self._empty_files / uuid.uuid4().hex).touch()
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+
+    @contextmanager
+    def _kept_full(self, take, free):
+        self._take = take
         self.tend()
         yield
         with self._lock:
-            self._is_full = False
-            self._disk.free()
+            self._take = None
+            free()
 
     def tend(self):
         """Take the room that the box has freed meanwhile."""
         with self._lock:
-            if self._is_full:
-                self._disk.fill(leave=0)
+            if self._take is not None:
+                self._take()

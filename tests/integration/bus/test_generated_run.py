@@ -7,7 +7,7 @@ from questions.report import format_report
 from questions.story import generate
 
 SEED = 5
-"""Its service is stopped, paused and killed, its hub and an asker restart, and a link is cut."""
+"""Its service is stopped, paused and killed. A node restarts, a link is cut, and askers are interrupted and killed."""
 
 
 @pytest.mark.never_rerun
