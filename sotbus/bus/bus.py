@@ -514,21 +514,32 @@ class Bus(Replier):
     ) -> Outcomes:
         """Send a copy to every other running session and service with a topic. Nothing is kept for later ones.
 
-        Return an entry for each recipient and for each box that could not be asked; none if nobody listens. The other
-        options are those of :meth:`send`, and apply to each copy.
+        Return an entry for each recipient and for each box that could not be asked; none if nobody listens. A failed
+        copy is also logged. The other options are those of :meth:`send`, and apply to each copy.
 
         :param node: only on this node, given by name, nickname or host.
         :param colleagues: also on other people's boxes.
 
-        *Errors*: BadRequest, TooLarge; NeedsNode; Refused. Nothing was sent, unless the error has ``outcome_unknown``.
+        *Errors*: BadRequest, TooLarge; NeedsNode; Refused, also if a rate limit refuses any copy. Nothing was sent,
+        unless the error has ``outcome_unknown``.
         *Cancellation*: a send that has begun goes on in the node.
         """
         options = _request("", text, None, key, expires_s, quiet, expect_s)
         request = self._request_for_many(topic, node, colleagues, options, hold)
         ts = stamp(self._reading.clock())
         copies: list[CopyResult] = []
-        await send_copies(self._kept.call, request, copies.append)
+        await self._send_copies(request, copies.append)
         return [make_outcome(copy, ts) for copy in copies]
+
+    async def _send_copies(self, request: SendManyRequest, take: TakeCopy) -> None:
+        """Do as :func:`send_copies`, and log the failures, since a program may ignore the results."""
+
+        def log_and_take(copy: CopyResult) -> None:
+            if copy.sent is None and not copy.roams:
+                self._reading.notify(f"the message on '{request.topic}' failed for {copy.to}: {copy.detail}")
+            take(copy)
+
+        await send_copies(self._kept.call, request, log_and_take)
 
     async def gather(
         self,
@@ -566,7 +577,7 @@ class Bus(Replier):
                 take_copy(copy)
 
             with self._asks.sending(ask):
-                await send_copies(self._kept.call, request, note)
+                await self._send_copies(request, note)
 
         async def take(response: Response) -> None:
             reply = parse_message(response.line.encode(), "") if response.line else None

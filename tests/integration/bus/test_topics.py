@@ -105,7 +105,7 @@ def test_an_ended_service_still_gets_a_copy_once_but_an_ended_program_does_not()
 
 
 @pytest.mark.slow
-async def test_every_result_comes_once_from_several_pages_and_the_rate_limit_counts_each_copy():
+async def test_every_result_comes_once_from_several_pages():
     async def listen(number, task_status):
         async with sotbus.open_bus(f"n{number}", expertise=["crowd"]):
             task_status.started()
@@ -117,9 +117,6 @@ async def test_every_result_comes_once_from_several_pages_and_the_rate_limit_cou
         outcomes = await bus.publish("crowd", "news")
         assert sorted(map(name, outcomes)) == sorted(f"n{number}" for number in range(PAGE + 10))
         assert len({outcome.sent.id for outcome in outcomes}) == PAGE + 10
-        while not any(outcome.error for outcome in outcomes):
-            outcomes = await bus.publish("crowd", "news")
-        assert {outcome.error.code for outcome in outcomes if outcome.error} == {"rate_limited"}
         nursery.cancel_scope.cancel()
 
 

@@ -90,3 +90,15 @@ def test_the_command_and_mcp_fail_for_the_rate(federation):
     assert (status, (out + errors).count("rate limit")) == (75, 1)
     [refusal] = use(sender, ("send", {"topic": "cryo", "text": "two"}))
     assert refusal.startswith("rate_limited")
+
+
+def test_another_failure_of_a_copy_is_logged_and_stays_in_the_result(federation):
+    desk = federation.site("ann.desk")
+    federation.start()
+    deaf, _ = listeners(desk, 2)
+    notes = []
+    with open_bus(desk, notes) as bus:
+        deaf.ok("mute", "sensor")
+        errors = {outcome.to: outcome.error and outcome.error.code for outcome in bus.publish("cryo", "4 K")}
+    assert errors == {"desk0@ann.desk": "op_denied", "desk1@ann.desk": None}
+    assert ["desk0@ann.desk" in note for note in notes] == [True]
