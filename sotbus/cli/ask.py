@@ -7,14 +7,14 @@ import time
 from sotbus.bus.mailer import Mailer
 from sotbus.cli import poll_page
 from sotbus.cli.context import open_client
-from sotbus.cli.conversations import format_line, print_body, whole_text
+from sotbus.cli.conversations import format_line, print_body
 from sotbus.cli.send import Results, build_request, choose_sender, read_text, send_request
 from sotbus.client import waiting
 from sotbus.client.asking import SentQuestion
 from sotbus.client.questions import FINISHED, describe_fate, has_turn_ended
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.foreground import Foreground
-from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError, TooLarge
+from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import duration
 from sotbus.machine.times import MAX_WHOLE_S
@@ -92,7 +92,7 @@ def run_ask(given: Namespace) -> int:
             output.json_error(error, id=question.sent.id, **more)
         return error.exit_status
     if given.body:
-        status = print_text(client, given, line)
+        status = print_text(line)
         may_be_shortened = False
     else:
         status = reply_status(line)
@@ -153,7 +153,7 @@ def _wait_for_reply(client: Client, given: Namespace, question: SentQuestion) ->
     if fate:
         why = f"No answer from {given.targets[0]} after {duration(wait_time(given))}. {fate}"
     elif given.expires:
-        why = f"no reply yet to {sent.id}; a service may still begin it until it expires"
+        why = f"no reply yet to {sent.id}; a service may have begun it, or may begin it until it expires"
     elif given.sender is not None:
         why = f"no reply yet to {sent.id}; {waiting.LATER_IN_FEED}"
     else:
@@ -203,21 +203,19 @@ def _print_message(client: Client, given: Namespace, line: str) -> bool:
     return may_be_shortened
 
 
-def print_text(client: Client, given: Namespace, line: str, prefix: str = "") -> int:
+def print_text(line: str, prefix: str = "") -> int:
     """Print the reply's text, and return the exit status. Only a value goes to standard output.
 
     :param prefix: precedes the text of a reply that reports a failure.
 
-    *Errors*: SotbusError if the text is not available.
+    *Errors*: SotbusError if the reply was pruned.
     """
     from sotbus.bus.values import parse_message
 
     reply = parse_message(line.encode(), "")
     if reply is None:
         raise Refused("the reply is no longer stored; its mailbox was pruned", "not_found")
-    if reply.raw.get("cut") and given.sender is not None:
-        raise TooLarge("the reply is too long for the node to return", hint="run 'sotbus join', and omit --from")
-    text = whole_text(client, reply)
+    text = reply.text
     if reply.error:
         output.err(shown_text(prefix + text).removesuffix("\n"), wrap=False)
         return EX_FAILED

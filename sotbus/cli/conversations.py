@@ -10,7 +10,7 @@ from sotbus.cli.context import open_caller
 from sotbus.cli.message_ids import whole_id
 from sotbus.client import waiting
 from sotbus.client.session.autostart import make_node_client
-from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, TooLarge, UsageError
+from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, UsageError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import bounded
 from sotbus.machine.times import local_stamp
@@ -25,7 +25,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 
-    from sotbus.bus.values import Message
     from sotbus.client.session.client import Client
 
 
@@ -94,20 +93,7 @@ def _find_text(client: Client, message_id: str) -> str:
     found = max(matches, key=lambda match: match.id == message_id, default=None)
     if found is None:
         raise NotFound(f"the text of {bounded(message_id)} is no longer stored; its mailbox was pruned")
-    text = whole_text(client, found)
-    return unquote_text(text) if find_notice(dict(found.raw)) else text
-
-
-def whole_text(client: Client, found: Message) -> str:
-    """Return a message's text, from the caller's mailbox if the node has left it out. *Errors*: SotbusError."""
-    from sotbus.bus import long_texts
-
-    if not found.raw.get("cut"):
-        return found.text
-    stored = long_texts.find(client, long_texts.fingerprint(found))
-    if stored is None:
-        raise TooLarge("the text is too long for the node to return", hint="only its recipient can print it")
-    return stored.text
+    return unquote_text(found.text) if find_notice(dict(found.raw)) else found.text
 
 
 def print_body(text: str) -> None:

@@ -190,7 +190,7 @@ class Answers:
         if self._given.body:
             prefix = f"{sent.to.address}: "
             try:
-                self.status = max(self.status, ask.print_text(self._client, self._given, line, prefix))
+                self.status = max(self.status, ask.print_text(line, prefix))
             except SotbusError as error:
                 self.status = max(self.status, output.report(error, prefix))
                 return

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from sotbus.wire import message
-from sotbus.wire.questions import TURN_ENDED, OpenQuestionsRequest
+from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, SERVICE_PAUSED, WILL_NOT_RUN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.client.node import NodeClient
-    from sotbus.wire.questions import OpenQuestion
     from sotbus.wire.results import Receipt
 
 NOT_RUN = "error: the request ended before the service began it, and will not run"
@@ -25,11 +23,6 @@ FINISHED = "ended its turn without replying"
 STILL_HELD = "Its box is unreachable, so the question is held. A service will not run it; anybody else gets it later."
 
 UNASKED = "If it is a service, it may have begun the request, or may until its box learns that the wait has ended."
-
-
-def list_open(node: NodeClient) -> list[OpenQuestion]:
-    """Return the questions that the caller has read and not answered, and whose askers wait. *Errors*: SotbusError."""
-    return node.call(OpenQuestionsRequest()).questions
 
 
 def has_turn_ended(receipt: Receipt | None) -> bool:
