@@ -138,7 +138,9 @@ RESULTS = {
         "id state address",
         _hide_places,
         facts=Fields("state at by reason"),
-        recipient=Fields("id handle state obstacle obstacle_s successor asking offered", _hide_obstacle),
+        recipient=Fields(
+            "id handle state obstacle obstacle_s successor asking offered request expires", _hide_obstacle
+        ),
     ),
     "recipients": LISTING,
     "all_recipients": LISTING,

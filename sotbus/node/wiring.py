@@ -596,6 +596,7 @@ def _build_recipient_states(state: State, bus: Bus, stalls: StallWatch, disk: Di
         awaited=partial(_awaited_jobs, state),
         is_reported=stalls.is_reported,
         can_write=disk.can_write,
+        deadlines=bus.pipeline.deadlines,
     )
 
 

@@ -547,6 +547,7 @@ class RecipientState(Result):
     replaced it. ``asking`` lists the IDs of its own messages for whose replies it is waiting now, and ``jobs`` the
     numbers and names of the first jobs whose results it awaits. ``reported``: its person has been told of its stall.
     ``offered``: a hook has given it the message's text, which does not count as read until the next hook confirms it.
+    For a service, ``request`` says how far it has come with the message, and ``expires`` whether that has an expiry.
     """
 
     id: str = ""
@@ -559,6 +560,8 @@ class RecipientState(Result):
     jobs: list[str] = []
     reported: bool = False
     offered: bool = False
+    request: str = ""
+    expires: bool = False
     status: SessionStatus | None = None
 
 

@@ -433,6 +433,8 @@ class Status:
         """Return what the person can do about the obstacle, or ``""`` if there is none."""
         if self.has_menu:
             return "answer the menu in its own terminal"
+        if self.obstacle == DOWN and self.pause:
+            return f"start the service again, and run 'sotbus resume {name}'"
         if self.obstacle == PAUSED and self.doing == UP:
             return f"run 'sotbus resume {name}'"
         if self.needs_terminal and self.obstacle in (BUDGET, PAUSED):

@@ -18,7 +18,7 @@ from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
     from sotbus.links.routing import Router
-    from sotbus.state.values import Dispatch, Outgoing
+    from sotbus.state.values import Dispatch, Indexed, Outgoing
 
 FOLDER_S = 1.0
 """Maximum seconds that a send waits here for each look at the comm folder."""
@@ -71,7 +71,7 @@ class Deadlines:
             await self._router.snapshot(min(deadline, trio.current_time() + FOLDER_S), since=trio.current_time())
         return self.is_service(sent)
 
-    def is_service(self, sent: Dispatch) -> bool:
+    def is_service(self, sent: Dispatch | Indexed) -> bool:
         """Check whether a recipient is a service. The person's inbox and an agent with a registered name are none."""
         snapshot = self._router.view.last
         agents = snapshot.agents if snapshot else {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -20,6 +21,7 @@ from sotbus.state.messages.receipts import SHOWN
 from sotbus.state.standstill import PastTimes
 from sotbus.state.status_fields import add_status
 from sotbus.state.values import in_thread
+from sotbus.supervision.expect import request_stage
 from sotbus.wire.listing import DOWN, UP
 from sotbus.wire.message import stamp
 from sotbus.wire.peer_operations import PeerHolder
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.client.session.status import Status
+    from sotbus.core.send.deadlines import Deadlines
     from sotbus.core.wake.status import Statuses
     from sotbus.links.routing import Router
     from sotbus.state.messages.receipts import Receipts
@@ -54,6 +57,7 @@ class RecipientStates:
     :param awaited: describes the unfinished jobs whose results a session will get.
     :param is_reported: checks whether the person has been told of the stall of the session with an ID.
     :param can_write: checks whether this box can write. Otherwise mail that has been read still looks unread.
+    :param deadlines: knows which recipients are services.
     """
 
     def __init__(
@@ -65,7 +69,9 @@ class RecipientStates:
         awaited: Callable[[RegisteredSession], list[str]],
         is_reported: Callable[[str], bool],
         can_write: Callable[[], bool],
+        deadlines: Deadlines,
     ) -> None:
+        self._deadlines = deadlines
         self._router = router
         self._recipients = router.recipients
         self._instances = router.recipients.instances
@@ -128,6 +134,26 @@ class RecipientStates:
 
     def _describe(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         """Describe a message's recipient from what this node can see. This blocks."""
+        state = self._describe_reader(filed, snapshot)
+        if self._deadlines.is_service(filed):
+            self._add_request_stage(state, filed)
+        return state
+
+    def _add_request_stage(self, state: RecipientState, filed: Indexed) -> None:
+        """Add how far a service has come with a request. A pause is no obstacle to one that has begun."""
+        request = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
+        sees_record = bool(state.state) and (filed.kind != HANDLE or self._deadlines.sees_record(filed.mailbox))
+        stage = request_stage.UNFINISHED
+        if request is not None:
+            with suppress(SotbusError, OSError):
+                is_up = state.state != ENDED
+                stage = request_stage.find_stage(self._receipts, request, is_up=is_up, sees_record=sees_record)
+        state.update(request=stage, expires=bool(filed.exp))
+        if state.obstacle == PAUSED and stage in request_stage.BEGUN:
+            state.update(state=RUNNING, obstacle="")
+            state.pop("status", None)
+
+    def _describe_reader(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         if self._instances.is_moving(filed.mailbox):
             return RecipientState()  # the state is unknown until its copy has started
         if filed.kind == HANDLE:
@@ -143,6 +169,8 @@ class RecipientStates:
         service = self._recipients.services.get(name)
         if service is None or not service.is_live:
             return _gone(name, ENDED)
+        if service.is_paused:
+            return RecipientState(id=name, state=PAUSED, obstacle=PAUSED)
         return RecipientState(id=name, state=RUNNING)
 
     def _describe_instance(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:

@@ -14,6 +14,7 @@ from sotbus.machine.times import local_minute
 from sotbus.state.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.status_fields import read_status
+from sotbus.supervision.expect import request_stage
 from sotbus.supervision.notices import OVERDUE, OwnWords
 from sotbus.wire.message import shown, shown_line
 from sotbus.wire.questions import TURN_ENDED
@@ -47,6 +48,27 @@ AFTER_JOB = "It will be woken when that ends, and may answer then. Do not send i
 AFTER_TURN = "Do not wait for it: go on without the answer, ask another session, or tell your user."
 
 LATER = "There will be no further notice, but a later reply still reaches you."
+
+REQUEST_STAGES = {
+    request_stage.QUEUED: "The request is queued, and will still run",
+    request_stage.RUNNING: "The service is running the request",
+    request_stage.INTERRUPTED: (
+        "The service stopped during the request, which may have partly run. It will not run again, unless the service "
+        "is set to repeat interrupted requests"
+    ),
+    request_stage.FINISHED: "The service has finished the request, but its reply has not arrived yet",
+    request_stage.EXPIRED: "The request expired before the service began it, and will not run",
+    request_stage.UNFINISHED: "The service has not finished the request, which may be running or may still run",
+    request_stage.TAKEN: "The service has taken the request, and may have run it or be running it",
+}
+
+SERVICE_OBSTACLES = {
+    ENDED: "The service is down.",
+    PAUSED: "The service is paused, and only its user can resume it.",
+    SUSPENDED: "The service is suspended until its user continues it.",
+}
+
+MAY_STILL_ACT = "It may still act on the message."
 
 
 class Reading(NamedTuple):
@@ -89,13 +111,20 @@ def describe(
     if reason == TURN_ENDED:
         doing = "It ended its turn without replying."
         advice = AFTER_TURN
+    stage = request_stage.EXPIRED if reason == NOT_RUN else recipient.request
+    if stage in request_stage.BEGUN:
+        reading = reading._replace(is_read=True)
 
     headline = f"No reply from {_name(expected, recipient)} after {duration(waited_s)} to {_quote(expected)}"
     if HELD in facts and not reading.is_read:
         state = HELD
         text = f"{headline}\n{_explain_hold(node, needs_person=needs_person)}\n{STILL_HELD}"
-    elif reason == NOT_RUN:
-        text = f"{headline}\nThe request expired before the service began it, and will not run."
+    elif stage == request_stage.EXPIRED:
+        text = f"{headline}\n{REQUEST_STAGES[stage]}."
+    elif stage in REQUEST_STAGES:
+        text = f"{headline}\n{_describe_request(recipient)}\n{_advise_on_request(recipient)} {LATER}"
+    elif reading.is_read is None:
+        text = f"{headline}\n{reading.sentence} {doing} {MAY_STILL_ACT}\n{advice} {LATER}"
     else:
         text = f"{headline}\n{reading.sentence} {doing}\n{advice} {LATER}"
 
@@ -107,7 +136,7 @@ def describe(
     if not (has_name_from_peer or has_foreign_detail or has_job_names):
         text = OwnWords(text)
 
-    return text, {
+    fields: dict[str, object] = {
         "kind": "unanswered",
         "message": expected.message_id,
         "to": expected.address,
@@ -117,6 +146,9 @@ def describe(
         "waited_s": waited_s,
         "detail": reading.detail,
     }
+    if stage in REQUEST_STAGES:
+        fields["request"] = stage
+    return text, fields
 
 
 def report(expected: Expectation, recipient: RecipientState, asker: str, target: str) -> tuple[str, dict[str, object]]:
@@ -127,6 +159,8 @@ def report(expected: Expectation, recipient: RecipientState, asker: str, target:
     name = _name(expected, recipient)
     status = read_status(recipient.state, recipient.status)
     doing = f"{name} {status.sentence()}. " if status.obstacle else ""
+    if recipient.request in REQUEST_STAGES:
+        doing = f"{_describe_request(recipient)} "
     text = (
         f"{asker} has had no answer from {name} by its deadline. It asked at {local_minute(expected.at)}: "
         f'"{expected.excerpt}"\n{doing}{asker} was sent a notice of that, and may have stopped there. '
@@ -138,6 +172,22 @@ def report(expected: Expectation, recipient: RecipientState, asker: str, target:
 def kept_reply(expected: Expectation, author: str, reply: str) -> str:
     """Return the text of the notice that carries a reply for an asker which had ended."""
     return f"While you were not running, {author} replied to {_quote(expected)}\nThe reply:\n{reply}"
+
+
+def _describe_request(service: RecipientState) -> str:
+    """Say how far a service has come with a request, and what holds it up."""
+    sentence = REQUEST_STAGES[service.request]
+    if service.request == request_stage.QUEUED and service.expires:
+        sentence += " unless it expires first"
+    return f"{sentence}. {SERVICE_OBSTACLES.get(service.state, '')}".rstrip()
+
+
+def _advise_on_request(service: RecipientState) -> str:
+    if service.request == request_stage.INTERRUPTED:
+        return "Find out what it has done before you send it again, or tell your user."
+    if service.state in SERVICE_OBSTACLES:
+        return "Do not send it again, or it may run twice. Tell your user."
+    return "Do not send it again, or it may run twice. Go on with what does not depend on it, or end your turn."
 
 
 def _describe_reading(facts: Mapping[str, str], recipient: RecipientState) -> Reading:

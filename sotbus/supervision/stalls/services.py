@@ -37,10 +37,11 @@ from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.files import file_version
 from sotbus.machine.threads import run_in_thread
 from sotbus.state.messages.passed import make_token
+from sotbus.supervision.expect.request_stage import RECORDED_AS_BEGUN, find_recorded_state
 from sotbus.supervision.stalls.replies import UnsentReplies
 from sotbus.supervision.stalls.stall import Stall
 from sotbus.supervision.stalls.unread import filed_at
-from sotbus.supervision.stalls.wording import UNSENT_REPLY, list_counts
+from sotbus.supervision.stalls.wording import INTERRUPTED, UNSENT_REPLY, list_counts
 from sotbus.wire import message
 from sotbus.wire.listing import DOWN
 from sotbus.wire.resolve.directory import HANDLE, INSTANCE, SERVICE
@@ -69,12 +70,16 @@ class _Found(NamedTuple):
 
 
 class _Request(NamedTuple):
-    """An unfinished request. It may begin until ``ends_at``, in seconds since the epoch."""
+    """An unfinished request. It may begin until ``ends_at``, in seconds since the epoch.
+
+    ``is_running`` is as its service has last recorded it, and ``has_begun`` also holds after an orderly stop.
+    """
 
     token: str
     filed_at: float
     ends_at: float
     is_running: bool
+    has_begun: bool
 
 
 class _Refusals(NamedTuple):
@@ -258,6 +263,7 @@ def _read_requests(box: Mailbox, now: float) -> tuple[int, list[_Request]]:
             running = mailbox.find_running(file.fileno())
             seen.marks = streamed.find_settled(box.client.folder, box.key, mailbox, file.fileno())
     withdrawals = Withdrawals(box.client.folder, box.key)
+    steps = served.read(box.client.folder, box.key)
     requests = []
     for number, (line, is_done) in enumerate(seen.flagged_lines(), start=seen.offset + 1):
         mail = None if is_done else parse_message(line, box.key)
@@ -265,7 +271,8 @@ def _read_requests(box: Mailbox, now: float) -> tuple[int, list[_Request]]:
             is_running = any(span.before < number <= span.last for span in running)
             token = make_token(line, is_move=False)
             ends_at = now + withdrawals.left_s(mail.raw)
-            requests.append(_Request(token, filed_at(mail.ts), ends_at, is_running))
+            has_begun = find_recorded_state(steps, number) in RECORDED_AS_BEGUN
+            requests.append(_Request(token, filed_at(mail.ts), ends_at, is_running, has_begun))
     lines_done = seen.offset + sum(span.last - span.before for span in seen.marks)
     return lines_done, requests
 
@@ -304,7 +311,8 @@ def _build_stall(
     replies: Collection[str],
     mark: float,
 ) -> Stall:
-    counts = {"request": len(waiting), UNSENT_REPLY: len(replies)}
+    interrupted = sum(request.has_begun for request in waiting)
+    counts = {"request": len(waiting) - interrupted, INTERRUPTED: interrupted, UNSENT_REPLY: len(replies)}
     waits = [list_counts(counts), *(f"mail that {node} holds" for node in sorted(holders))]
     return Stall(
         subject=service_subject(service.name),

@@ -26,10 +26,16 @@ BACKLOG = "backlog"
 
 REPLY, UNSENT_REPLY = "awaited reply", "unsent reply"
 
+INTERRUPTED = "interrupted request that may have partly run"
+
 
 def list_counts(counts: Mapping[str, int]) -> str:
     """List what waits, given the number for each noun."""
-    plurals = {REPLY: "awaited replies", UNSENT_REPLY: "unsent replies"}
+    plurals = {
+        REPLY: "awaited replies",
+        UNSENT_REPLY: "unsent replies",
+        INTERRUPTED: "interrupted requests that may have partly run",
+    }
     phrases = [counted(count, noun, plurals.get(noun, "")) for noun, count in counts.items() if count]
     return ", ".join(phrases)
 

@@ -154,6 +154,7 @@ def look_up(record, entry=None, sent_at=1000, is_read=False):
         lambda _: [],
         lambda _: False,
         lambda: True,
+        SimpleNamespace(is_service=lambda _: False),
     )
     return states._describe(filed, SimpleNamespace(agents={}))
 

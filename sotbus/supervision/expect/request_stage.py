@@ -1,0 +1,62 @@
+"""How far a service has come with one request. A request counts as unread until it is finished, so no receipt tells."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.folder.folder import refresh_folder
+from sotbus.folder.mailbox import served
+from sotbus.folder.mailbox.results import ResultFolder
+from sotbus.folder.mailbox.withdrawals import Withdrawals
+from sotbus.wire import message
+from sotbus.wire.resolve.local import SERVICE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from sotbus.state.messages.receipts import Receipts
+    from sotbus.state.values import Indexed
+
+QUEUED, RUNNING, INTERRUPTED, FINISHED, EXPIRED = "queued", "running", "interrupted", "finished", "expired"
+"""The stages that a service's record shows. An ``EXPIRED`` request has never begun, and never will."""
+
+UNFINISHED, TAKEN = "unfinished", "taken"
+"""The stages if only the read position is known, as for a service that polls."""
+
+BEGUN = (RUNNING, INTERRUPTED, FINISHED, TAKEN)
+
+RECORDED_AS_BEGUN = (served.RUNNING, served.LEFT, served.SUSPECT)
+
+
+def find_recorded_state(steps: Iterable[served.Step], number: int) -> str:
+    """Return the state that a service has recorded for the line with this number, or ``""``."""
+    return next((step.state for step in steps if step.before < number <= step.last), "")
+
+
+def find_stage(receipts: Receipts, request: Indexed, *, is_up: bool, sees_record: bool) -> str:
+    """Return the stage of a request in a service's mailbox. This blocks. *Errors*: SotbusError, OSError.
+
+    :param sees_record: false if the record, or whether the service is up, may be outdated.
+    """
+    folder = receipts.index.clients[request.kind].folder
+    withdrawals = Withdrawals(folder, request.mailbox)
+    stored = message.parse(receipts.index.line_of(request) or b"")
+    if stored is not None and withdrawals.is_not_run(stored):
+        return EXPIRED
+    has_ended = stored is not None and withdrawals.has_ended(stored)  # first, as the service records before it checks
+    refresh_folder(folder.state)
+    steps = served.read(folder, request.mailbox)
+    results = ResultFolder(folder, request.mailbox).list_times()
+    if any(name.partition("-")[0].lstrip("0") == str(request.number) for name in results):
+        return FINISHED
+    state = find_recorded_state(steps, request.number)
+    if state == served.DONE or receipts.was_shown(request):
+        return TAKEN
+    may_poll = request.kind == SERVICE and not steps
+    if may_poll or not sees_record:
+        return UNFINISHED
+    if state == served.RUNNING and is_up:
+        return RUNNING
+    if state in RECORDED_AS_BEGUN:
+        return INTERRUPTED
+    return EXPIRED if has_ended else QUEUED
