@@ -740,7 +740,7 @@ def test_doctor_exits_1_and_prints_a_fault_last_with_its_remedy(seeded: World) -
     assert lines[0] == f"{seeded.home} on vm"
     assert [line.split()[:2] for line in lines[-5:-1:2]] == [["fault", "registry-entries"], ["fault", "torn-tail"]]
     assert lines[-2].split()[0] == "->"
-    assert lines[-1] == "2 faults in 36 checks, 13 skipped"
+    assert lines[-1] == "2 faults in 36 checks, 14 skipped"
     columns = {line.index(line.split()[1]) for line in lines[1:-1] if not line.split()[0].startswith("->")}
     assert len(columns) == 1
     assert "\x1b" not in done.stdout
