@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import threading
 import time
 
 from sotbus.bus.mailer import Mailer
@@ -15,6 +17,7 @@ from sotbus.client.questions import FINISHED, describe_fate, has_turn_ended
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError
+from sotbus.machine.daemon_thread import start_daemon_thread
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import duration
 from sotbus.machine.times import MAX_WHOLE_S
@@ -28,9 +31,14 @@ from sotbus.wire.results import HELD
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
+    from collections.abc import Callable
 
     from sotbus.client.session.client import Client
     from sotbus.wire.results import Receipt, SendResult
+
+
+READER_S = 0.2
+"""Seconds between two checks that the command's output still has a reader."""
 
 
 class Unanswered(Refused):
@@ -67,6 +75,7 @@ def run_ask(given: Namespace) -> int:
         choose_sender(client, given)
         text = read_text(client, given)
         foreground = Foreground(client)
+        end_watch = exit_with_reader()
         asked_at = time.monotonic()
         sent = _send(client, given, text, wait_s, notes)
     except (SotbusError, OSError) as error:
@@ -91,6 +100,7 @@ def run_ask(given: Namespace) -> int:
             more = {"state": error.state} if isinstance(error, Unanswered) else {}
             output.json_error(error, id=question.sent.id, **more)
         return error.exit_status
+    end_watch()
     if given.body:
         status = print_text(line)
         may_be_shortened = False
@@ -102,6 +112,25 @@ def run_ask(given: Namespace) -> int:
     if has_mailbox and not may_be_shortened and foreground.is_watched():  # otherwise the reply wakes the agent
         mark_read(client, given, line, notes)
     return status
+
+
+def exit_with_reader() -> Callable[[], None]:
+    """End this process once nobody reads its output, so that the node withdraws its questions.
+
+    There is no other sign that Ctrl-C has ended an ssh without a terminal, or that the calling script was killed.
+    Return the function to call when the wait is over.
+    """
+    is_over = threading.Event()
+
+    def watch() -> None:
+        try:
+            while not is_over.wait(READER_S):
+                output.check_reader()
+        except BrokenPipeError:
+            os._exit(EX_FAILED)
+
+    start_daemon_thread(watch, "sotbus reader")
+    return is_over.set
 
 
 def wait_time(given: Namespace) -> float:

@@ -227,12 +227,14 @@ def run_ask(given: Namespace) -> int:
         foreground = Foreground(client)
         report = Report(client, given, results, notes.add)
         answers = Answers(client, given, report)
+        end_watch = ask.exit_with_reader()
         _run_as_caller(client, given, text, partial(_gather, client, given, answers), report, ask.wait_time(given))
     except BrokenPipeError:
         raise
     except (SotbusError, OSError) as error:
         notes.flush()
         return max(results.fail(error), results.status)
+    end_watch()
     if given.sender is None and foreground.is_watched():  # otherwise the replies wake the agent
         for line in answers.seen:
             ask.mark_read(client, given, line, notes)

@@ -78,9 +78,8 @@ class SentQuestion:
     def _tell_of_pause(self, receipt: Receipt) -> None:
         if is_paused(receipt) and not self._knows_of_pause:
             self._knows_of_pause = True
-            self._notify(
-                f"{self._request.to or self.sent.to.address} is paused by its user, and begins no request until it is resumed"
-            )
+            name = self._request.to or self.sent.to.address
+            self._notify(f"{name} is paused by its user, and begins no request until it is resumed")
 
     async def wait_for_answer(self, wait: Wait, send: Send) -> Answer:
         """Wait for as long as the request says, and send it again if its key has found one that will not run.

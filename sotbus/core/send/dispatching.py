@@ -88,7 +88,7 @@ class Dispatcher:
             return
         question = self.askers.add(new, sent.message_id)
         try:
-            if is_repeat or sent.node == HERE:  # mail for another node is recorded first, which commits this too
+            if is_repeat or sent.kind != REMOTE:  # other mail is recorded before it leaves, which commits this too
                 await self.askers.store()
             yield self.askers.lapse_if_ended(new, sent.message_id)
         except BaseException as error:

@@ -208,6 +208,15 @@ def test_an_interrupted_command_withdraws_its_question(sites, client, stage, num
     assert stage.after_restart(client) == []
 
 
+def test_a_command_whose_reader_has_gone_withdraws_its_question(sites, client, stage):
+    with asking(sites["desk"], stage.address, "move 40") as process:
+        until(lambda: is_filed(stage, "move 40"))
+        process.stdout.close()  # as sshd does when its client has ended
+        assert process.wait(WAIT_S) == 1
+    until(lambda: list(stage.site.home.glob(f"state/*{stage.name}/*.not-run")))
+    assert stage.after_restart(client) == []
+
+
 def test_a_command_that_is_interrupted_before_its_wait_says_what_became_of_its_question(sites, client, stage):
     command = [sys.executable, "-c", INTERRUPTED_EARLY, *ASK, stage.address, "move 40"]
     done = subprocess.run(command, env=sites["desk"].environ(), cwd=SUPPORT, capture_output=True, text=True)

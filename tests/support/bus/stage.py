@@ -72,7 +72,8 @@ def is_filed(stage, text):
 @contextmanager
 def asking(site, *words):
     command = [sys.executable, SUPPORT / "sotbus_command.py", *ASK, *words]
-    with subprocess.Popen(command, env=site.environ(), cwd=site.base, stderr=subprocess.PIPE, text=True) as process:
+    streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(command, env=site.environ(), cwd=site.base, text=True, **streams) as process:
         try:
             yield process
         finally:
