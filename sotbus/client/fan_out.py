@@ -79,7 +79,6 @@ def _describe_refusal(refused: list[CopyResult], *, may_have_sent: bool) -> Refu
     if may_have_sent:
         names = ", ".join(sorted(result.to for result in refused))
         error.args = (f"rate limit reached for {names}; the other copies were not refused",)
-        error.hint += "; a repeat with the same key reaches only those who were missed"
         error.outcome_unknown = True
     return error
 

@@ -53,6 +53,22 @@ def converse(sender, reader):
     return question["sotbus"]
 
 
+SEND_CONTROLS = """
+import sys, sotbus.sync
+with sotbus.sync.open_bus() as bus:
+    try:
+        bus.send(sys.argv[1], chr(1) * 250_000)
+    except sotbus.errors.SotbusError as error:
+        print(error.code, error.outcome_unknown, error.hint)
+"""
+
+
+def test_a_text_that_an_old_node_cannot_take_is_refused(star):
+    _, gpu, rig = star
+    assert gpu.python(SEND_CONTROLS, rig.to).startswith("bad_request False upgrade sotbus on")
+    assert texts(rig) == []
+
+
 def test_mail_replies_and_notices_cross_both_ways(star):
     hub, gpu, rig = star
     for sender, reader in ((hub, rig), (rig, hub), (gpu, rig), (rig, gpu)):
