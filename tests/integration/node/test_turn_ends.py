@@ -404,6 +404,7 @@ def test_every_wait_ends_however_many_questions_were_read(desk, rev):
     status, out, errors = desk.sender.command(sys.executable, "-c", ASK_MANY.format(to=rev.conversation))
     assert status == 0, errors
     answered, *asked = out.split()
+    rev.begin_turn()
     until(lambda: not rev.run("poll", "--json")[1])
     assert rev.run("reply", answered, "answer")[0] == 0
     assert owed(rev) == asked
