@@ -55,7 +55,7 @@ def states(session):
 
 @pytest.mark.since("eefc4f33")
 @pytest.mark.parametrize("launcher", [[], ["sotbus", "service", "run", "stage", "--"]], ids=["named", "registered"])
-def test_a_service_runs_its_unfinished_requests_and_no_others(machine, client, launcher):
+def test_a_service_reports_its_interrupted_requests_and_runs_only_those_that_waited(machine, client, launcher):
     with serving(machine, launcher, "long", "longer") as service:
         client("send", "stage", "long")
         assert client("ask", "--body", "stage", "quick") == "QUICK\n"
@@ -71,13 +71,14 @@ def test_a_service_runs_its_unfinished_requests_and_no_others(machine, client, l
     replies = []
 
     def is_answered():
-        replies.extend(message["msg"] for message in client.json("poll"))
+        replies.extend(client.json("poll"))
         return len(replies) >= 3
 
     with serving(machine, launcher) as service:
         until(is_answered)
-    assert sorted(replies) == ["LONG", "LONGER", "WAITING"]
-    assert sorted(service.stdout.read().split()) == ["long", "longer", "waiting"]
+    assert len(replies) == 3
+    assert [reply["msg"] for reply in replies if not reply["sotbus"].get("error")] == ["WAITING"]
+    assert service.stdout.read() == "waiting\n"
 
 
 @pytest.mark.since("86260d42")
