@@ -17,7 +17,6 @@ from sotbus.client.state_folder import StateMail, find_state_folder, is_foreign_
 from sotbus.errors import BadHandle, NotHere, NotJoined, Refused, RegistryUnreadable, SotbusError
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import bounded
-from sotbus.wire.address import is_service
 from sotbus.wire.boxes import command_on
 from sotbus.wire.history import Bearers, BearersRequest
 from sotbus.wire.message import shown
@@ -114,6 +113,8 @@ def find_named_scope(client: Client, named: str, *, has_services: bool) -> Scope
 
 def find_service_mailbox(client: Client, name: str, *, or_released: bool = False) -> Mailbox | None:
     """Return the mailbox of the registered service with a name. The person's inbox is none. *Errors*: OSError."""
+    from sotbus.wire.address import is_service  # slow to import, and a listing does not need it
+
     state = _find_state(client)
     if not (state and is_service(name)):
         return None
