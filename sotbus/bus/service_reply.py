@@ -106,7 +106,8 @@ def format_report(request: Message, error: str) -> str:
     text = request.text[:MAX_REPORTED_CHARACTERS]
     if text != request.text:
         text += "..."
-    heading = f"I did not finish {describe(request)}: {error.removeprefix('error: ')}"
+    where = f" on {bounded(request.node)}" if request.node else ""  # a colleague may use one of the owner's names
+    heading = f"I did not finish {describe(request)}{where}: {error.removeprefix('error: ')}"
     return to_valid_unicode(quote(heading, text))
 
 
