@@ -30,7 +30,7 @@ def test_a_converted_deadline_is_early_by_the_delay_of_the_reading_and_never_lat
     uptime[0] += 2  # the peer read its clocks when we asked, and its response took 2 s
     peers.note("rig", {"boot": "theirs", "up": 50, "at": 7000}, asked_at=1000)
     uptime[0] += 10
-    assert peers.convert("rig", in_s(30))[UNTIL] == {"boot": "theirs", "up": 90, "at": 7040}
+    assert peers.convert("rig", in_s(30))[UNTIL] == {"boot": "theirs", "up": 90, "at": 7040, "sent": 60}
 
 
 @pytest.mark.parametrize(
