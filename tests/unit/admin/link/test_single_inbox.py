@@ -28,7 +28,7 @@ GPU = Facts("ann", "gpu", KEYS["gpu"], peers=(entry("desk", "linked"), entry("la
 
 def side(facts, configured="human", **state):
     inbox = InboxState(configured.partition("@")[0], configured, "@" not in configured, **state)
-    return Side({"facts": facts.to_json(), "inbox": asdict(inbox)}.get, facts.host, [])
+    return Side({"facts": facts.to_json(), "inbox": asdict(inbox)}.get, facts.host, [], ssh=[facts.host, ""])
 
 
 def senders(named, hub):
