@@ -44,11 +44,13 @@ from sotbus.client.questions import NOT_RUN
 from sotbus.client.session.mail import merged
 from sotbus.client.watch import PAUSED_POLL_S
 from sotbus.errors import NotJoined, SotbusError
+from sotbus.folder.mailbox.withdrawals import may_be_forgotten
 from sotbus.machine import system
 from sotbus.machine.text import quoted
 from sotbus.machine.threads import run_briefly
 from sotbus.wire.deadline import read_deadline
 from sotbus.wire.message import expiry, is_question
+from sotbus.wire.operations import MessageRequest
 from sotbus.wire.sending import EndWaitsRequest
 
 if TYPE_CHECKING:
@@ -62,6 +64,7 @@ if TYPE_CHECKING:
     from sotbus.folder.mailbox.reader import Snapshot
     from sotbus.folder.mailbox.results import Result
     from sotbus.machine.threads import Worker
+    from sotbus.wire.results import Receipt
 
     Handler = Callable[[Message], Awaitable[str | None]]
 
@@ -82,6 +85,9 @@ DISK_RETRY_S = 1.0
 
 CURSOR_S = 1.0
 """Seconds between two moves of a cursor. A move replaces a file, which costs more than the rest of a save."""
+
+END_SYNC_S = 0.25
+"""Seconds after which the end of a request is synced, unless the beginning of another has brought that sync."""
 
 keep_late: ContextVar[Callable[[str | None], None]] = ContextVar("keep_late")
 """For a handler that runs in another thread, the blocking function that stores a result which comes after a stop."""
@@ -193,6 +199,7 @@ class Service:
         self._backlog: dict[Reply, Progress] = {}
         self._settled = trio.Event()
         self._cursor_lags = trio.Event()
+        self._finished = trio.Event()
         self._saving = trio.Lock()
         self._intake = trio.CancelScope()
         self._grace = trio.CancelScope(shield=True)
@@ -241,6 +248,7 @@ class Service:
             )
             sending.start_soon(self._remove_settled)
             sending.start_soon(self._move_cursors)
+            sending.start_soon(self._sync_ends)
             async with trio.open_nursery() as self._tasks:
                 try:
                     with self._intake:
@@ -416,6 +424,7 @@ class Service:
             if not reply.is_settled:
                 self._backlog[reply] = begun.progress
         begun.progress.finish(begun.stretch)
+        self._finished.set()
         await self._keep_trying(self._save)
 
     async def _handle_unless_paused(self, begun: _Begun) -> bool:
@@ -461,6 +470,17 @@ class Service:
             self._cursor_lags = trio.Event()
             lagging = [progress.cursor_at for progress in self._progress.values() if progress.finished() is not None]
             await trio.sleep_until(max(lagging, default=-math.inf))
+            await self._keep_trying(self._save)
+
+    async def _sync_ends(self) -> None:
+        """Sync the record after the last request of a series, which a power loss would turn into an interrupted one."""
+        while True:
+            await self._finished.wait()
+            self._finished = trio.Event()
+            versions = {progress: progress.version for progress in self._progress.values()}
+            await trio.sleep(END_SYNC_S)
+            for progress, version in versions.items():
+                progress.require_sync(version)
             await self._keep_trying(self._save)
 
     async def _handle(self, begun: _Begun) -> None:
@@ -515,11 +535,22 @@ class Service:
     async def _refuse(self, begun: _Begun) -> None:
         """Set the reply to an interrupted request that must not begin again."""
         request = begun.request
+        if may_be_forgotten(request.raw) and await self._has_reply(request):
+            return
         ending = await self._check_time(request, begun.reader, is_resumed=True)
         if ending is Ending.SETTLED:  # the earlier run had recorded it, but not begun it
             self._pass_over(begun, ending)
         else:
             self._give_up(begun, begun.refusal, is_awaited=is_question(request.raw) and ending is None)
+
+    async def _has_reply(self, request: Message) -> bool:
+        """Ask the node whether a request was answered. A power loss can undo the record of its end, but not that."""
+        if not request.id:
+            return False
+        with suppress(SotbusError):
+            receipt: Receipt = await self._submit(MessageRequest(request.id))
+            return receipt.state == "replied"
+        return False
 
     def _pass_over(self, begun: _Begun, ending: Ending) -> None:
         """Set the reply, if any, to a request whose time has ended."""
@@ -647,6 +678,8 @@ class Service:
                 progress.due |= replies
                 raise
             progress.recorded = version
+            if syncs:
+                progress.synced = version
             if finished is not None:
                 progress.trim(finished)
                 progress.cursor_at = trio.current_time() + CURSOR_S
@@ -682,6 +715,7 @@ class Service:
         self._note_stop()
         for progress in self._progress.values():
             progress.cursor_at = -math.inf
+            progress.require_sync(progress.version)
         try:
             with trio.CancelScope(shield=True):
                 await self._save()
@@ -701,7 +735,8 @@ class Service:
 
 
 def _is_unsaved(progress: Progress) -> bool:
-    return progress.version != progress.recorded or bool(progress.due) or _find_due_position(progress) is not None
+    is_unrecorded = progress.version != progress.recorded or progress.needs_sync
+    return is_unrecorded or bool(progress.due) or _find_due_position(progress) is not None
 
 
 def _find_due_position(progress: Progress) -> Snapshot | None:

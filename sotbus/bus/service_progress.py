@@ -41,7 +41,7 @@ class Progress:
     """The stretches of one mailbox that its cursor has not passed.
 
     ``version`` rises with each change that belongs into the record, and ``recorded`` is its value at the last write.
-    ``begun`` is its value when a request last began.
+    ``synced`` is its value at the last sync.
     ``due`` has the replies to finished requests whose files the next write must sync or, once settled, remove.
     ``cursor_at`` is the time on trio's clock from which the cursor may be moved again.
 
@@ -51,7 +51,8 @@ class Progress:
     def __init__(self, stretches: Iterable[Stretch] = (), answered: Iterable[str] = ()) -> None:
         self.version = 0
         self.recorded = 0
-        self.begun = 0
+        self.synced = 0
+        self._sync_due = 0
         self.cursor_at = -math.inf
         self.due: set[Reply] = set()
         self._answered = frozenset(answered)
@@ -80,12 +81,16 @@ class Progress:
         stretch.is_running = is_running
         self.version += 1
         if is_running:
-            self.begun = self.version
+            self._sync_due = self.version
+
+    def require_sync(self, version: int) -> None:
+        """Make the next write sync the record, unless this version of it is synced."""
+        self._sync_due = max(self._sync_due, version)
 
     @property
     def needs_sync(self) -> bool:
-        """Whether a request has begun since the last write."""
-        return self.begun > self.recorded
+        """Whether the next write must be synced, as when a request begins."""
+        return self._sync_due > self.synced
 
     def finish(self, stretch: Stretch) -> None:
         if stretch.reply is not None:

@@ -164,15 +164,17 @@ class ServiceReader(MailboxReader):
 
         :param replies: the replies to finished requests. One that waits is synced before its request counts as done,
             and one that is settled is removed after that.
-        :param syncs: sync the record, because a request begins.
+        :param syncs: sync the record.
         """
         self._check_ours()
         settled = [reply for reply in replies if reply.is_settled]
         for reply in replies:
             reply.sync()
-        if steps:
-            with self._recording:
+        with self._recording:
+            if steps:
                 self._record.write(steps, syncs)
+            elif syncs:
+                self._record.sync()
         if finished is not None:
             self.advance(finished)
         for reply in settled:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from sotbus.machine.threads import Worker
     from sotbus.wire.fields import Request
 
-    Submit = Callable[[Request[Any]], Awaitable[object]]
+    Submit = Callable[[Request[Any]], Awaitable[Any]]
 
 AT_ONCE_S = 1.0
 """Seconds for which a worker waits for its result's first write, and for its reply's first attempt."""

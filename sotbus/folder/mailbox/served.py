@@ -8,13 +8,14 @@ Each change appends the whole record as one line with a checksum, and the last v
 against the mailbox before each use, so the record of another mailbox skips no request. Steps have sizes instead of
 offsets, because a prune moves the lines.
 
-A line that says that a request begins is synced. So a power loss can undo only that a request has finished.
+A line that says that a request begins is synced. So a power loss can undo only that a request has just finished.
 """
 
 from __future__ import annotations
 
 import os
 import zlib
+from contextlib import suppress
 
 from sotbus.folder.folder import make_folder, open_regular, read_file, replace_file, sync_folder, write_whole
 from sotbus.folder.mailbox.blocks import count_lines, line_before
@@ -179,6 +180,11 @@ class RecordWriter:
         else:
             self._append(line, syncs)
             self._room = room - len(line)
+
+    def sync(self) -> None:
+        """Sync what this writer has last written. *Errors*: OSError."""
+        with suppress(FileNotFoundError):
+            self._append(b"", syncs=True)
 
     def _start_afresh(self, line: bytes) -> None:
         """Replace the file. Its name is synced too, since a later append syncs only its data."""

@@ -121,7 +121,7 @@ class Withdrawals:
         *Durability*: the withdrawal and a certain result are synced when this returns.
         """
         self._add_mark(request, WITHDRAWN)
-        if sees_record and not self.may_have_begun(number) and not _may_be_forgotten(request):
+        if sees_record and not self.may_have_begun(number) and not may_be_forgotten(request):
             self._add_mark(request, NOT_RUN)
         return self.is_not_run(request)
 
@@ -222,8 +222,8 @@ class Withdrawals:
                 remove_quietly(f"{self._path}/{name}")
 
 
-def _may_be_forgotten(request: Stored) -> bool:
-    """Check whether this machine has restarted since a request was filed. A power loss can undo the file ``taken``."""
+def may_be_forgotten(request: Stored) -> bool:
+    """Check whether this machine has restarted since a request was filed. A power loss undoes what was not synced."""
     deadline = read_deadline(request)
     if deadline is not None and deadline.is_of_this_boot:
         return False
