@@ -13,7 +13,7 @@ from sotbus.cli.conversations import format_line, print_body
 from sotbus.cli.send import Results, build_request, choose_sender, read_text, send_request
 from sotbus.client import waiting
 from sotbus.client.asking import SentQuestion
-from sotbus.client.questions import FINISHED, describe_fate, has_turn_ended
+from sotbus.client.questions import FINISHED, UNASKED, describe_fate, has_turn_ended
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError
@@ -77,7 +77,7 @@ def run_ask(given: Namespace) -> int:
         foreground = Foreground(client)
         end_watch = exit_with_reader()
         asked_at = time.monotonic()
-        sent = _send(client, given, text, wait_s, notes)
+        sent = _send_or_explain(client, given, text, wait_s, notes)
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
     if sent.outcome == HELD:
@@ -139,6 +139,15 @@ def wait_time(given: Namespace) -> float:
     return wait_s
 
 
+def _send_or_explain(client: Client, given: Namespace, text: str, wait_s: float, notes: Notes) -> SendResult:
+    """Send the question. Ctrl-C comes too late if it has left already, so say that."""
+    try:
+        return _send(client, given, text, wait_s, notes)
+    except KeyboardInterrupt:
+        output.err(output.shown(f"Stopped while sending to {given.targets[0]}. {UNASKED}"))
+        raise
+
+
 def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Notes) -> SendResult:
     """Send the question. A caller that is in no session sends anonymously, and ``given.sender`` is then its name."""
     if given.sender is not None:
@@ -166,6 +175,8 @@ def _wait_for_reply(client: Client, given: Namespace, question: SentQuestion) ->
     except KeyboardInterrupt:
         if fate := describe_fate(waiting.withdraw(node, question.awaited)):
             output.err(output.shown(f"Stopped waiting for {given.targets[0]}. {fate}"))
+        if fate == UNASKED and given.sender is None:
+            output.err(output.shown(f"hint: run 'sotbus message {question.sent.id}' later"))
         raise
     except SotbusError as error:
         if error.code == MUTUAL_ASK:

@@ -1232,10 +1232,9 @@ def _show(parser: Parser) -> None:
 @command(SESSIONS, "pause", "stop mail from waking an agent, or hold a service's requests")
 def _pause(parser: Parser) -> None:
     parser.describe(
-        "Pause an agent on any of your boxes. It finishes its current turn. Its mail is still filed, but only yours "
-        "wakes it. The pause lasts until you type into the agent or run 'sotbus resume'. "
-        "A service finishes its running requests, and begins no other until you run 'sotbus resume', even if it "
-        "is restarted.",
+        "Pause an agent or a service on any of your boxes. An agent finishes its current turn. Its mail is still "
+        "filed, but only yours wakes it, until you type into it or run 'sotbus resume'. A service finishes its running "
+        "requests, and begins no other until you run 'sotbus resume', even if it is restarted.",
         "  sotbus pause lead\n"
         "  sotbus pause --all\n"
         "  sotbus pause --all --node gpu\n\n"

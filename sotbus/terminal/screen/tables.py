@@ -81,6 +81,12 @@ def _is_service(session: Session) -> bool:
     return session.state in SERVICE_STATES
 
 
+def _is_paused(session: Session) -> bool:
+    """Check whether a session is paused. The row of another box's service has that only as its obstacle."""
+    obstacle = session.status.obstacle if session.status is not None else ""
+    return bool(session.paused) or "paused" in (session.state, obstacle)
+
+
 def jobs_line(session: Session) -> str:
     """Describe a session's unfinished jobs in one line, or return ``""`` if it has none."""
     if not session.jobs:
@@ -157,7 +163,7 @@ def headline(overview: Overview) -> str:
     unread = sum(session.unread > 0 for session in overview.sessions)
     is_partial = any(need.kind == UNCHECKED and not need.target for need in overview.needs)
     total = counted(len(sessions), "session") + (f", {counted(services, 'service')}" if services else "")
-    paused = sum(bool(session.paused) or session.state == "paused" for session in sessions)
+    paused = sum(map(_is_paused, sessions))
     stopped = f"{states['blocked']} blocked" + (f", {paused} paused" if paused else "")
     line = f"{total}: {states['working']} working, {stopped}, {unread}{' known' * is_partial} with unread mail"
     if others := len(overview.sessions) - len(own):
@@ -183,7 +189,7 @@ class Table:
         unread = str(session.unread) if session.local or "unread" in session else "?"
         oldest = "" if session.oldest_s is None else age(session.oldest_s)
         names = (display_name(session), shown(session.box), program_name(session))
-        state = "paused" if session.paused and session.state == UP else session.state
+        state = "paused" if _is_paused(session) and session.state == UP else session.state
         row = StyledLine(
             self._row(names, shown(state), unread, oldest, shown(summary(session))),
             STATE_STYLES.get(state, ""),

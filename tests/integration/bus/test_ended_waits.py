@@ -194,6 +194,7 @@ def test_a_question_that_a_stalled_link_delivers_after_its_wait_never_runs(lab, 
         with asking(lab.desk, lab.stage.address, "move 8") as process:
             until(is_on_its_way)
             process.send_signal(signal.SIGINT)
+            assert "may have begun the request" in process.communicate(timeout=WAIT_S)[1]
         thaw()
     until(lambda: is_filed(lab.stage, "move 8"))
     assert lab.finish() == []

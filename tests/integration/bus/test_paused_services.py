@@ -92,8 +92,9 @@ def test_a_pause_outlasts_a_restart_and_resume_all_and_is_shown(sites, client, s
         assert "It is paused by its user. It had not begun the request, and will not run it." in done.stderr
         [row] = [line for line in rig.command("recipients").stdout.splitlines() if line.startswith(stage.name)]
         assert "paused by its user" in row
-        rows = [line.split()[:4] for line in rig.command("top", "--once").stdout.splitlines()]
-        assert [f"@{stage.name}", "rig", "service", "paused"] in rows, rows
+        for site in sites.values():
+            rows = [line.split()[:4] for line in site.command("top", "--once").stdout.splitlines()]
+            assert [row[1:] for row in rows if row and row[0].endswith(stage.name)] == [["rig", "service", "paused"]]
     assert stage.begun == ["ping"]
 
 
