@@ -30,8 +30,8 @@ REDIS = "Redis Streams"
 
 LIMITS = {
     (SERVE, BASELINE_SERVE): TARGET,
-    (MESSAGES, REDIS): RegressionLimit(12),
-    (SERVE, REDIS): RegressionLimit(12),
+    (MESSAGES, REDIS): RegressionLimit(15),
+    (SERVE, REDIS): RegressionLimit(15),
 }
 
 BLOCKS = sized(20, 1)

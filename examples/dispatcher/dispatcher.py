@@ -62,7 +62,7 @@ class Dispatcher:
 
 async def main(topic: str) -> None:
     async with open_bus("dispatcher") as bus:
-        await bus.serve(Dispatcher(bus, topic).handle, workers=16)
+        await bus.serve(Dispatcher(bus, topic).handle, workers=16, repeat=True)
 
 
 if __name__ == "__main__":

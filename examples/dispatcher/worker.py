@@ -15,7 +15,7 @@ async def count_lines(request: Message) -> str:
 
 async def main(topic: str, name: str) -> None:
     async with open_bus(name, expertise=[topic]) as bus:
-        await bus.serve(count_lines)
+        await bus.serve(count_lines, repeat=True)
 
 
 if __name__ == "__main__":

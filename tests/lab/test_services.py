@@ -26,7 +26,7 @@ RECORD_END = "import sotbus; sotbus.sync.open_bus('stage').close()"
 """A program that frees the name for other hosts, as the node of the dead service's host would."""
 
 
-def test_a_service_that_moves_after_a_death_repeats_no_finished_request(lab, shared):
+def test_a_service_that_moves_after_a_death_repeats_no_request(lab, shared):
     client = session(lab.box("a"), shared, "client")
     ask(client, "join")
     environ = {"SOT_COMM_HOME": f"{shared}/comm"}
@@ -46,5 +46,5 @@ def test_a_service_that_moves_after_a_death_repeats_no_finished_request(lab, sha
         return set(service.out.decode().split()[1:])
 
     assert serve_and_die("a", "a1", "open", "close", last="a2") == {"a1", "open", "close", "a2"}
-    assert serve_and_die("b", "b1", "move", last="b2") == {"a1", "a2", "b1", "move", "b2"}
-    assert serve_and_die("a", "c1", last="c2") == {"b1", "b2", "c1", "c2"}  # this host has an older record in its cache
+    assert serve_and_die("b", "b1", "move", last="b2") == {"b1", "move", "b2"}
+    assert serve_and_die("a", "c1", last="c2") == {"c1", "c2"}  # this host has an older record in its cache

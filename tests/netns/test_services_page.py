@@ -15,6 +15,8 @@ TIMEOUT_S = 60
 
 FROM_CRON = f'env -i HOME="$HOME" "$HOME/.local/bin/sotbus" ask --body --wait {TIMEOUT_S}s stage@rig'
 
+INTERRUPTED = "error: stage stopped during this request. It may have partly run, and will not run again.\n"
+
 DISPATCH = "        match request.text.split():\n"
 
 EXTENDED_DISPATCH = f"""\
@@ -98,11 +100,11 @@ def check_segfault(network, rig):
     wait_until(lambda: read_top(rig).get("unread") == 3, "two requests behind it", TIMEOUT_S)
     rig.run("rm hold")
 
-    assert fatal.finish(status=1).startswith("error: ")
+    assert fatal.finish(status=1) == INTERRUPTED
     for position, asker in others.items():
         assert asker.finish() == f"{position}\n"
-    assert sorted(list_begun(rig)) == ["crash", "crash", "crash", "move 4", "move 5"]
-    assert show_unit(rig, "NRestarts") == "3"
+    assert sorted(list_begun(rig)) == ["crash", "move 4", "move 5"]
+    assert show_unit(rig, "NRestarts") == "1"
 
 
 def check_restart(network, rig, desk):
@@ -113,12 +115,10 @@ def check_restart(network, rig, desk):
     asker = start_asking(network, "move 8")
     wait_until(lambda: "move 8" in list_begun(rig), "the start of the long move", TIMEOUT_S)
 
-    for runs in (2, 3, 4):  # if a restart counted as a death, the third would give up the request
-        rig.run("systemctl --user reset-failed stage && systemctl --user restart stage")  # 5 starts in 10 s at most
-        wait_until(lambda runs=runs: list_begun(rig).count("move 8") == runs, "the repeated move", TIMEOUT_S)
+    rig.run("systemctl --user restart stage")
+    assert asker.finish(status=1) == INTERRUPTED
     rig.run("rm hold")
-    assert asker.finish() == "8\n"
-    assert list_begun(rig) == ["move 6", "move 7", *["move 8"] * 4]
+    assert list_begun(rig) == ["move 6", "move 7", "move 8"]
 
 
 def check_stop(network, rig, desk):

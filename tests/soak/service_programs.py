@@ -23,7 +23,7 @@ async def serve() -> None:
 
     async with open_bus("stage") as bus:
         print("ready", flush=True)
-        await bus.serve(handle, workers=WORKERS)
+        await bus.serve(handle, workers=WORKERS, repeat=True)
 
 
 async def ask(name: str, address: str, count: str) -> None:

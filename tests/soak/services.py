@@ -89,8 +89,11 @@ class ServiceRun:
         return Counter(text for text in texts if " by " not in text), Counter(text for text in texts if " by " in text)
 
     def unanswered(self) -> set[str]:
+        """Return the requests without a reply, except those that were withdrawn because their ask failed."""
         requests, replies = self.mail()
-        return requests.keys() - {reply.partition(" by ")[0] for reply in replies}
+        asks = [json.loads(line) for name in CLIENTS for line in self.output(name).read_text().splitlines()]
+        failed = {text for text, outcome, _ in asks if outcome == "unknown"}
+        return requests.keys() - failed - {reply.partition(" by ")[0] for reply in replies}
 
 
 def run(base: Path, asks: int, faults: int, seed: int, *, is_linked: bool) -> list[str]:
@@ -140,7 +143,7 @@ def _judge(rig: ServiceRun) -> list[str]:
                 times_ms[PARTS * number // len(journal)].append(1000 * took_s)
     requests, replies = rig.mail()
     unanswered = rig.unanswered()
-    again = len(replies) - (len(requests) - len(unanswered))
+    again = len(replies) - len({reply.partition(" by ")[0] for reply in replies})
     print("asks:", ", ".join(f"{len(texts):,} {outcome}" for outcome, texts in outcomes.items()))
     print(f"requests filed: {len(requests):,}; answered again after a kill of the service: {again}")
     print("median ms of an ask, by part of the run:", *(f"{median(part):.1f}" if part else "-" for part in times_ms))
