@@ -39,7 +39,7 @@ def test_a_service_that_moves_after_a_death_repeats_no_request(lab, shared):
         assert not service.ended, service.err.decode()
         for text in (first, *finished, last):
             ask(client, "send", "stage", text)
-        wait_until(lambda: last.encode() in service.out, "the last request")
+        wait_until(lambda: {first, last} <= set(service.out.decode().split()), "the unfinished requests")
         service.kill()
         service.wait()
         assert box.run([sys.executable, "-c", RECORD_END], environ, shared).returncode == 0
