@@ -164,7 +164,8 @@ def test_a_parked_program_needs_nobody_and_its_name_fails_after_ten_minutes(desk
         client.send(id_of(desk, "scan"), "for the next run")
         let_ten_minutes_pass(desk, "scan", "idle")
         until(lambda: "idle" not in handles(desk))
-        assert [row.address for row in client.recipients(status="parked")] == [f"{id_of(desk, 'scan')}@ann.desk"]
+        parked = [f"{id_of(desk, 'scan')}@ann.desk"]
+        until(lambda: [row.address for row in client.recipients(status="parked")] == parked)  # its ID goes just after
         with pytest.raises(NoLiveSession):
             client.send("@scan", "too late")
         with pytest.raises(Refused, match="no live session"):

@@ -174,17 +174,15 @@ def test_a_reply_without_a_way_back_is_dropped(federation, serving):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("to", ["stage", "@stage"])
-def test_the_owner_is_told_of_a_scripts_request_that_was_given_up(federation, serving, to):
+def test_the_owner_is_told_of_a_scripts_request_that_was_interrupted(federation, serving, to):
     rig, _ = one_box(federation)
     rig.more_config = '[human]\ninbox = "ann"\n'
     federation.start()
-    for death in range(3):
-        with serving(rig.environ(), "blocking") as program:
-            if death == 0:
-                assert rig.command("send", "--from", "cron", to, "segfault now").returncode == 0
-            program.process.wait(WAIT_S)
+    with serving(rig.environ(), "blocking") as program:
+        assert rig.command("send", "--from", "cron", to, "segfault now").returncode == 0
+        program.process.wait(WAIT_S)
     with serving(rig.environ(), "blocking"):
-        until(lambda: any("gave up" in text for text in rig.texts()))
+        until(lambda: any("did not finish" in text for text in rig.texts()))
     assert "Nothing needs you" not in rig.command("top", "--once").stdout
     [report] = map(json.loads, rig.command("human", "--json").stdout.splitlines())
     assert "segfault now" in str(report)
@@ -238,7 +236,7 @@ def test_a_second_ctrl_c_cancels_the_handlers_and_is_no_death(federation, servin
         program.process.wait(WAIT_S)
     (tmp_path / "gate").touch()
     with serving(rig.environ(), variant) as program:
-        assert [reply["msg"] for reply in wait_for_replies(asker, 1)] == ["gate"]
-    _, note, begun = program.lines()
-    assert note.startswith("an earlier run has stopped during")
-    assert begun == f"{verb} gate"
+        [reply] = wait_for_replies(asker, 1)
+    assert reply["msg"].startswith("error: stage stopped during this request")
+    assert program.lines()[1].startswith("an earlier run has stopped during")
+    assert f"{verb} gate" not in program.lines()

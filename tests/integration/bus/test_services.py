@@ -116,6 +116,10 @@ def stage(request, serving, sites, client):
     return Restarted(serving, sites["desk"], client, is_registered=request.param == "registered")
 
 
+def read_inbox(site):
+    return [json.loads(line) for line in site.command("human", "--json").stdout.splitlines()]
+
+
 def find_deaths(program):
     return [line for line in program.lines() if "the service died during" in line]
 
@@ -183,6 +187,7 @@ def test_a_requested_stop_is_no_death(stage, client, tmp_path, variant, workers,
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_sigterm_is_a_death_and_only_the_unfinished_request_is_reported(sites, stage, client, tmp_path, variant):
+    read_inbox(sites["desk"])  # earlier tests may have filled it
     with stage.run(variant) as program:
         long_id = stage.send("wait gate")
         for text in ("open", "close"):
@@ -196,11 +201,9 @@ def test_sigterm_is_a_death_and_only_the_unfinished_request_is_reported(sites, s
     [death] = find_deaths(program)
     assert long_id in death
     assert not {"wait gate", "echo open", "echo close"} & set(program.lines())
-    [inbox] = until(lambda: list(sites["desk"].base.glob("state/sotbus/**/service/human.jsonl")))
-    until(lambda: long_id in inbox.read_text())
-    report = json.loads(inbox.read_text().splitlines()[-1])["msg"]
-    assert f"from {client.handle}" in report
-    assert report.endswith("> wait gate")
+    reports = until(lambda: [mail["text"] for mail in read_inbox(sites["desk"]) if long_id in mail["text"]])
+    assert f"from {client.handle}" in reports[0]
+    assert reports[0].endswith("> wait gate")
 
 
 @pytest.mark.slow
