@@ -400,7 +400,7 @@ async def test_the_person_follows_the_feed_pauses_agents_and_gets_a_late_reply(f
         await screen.press("escape")
         await screen.select("human")
         await screen.press("p")
-        await screen.shows("human is not an agent")
+        await screen.shows("human is an inbox")
         await screen.press("escape")
         await screen.select("@api")
         await screen.press("p")
