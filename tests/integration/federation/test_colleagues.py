@@ -223,7 +223,7 @@ def test_a_target_with_a_box_opens_one_recipient_of_a_spoke(federation, lab):
         return done.stderr
 
     assert "--targets train@gpu,guard@gpu,@open'" in limit("@train,guard,@open")
-    for nobody in ("trian@gpu", "train@gup", "train@fs", U):
+    for nobody in ("tram@gpu", "train@gup", "train@fs", U):
         assert f"cannot reach {nobody}" in limit(nobody)
     assert limit("train@gpu,guard@bob.gpu,open@fs") == ""
 
