@@ -169,7 +169,8 @@ def test_several_people_join_and_leave_as_the_page_says(network):
         if command == "recipients":
             wait_until(lambda: "train@" in ann.run("sotbus recipients"), "the link")
         if command == "ask":
-            service.write("gpuq.py", *code_blocks(page, "python"))
+            [code] = code_blocks(page, "python")
+            service.write("gpuq.py", code.replace("request.sender", "request.address"))  # to write to it later
             service.run(f"{sys.executable} ~/gpuq.py >/dev/null 2>&1 &")
             wait_until(lambda: "gpuq@" in bob.run("sotbus recipients"), "the service")
         asks = command == "unlink" or "--accept-file" in step.command
