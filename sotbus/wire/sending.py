@@ -113,7 +113,8 @@ class SendRequest(Request[SendResult], op="send", is_mail=True):
 class EndWaitsRequest(Request[Result], op="sotbus.end_waits"):
     """A request to withdraw the questions of these waits, and of all askers that have gone.
 
-    The node responds once it has tried that for its own mailboxes. It goes on until each service's box has learnt it.
+    The node goes on until each service's box has learnt it. Without ``wait_ids``, it responds only once it has tried
+    that for its own mailboxes, so that a service can wait for it.
     """
 
     wait_ids: list[str]

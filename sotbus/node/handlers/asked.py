@@ -176,6 +176,8 @@ class AskedQuestions:
         with trio.move_on_after(bound_s / 2):
             await self._askers.look()
             await self._askers.store()
+            if request.wait_ids:  # an asker need not wait, and each would repeat the attempts for all others
+                return
             async with trio.open_nursery() as nursery:
                 for question in self._askers.list_ended():
                     nursery.start_soon(try_once, question)
