@@ -55,6 +55,7 @@ class SentQuestion:
         self._knows_of_pause = sent.recipient is not None and bool(sent.recipient.paused)
         self.sent = sent
         self._request = request
+        self._ends_at = asked_at + request.wait_s
         self._expires_at = asked_at + request.expires_s
         self._yields = yields
 
@@ -93,8 +94,11 @@ class SentQuestion:
             if self.sent.reply:
                 return Answer(self.sent.reply)
             answer = await wait(self.awaited, 0 if self.no_way_back else self._request.wait_s)
-            if not (answer.will_not_run and self._is_renewable()):
+            if not answer.will_not_run:
                 return answer
+            if not self._is_renewable():
+                has_timed_out = time.monotonic() >= self._ends_at  # a slow send has used up the wait
+                return Answer(None, answer.receipt) if has_timed_out else answer
             expires_s = self._request.expires_s
             if expires_s:
                 expires_s = int(self._expires_at - time.monotonic())

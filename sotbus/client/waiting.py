@@ -260,7 +260,7 @@ def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_
     if receipt.state == RETURNED:
         raise _describe_return(awaited.id, receipt.facts[0])
     if receipt.state == WILL_NOT_RUN and is_early:
-        return Answer(build_not_run_reply(receipt), will_not_run=True)
+        return Answer(build_not_run_reply(receipt), receipt, will_not_run=True)
     return Answer(None, receipt)
 
 

@@ -39,6 +39,10 @@ def test_a_question_without_a_key_with_its_own_id_or_past_its_expiry_is_not_rene
     assert (answer(resent, **options), resent) == ("not run", [])
 
 
+def test_a_question_whose_wait_ran_out_during_its_send_times_out():
+    assert answer([], age_s=600) is None
+
+
 def test_a_failed_renewal_says_what_became_of_the_first_request():
     with pytest.raises(NeedsNode, match="old will not run") as caught:
         answer([], key="k", failure=NeedsNode("nothing was sent"))
