@@ -79,7 +79,9 @@ class UndecodableTextError(UnicodeDecodeError):
         return f"line {self.line} is not valid UTF-8, and may be Windows-1252 (ANSI); save it as UTF-8"
 
     def _describe_cut(self) -> str:
-        verb, tool = ("ends", "head") if self.reason in CUT_REASONS else ("begins", "tail")
+        is_cut_at_end = self.reason in CUT_REASONS
+        verb = "ends" if is_cut_at_end else "begins"
+        tool = "head" if is_cut_at_end else "tail"
         cause = f"it {verb} inside a character, as after '{tool} -c'"
         remedy = f"cut between lines instead, with '{tool} -n'"
         may_be_whole = self.encoding == "utf-8" and self._count_non_ascii() == (0, 1)  # like the last byte of "café"
