@@ -85,6 +85,10 @@ class Conversation:
 class Agent(Conversation):
     """A session. Subclasses read whether it is idle from the agent's own files, never from sotbus."""
 
+    @classmethod
+    def configure(cls, home):
+        """Change the agent's default settings, before a scenario that has this kind as its argument."""
+
     def __init__(self, box, terminal=None):
         super().__init__(box, self.TOOLS)
         self.terminal = terminal
@@ -164,7 +168,7 @@ class Agent(Conversation):
 
         def reported():
             self.call_approved({"run": "true"})
-            return re.search("<(task-|subagent_)notification>", self.request.text())
+            return re.search("<(task-|subagent_)notification>|Message Type: FINAL_ANSWER", self.request.text())
 
         handback = {"tool": "SubagentHandback", "given": {"message": "done"}}  # required in Claude Code's auto mode
         child.respond(handback if child.request.offers(handback["tool"]) else "done")
@@ -310,3 +314,13 @@ class Codex(Agent):
         wait_until(lambda: not self.terminal.count("prompt-"), "an empty screen")
         self.expect_ready()
         self.expect_joined()
+
+
+class CodexUnlisted(Codex):
+    """Codex with a model that it does not list, such as a local one. It gets older tools, and calls them directly."""
+
+    NAME = "codex_unlisted"
+
+    @classmethod
+    def configure(cls, home):
+        home.choose_codex_model("made-up")

@@ -4,6 +4,10 @@ A response is one *step*: a string is text and ends the turn; ``{"run": COMMAND}
 ``{"tool": NAME, "given": {...}}`` calls another tool; ``{"child": PROMPT}`` starts a subagent; ``{"wait": true}`` waits
 for Codex's subagents; an `ApiError` fails the request.
 
+Codex's default model calls most tools from a script, and so do these steps. If such a script yields, the stand-in waits
+for its end. With ``{"script": JAVASCRIPT}`` it does not: the scenario gets the request that says "Script running".
+``{"function": NAME, "given": {...}}`` calls a tool without a script, such as ``wait`` or ``clock__sleep``.
+
 We wrote the error responses after the APIs' documentation and the agents' code. None was recorded from a real service.
 """
 
@@ -11,11 +15,18 @@ import json
 import re
 import time
 from dataclasses import dataclass
-from itertools import count, takewhile
+from itertools import chain, count, takewhile
 
-SUBAGENT_TOOLS = "multi_agent_v1"
 USAGE = {"input_tokens": 10, "output_tokens": 10}
 NUMBERS = count(1)
+
+AWAITED = "call_awaited_"
+"""Starts the ID of a call whose script the stand-in waits for."""
+
+WAITING = "call_waiting_"
+"""Starts the ID of such a wait, which scenarios do not see."""
+
+YIELDED = re.compile(r"Script running with cell ID (\S+)")
 
 SECRET = "sk-made-up-0123456789abcdef"
 """Part of every error's text, which sotbus must never repeat."""
@@ -52,14 +63,64 @@ class ApiError:
 
 
 def text_of(content):
-    return content if isinstance(content, str) else "\n".join(part.get("text", "") for part in content)
+    if isinstance(content, str):
+        return content
+    # The real API encrypts the messages between Codex's agents. The stand-in's remain plain text.
+    return "\n".join(part.get("text") or part.get("encrypted_content", "") for part in content)
 
 
-class Anthropic:
-    """A request from Claude Code."""
+def unescaped(printed):
+    """Read a tool's result, which a script has printed as JSON. Other text, such as a cut result, stays as it is."""
+    try:
+        result = json.loads(printed)
+    except ValueError:
+        return printed
+    match result:
+        case {"output": str(text), **rest}:
+            return f"{json.dumps(rest)}\n{text}"
+        case {"content": list(parts)}:
+            return text_of(parts)
+    return printed
+
+
+def tool_names(tools):
+    """Yield the name of each tool and namespace. A tool in a namespace is ``NAMESPACE__NAME``."""
+    for tool in tools:
+        name = tool.get("function", tool).get("name", "")
+        yield name
+        prefix = "" if name == "functions" else f"{name}__"
+        yield from (prefix + inner for inner in tool_names(tool.get("tools", ())))
+
+
+class Call:
+    """A request to one of the APIs."""
 
     def __init__(self, body, headers):
         self.body, self.headers = body, headers
+
+    def tools(self):
+        """The definitions of the tools."""
+        return self.body.get("tools") or []
+
+    def offered(self):
+        """The names of the tools that the model is told of."""
+        return list(tool_names(self.tools()))
+
+    def is_aside(self):
+        """Whether it asks for a title or a summary, and is no part of a turn."""
+        return not self.tools()
+
+    def routine_step(self):
+        """The step that any model would take now, if there is one."""
+
+
+class Anthropic(Call):
+    """A request from Claude Code."""
+
+    def offered(self):
+        # Claude Code defers MCP tools: it lists their names in a message, one per line.
+        deferred = [line for _, text in self.history() for line in text.splitlines() if line.startswith("mcp__")]
+        return super().offered() + deferred
 
     def thread(self):
         """The ID of the subagent, or else of the conversation."""
@@ -105,11 +166,30 @@ class Anthropic:
         return step["tool"], step["given"]
 
 
-class OpenAI:
+class OpenAI(Call):
     """A request from Codex, with the same methods as `Anthropic`."""
 
-    def __init__(self, body, headers):
-        self.body = body
+    def tools(self):
+        added = [item["tools"] for item in self.body["input"] if item.get("type") == "additional_tools"]
+        return list(chain(super().tools(), *added))
+
+    def offered(self):
+        """A script's tools are declared in the description of ``exec``. Of deferred ones, it gets only the namespace."""
+        declared = re.findall(r"declare const tools: \{ (\w+)\(", json.dumps(self.tools()))
+        notices = [text for role, text in self.history() if role == "developer"]
+        lists = re.findall(r"<tools>.*?</tools>", "\n".join(notices), re.DOTALL)
+        return super().offered() + declared + re.findall(r"^- (\w+)", "\n".join(lists), re.MULTILINE)
+
+    def is_aside(self):
+        wants_json = "format" in (self.body.get("text") or {})
+        return wants_json or super().is_aside()
+
+    def routine_step(self):
+        results = [item for item in self.body["input"] if "output" in item]
+        if not results or not results[-1].get("call_id", "").startswith((AWAITED, WAITING)):
+            return None
+        yielded = YIELDED.match(text_of(results[-1]["output"]))
+        return yielded and {"function": "wait", "given": {"cell_id": yielded[1]}, "id": WAITING}
 
     def thread(self):
         return self.body["client_metadata"]["thread_id"]
@@ -119,10 +199,14 @@ class OpenAI:
             kind = item.get("type", "message")
             if kind == "message":
                 yield item["role"], text_of(item["content"])
-            elif kind.endswith("_call"):
+            elif kind == "agent_message":
+                yield "user", text_of(item["content"])
+            elif kind.endswith("_call") and not item["call_id"].startswith(WAITING):
                 yield "assistant", ""
+            elif isinstance(item.get("output"), list):
+                yield "tool", "\n".join(unescaped(part.get("text", "")) for part in item["output"])
             elif "output" in item:
-                yield "tool", text_of(item["output"])
+                yield "tool", item["output"]
 
     def events(self, step):
         number = next(NUMBERS)
@@ -130,10 +214,7 @@ class OpenAI:
             content = [{"type": "output_text", "text": step, "annotations": []}]
             item = {"type": "message", "role": "assistant", "id": f"msg_{number}", "content": content}
         else:
-            tool, values = self._call(step)
-            namespace, _, name = tool.rpartition("__")
-            item = {"type": "function_call", "id": f"fc_{number}", "call_id": f"call_{number}", "name": name}
-            item |= {"namespace": namespace or None, "arguments": json.dumps(values)}
+            item = self._item(step, number)
         response = {"id": f"resp_{number}"}
         yield {"type": "response.created", "response": response}
         yield {"type": "response.output_item.done", "output_index": 0, "item": item}
@@ -148,22 +229,44 @@ class OpenAI:
         headers = {f"x-codex-primary-{name}": value for name, value in window.items()}
         return headers, {"error": error | {"resets_at": int(step.resets_at)}}
 
+    def _item(self, step, number):
+        script = {"type": "custom_tool_call", "id": f"ctc_{number}", "name": "exec"}
+        if "script" in step:
+            return script | {"call_id": f"call_{number}", "input": step["script"]}
+        tool, values = self._call(step)
+        direct = set(tool_names(self.tools()))
+        needs_script = "exec" in direct and tool not in direct and "function" not in step
+        if needs_script:
+            source = f"text(await tools.{tool}({json.dumps(values)}))"
+            return script | {"call_id": f"{AWAITED}{number}", "input": source}
+        namespace, _, name = tool.rpartition("__")
+        item = {"type": "function_call", "id": f"fc_{number}", "call_id": f"{step.get('id', 'call_')}{number}"}
+        return item | {"name": name, "namespace": namespace or None, "arguments": json.dumps(values)}
+
     def _call(self, step):
         if "run" in step:
             return "exec_command", {"cmd": step["run"]} | step.get("more", {})
         if "child" in step:
-            return f"{SUBAGENT_TOOLS}__spawn_agent", {"message": step["child"]}
+            return self._spawn(step["child"])
         if "wait" in step:
-            started = [json.loads(text) for role, text in self.history() if role == "tool" and '"agent_id"' in text]
-            return f"{SUBAGENT_TOOLS}__wait_agent", {"targets": [child["agent_id"] for child in started]}
-        return step["tool"], step["given"]
+            return self._wait_for_children()
+        return step.get("function") or step["tool"], step["given"]
+
+    def _spawn(self, prompt):
+        if "collaboration" in self.offered():
+            given = {"task_name": f"part_{next(NUMBERS)}", "message": prompt, "fork_turns": "none"}
+            return "collaboration__spawn_agent", given
+        return "multi_agent_v1__spawn_agent", {"message": prompt}
+
+    def _wait_for_children(self):
+        if "collaboration" in self.offered():
+            return "collaboration__wait_agent", {}
+        started = [json.loads(text) for role, text in self.history() if role == "tool" and '"agent_id"' in text]
+        return "multi_agent_v1__wait_agent", {"targets": [child["agent_id"] for child in started]}
 
 
-class Chat:
+class Chat(Call):
     """A chat completions request, with the same methods. Its steps are text or ``{"tool": ...}``."""
-
-    def __init__(self, body, headers):
-        self.body = body
 
     def thread(self):
         """The requests name no conversation, so the unique word of its first prompt stands for it."""

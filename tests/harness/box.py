@@ -48,9 +48,11 @@ class Box:
         folders.remove(str(self.home.programs / ".bin"))
         self.environ["PATH"] = os.pathsep.join(folders)
 
-    def set_up(self, extended=(), own_command=False):
+    def set_up(self, extended=(), own_command=False, kinds=()):
         assert os.geteuid() != 0
         self.home.make()
+        for kind in kinds:
+            kind.configure(self.home)
         for kind in extended:
             kind.prepare(self.home)
             first, *rest = self.environ["PATH"].split(os.pathsep)

@@ -31,7 +31,6 @@ CLAUDE_EVENTS = (
 CODEX_EVENTS = tuple(event for event in CLAUDE_EVENTS if event != "Notification")
 
 CODEX_CONFIG = """
-model = "made-up"
 model_provider = "loopback"
 check_for_update_on_startup = false
 
@@ -104,6 +103,11 @@ class Home:
         (self.path / ".claude").mkdir()
         (self.path / ".codex").mkdir()
         (self.path / ".codex/config.toml").write_text(CODEX_CONFIG.format(url=self.model_url, project=self.project))
+
+    def choose_codex_model(self, name: str) -> None:
+        """Replace Codex's default model."""
+        path = self.path / ".codex/config.toml"
+        path.write_text(f'model = "{name}"{path.read_text()}')
 
     def subscribe(self) -> dict[str, str]:
         """Log Claude Code in with a made-up subscription. Return the variables with which it then ignores the key."""

@@ -26,7 +26,7 @@ def main(name, programs, cluster=None):
             (box.home.path / ".ssh").mkdir(mode=0o700, parents=True)
             shutil.copy(f"{cluster}/config", box.home.path / ".ssh/config")
         try:
-            box.set_up(scenario.extended, scenario.own_command)
+            box.set_up(scenario.extended, scenario.own_command, scenario.arguments)
             scenario.function(box, *scenario.arguments)
             assert not model.pending, "an agent started an unexpected turn"
         except Exception:

@@ -44,12 +44,11 @@ def scripted_step(history):
 class Request:
     """An open request, with the input that is new since the model's last response."""
 
-    def __init__(self, thread, history, tools):
-        self._tools = [tool.get("function", tool).get("name", "") for tool in tools]
-        # Claude Code defers MCP tools: it lists their names in a message, one per line.
-        self._tools += [line for _, text in history for line in text.splitlines() if line.startswith("mcp__")]
-        self.thread = thread
-        self.everything = "\n".join([json.dumps(tools), *(text for _, text in history)])
+    def __init__(self, call):
+        history = list(call.history())
+        self._tools = call.offered()
+        self.thread = call.thread()
+        self.everything = "\n".join([json.dumps(call.tools()), *(text for _, text in history)])
         self.response = Future()
         self._new = list(takewhile(lambda entry: entry[0] != "assistant", reversed(history)))[::-1]
 
@@ -86,18 +85,18 @@ class Model(ThreadingHTTPServer):
         return request
 
     def step_for(self, call):
-        if not call.body.get("tools"):
+        if call.is_aside():
             return self.side_answer
         if error := self.failing:
             self.failed.append(call.thread())
             return error
         history = list(call.history())
-        if step := scripted_step(history):
+        if step := call.routine_step() or scripted_step(history):
             return step
         if self.answers_repeats and (text := self._answered.get(tuple(history))):
             print(f"a repeated request, answered with: {text}")
             return text
-        request = Request(call.thread(), history, call.body["tools"])
+        request = Request(call)
         print(request)
         self.pending.append(request)
         if isinstance(step := request.response.result(), str):
