@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from sotbus.machine.mounts import FileSystem as FileSystem
     from sotbus.machine.mounts import Mount as Mount
     from sotbus.machine.mounts import stale_read_reason as stale_read_reason
+    from sotbus.machine.output_limits import OutputLimits as OutputLimits
     from sotbus.machine.processes import ancestry as ancestry
     from sotbus.machine.processes import arguments_of as arguments_of
     from sotbus.machine.processes import environ_at_start as environ_at_start

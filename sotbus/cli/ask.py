@@ -37,6 +37,9 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Receipt, SendResult
 
 
+NOTE_LINE_BYTES = 200
+"""The usual size of a line that says why a recipient's reply is missing."""
+
 READER_S = 0.2
 """Seconds between two checks that the command's output still has a reader."""
 
@@ -65,6 +68,30 @@ class Notes:
     def flush(self) -> None:
         while self._withheld:
             output.err(output.shown(f"note: {self._withheld.pop(0)}"))
+
+
+class ReplyRoom:
+    """The room for replies in the output of an agent's ``ask``. Those that its model may not see must stay unread."""
+
+    def __init__(self, client: Client, given: Namespace) -> None:
+        self._size = None
+        if is_agent(client, given):
+            self._size = poll_page.find_page_size(client, is_for_programs=given.json or given.body)
+        self._used = poll_page.NOTE_BYTES
+
+    def take(self, text: str) -> bool:
+        """Count a reply if it fits, and return whether it does."""
+        if self._size is None:
+            return True
+        size = self._size.measure(f"{text}\n")
+        if self._used + size > self._size.room:
+            return False
+        self._used += size
+        return True
+
+    def has_room_for_notes(self, count: int) -> bool:
+        """Check that the replies which were taken still fit beside this many lines about other recipients."""
+        return self._size is None or self._used + count * NOTE_LINE_BYTES <= self._size.room
 
 
 def run_ask(given: Namespace) -> int:
@@ -101,12 +128,16 @@ def run_ask(given: Namespace) -> int:
             output.json_error(error, id=question.sent.id, **more)
         return error.exit_status
     end_watch()
+    shown = format_reply(client, given, line)
+    may_be_shortened = not ReplyRoom(client, given).take(shown)
+    if may_be_shortened:  # first, because most agent programs keep the start of long output
+        output.err("note: this reply is long, so it also stays unread; 'sotbus poll' shows it in parts")
     if given.body:
         status = print_text(line)
-        may_be_shortened = False
     else:
         status = reply_status(line)
-        may_be_shortened = _print_message(client, given, line)
+        if shown:
+            output.out(shown)
     output.flush()
     has_mailbox = given.sender is None
     if has_mailbox and not may_be_shortened and foreground.is_watched():  # otherwise the reply wakes the agent
@@ -232,15 +263,11 @@ def is_agent(client: Client, given: Namespace) -> bool:
     return given.sender is None and bool(client.session.harness)
 
 
-def _print_message(client: Client, given: Namespace, line: str) -> bool:
-    """Print the reply as ``poll`` does. Return whether an agent program may show only a part of it."""
-    shown = format_line(line, given, client)
-    may_be_shortened = is_agent(client, given) and not given.json and not poll_page.fits(shown)
-    if may_be_shortened:  # first, because an agent program keeps the start of long output
-        output.err("note: this reply is long, so it also stays unread; 'sotbus poll' shows it in parts")
-    if shown:
-        output.out(shown)
-    return may_be_shortened
+def format_reply(client: Client, given: Namespace, line: str) -> str:
+    """Return a reply as ``poll`` prints it, or with ``--body`` only its text."""
+    if given.body:
+        return str((parse(line.encode()) or {}).get("msg", ""))
+    return format_line(line, given, client)
 
 
 def print_text(line: str, prefix: str = "") -> int:

@@ -875,9 +875,9 @@ def _send(parser: Parser) -> None:
 def _poll(parser: Parser) -> None:
     parser.describe(
         "Show new messages, oldest first, and mark them as read. At a terminal that has not joined, that is your "
-        "inbox. In a coding agent's session, the text is limited to "
-        "16,000 bytes: further messages stay unread, and a longer message is shown in parts. --raw and --json have no "
-        "limit.",
+        "inbox. A coding agent gets one page, which fits what it passes on to its model: further messages stay "
+        "unread, and so does a longer message until its last part. --raw and --json have no limit if their output goes "
+        "to a file or another program.",
         "  sotbus poll                show new mail\n"
         "  sotbus poll --wait 1m      wait up to a minute if there is none\n"
         "  sotbus poll --json | jq    print one JSON object per message\n\n"
@@ -885,7 +885,9 @@ def _poll(parser: Parser) -> None:
     )
     _add_wait(parser)
     parser.flag("--ack", "acknowledge the messages shown")
-    parser.add("--rest", "show this part of a long message; the previous part names it", metavar="PART")
+    named = parser.add_mutually_exclusive_group()
+    parser.add("--rest", "show this part of a long message; the previous part names it", metavar="PART", group=named)
+    parser.add("--again", "repeat a page of an agent's poll; its first line names it", metavar="PAGE", group=named)
     _add_form(parser)
 
 

@@ -6,9 +6,8 @@ import json
 from contextlib import closing
 from functools import partial
 
-from sotbus.cli import ask, poll_page
+from sotbus.cli import ask
 from sotbus.cli.context import open_client
-from sotbus.cli.conversations import format_line
 from sotbus.cli.send import (
     Results,
     build_request,
@@ -152,8 +151,9 @@ class Answers:
         self._client = client
         self._given = given
         self._report = report
-        self._printed_bytes = 0
+        self._room = ask.ReplyRoom(client, given)
         self._silent: list[tuple[SendResult, str]] = []
+        self._response_count = 0
         self.seen: list[str] = []
         self.status = 0
 
@@ -164,6 +164,7 @@ class Answers:
 
     async def add(self, response: Response) -> None:
         """Print a reply, or the reason why none will come. Silence is printed by :meth:`finish`."""
+        self._response_count += 1
         copy = response.copy
         if copy.sent is None:
             self._report.add_failure(copy)
@@ -185,9 +186,16 @@ class Answers:
             self._print_no_reply(sent, Refused(why, "timeout"))
         if any(not fate for _, fate in self._silent) and not self._given.json:
             output.err(f"hint: {ask.advise_after_silence(self._given)}")
+        if not self._room.has_room_for_notes(self._response_count - len(self.seen)):
+            self.seen.clear()  # the agent program may cut any of them
 
     def _print_reply(self, sent: SendResult, line: str) -> None:
-        if self._given.body:
+        text = ask.format_reply(self._client, self._given, line)
+        if not self._room.take(text):
+            self.status = max(self.status, ask.reply_status(line))
+            print_note = output.err if self._given.body or self._given.json else output.out
+            print_note(output.shown(f"{sent.to.address} has replied at length; run 'sotbus poll' to read it"))
+        elif self._given.body:
             prefix = f"{sent.to.address}: "
             try:
                 self.status = max(self.status, ask.print_text(line, prefix))
@@ -197,15 +205,8 @@ class Answers:
             self.seen.append(line)
         else:
             self.status = max(self.status, ask.reply_status(line))
-            text = format_line(line, self._given, self._client)
-            size = len(text.encode(errors="replace"))
-            is_limited = ask.is_agent(self._client, self._given) and not self._given.json
-            if is_limited and self._printed_bytes + size > poll_page.MESSAGE_BYTES:
-                output.out(output.shown(f"{sent.to.address} has replied at length; run 'sotbus poll' to read it"))
-            else:
-                output.out(text)
-                self._printed_bytes += size
-                self.seen.append(line)
+            output.out(text)
+            self.seen.append(line)
         output.flush()
 
     def _print_no_reply(self, sent: SendResult, error: SotbusError) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import json
 
-from sotbus.cli import context, messages, poll_page
+from sotbus.cli import context, messages, poll_again, poll_page
 from sotbus.cli.context import open_caller, open_client
 from sotbus.client.session.mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
 from sotbus.client.session.outbox import touch
@@ -17,18 +17,20 @@ from sotbus.wire import message, plain_lines
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from typing import Any
+    from collections.abc import Iterable
 
+    from sotbus.bus.long_texts import TextPart
     from sotbus.client.session.client import Client
     from sotbus.folder.mailbox.reader import Snapshot
+    from sotbus.machine.output_limits import PageSize
     from sotbus.wire.results import InboxPage
 
 
 def run_poll(given: Namespace) -> int:
     """Print the new messages, and mark them as read only afterwards, so that a failure loses no mail."""
     client = open_caller()
-    if given.rest is not None:
-        return _show_rest(client, given)
+    if given.rest is not None or given.again is not None:
+        return _show_named(client, given)
     boxes = own_mailboxes(client, adopt=True, waits=given.wait is not None)
     client.folder.ensure()
     status = show(client, boxes, given)
@@ -58,18 +60,29 @@ def note_inbox_elsewhere(inbox: InboxPage, subcommand: str) -> None:
         output.err(output.shown(f"note: {note}"))
 
 
-def _show_rest(client: Client, given: Namespace) -> int:
-    """Print the part of a long message that ``--rest`` names. Nothing is marked as read."""
-    from sotbus.bus.long_texts import find_rest
+def _show_named(client: Client, given: Namespace) -> int:
+    """Print the part of a long message that ``--rest`` names, or the page that ``--again`` names."""
+    from sotbus.bus import long_texts
 
     if given.json or given.ack or given.wait is not None:
-        raise UsageError("sotbus poll: --rest cannot be combined with --json, --ack or --wait")
-    render = poll_page.make_renderer(client, given.raw, messages.Ages(client.clock()))
-    room = None if given.raw else poll_page.MESSAGE_BYTES
-    part, is_cut = poll_page.render_part(*find_rest(client, given.rest), render, room)
-    output.out(part)
-    if is_cut:
+        option = "--again" if given.rest is None else "--rest"
+        raise UsageError(f"sotbus poll: {option} cannot be combined with --json, --ack or --wait")
+    pager = poll_page.Pager(client, given, _find_page_size(client, given))
+    if given.rest is None and not long_texts.REST.fullmatch(given.again):
+        lines = poll_again.find_page(client, given.again)
+        _MailPrinter(pager, given).print_messages(line + b"\n" for line in lines)
+        return 0
+
+    part = pager.cut(*long_texts.find_rest(client, given.again or given.rest))
+    first_line, last_line = _frame(client, given, poll_page.Page([], count=1, part=part))
+    output.out_lines(first_line)
+    output.out(pager.format_part(part))
+    if part.left:
         output.err(poll_page.INCOMPLETE)
+    output.out_lines(last_line)
+    output.flush()
+    if given.rest is not None:
+        long_texts.note_rest(client, part)
     return 0
 
 
@@ -114,19 +127,20 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         if box.was_paused:
             warnings.to_stderr(f"note: {box.key} is paused, so its mail waits for 'sotbus resume {box.key}'")
     _hide_ended_requests(boxes, snapshots)
-    printer = _MailPrinter(client, given, room=_room_for_messages(client, boxes, given, warnings))
-    page = printer.select_page(snapshots)
-    remaining = poll_page.describe_rest(snapshots, page)
-    printer.print_messages(page)
+    longest_skipped_note = _skipped_note(boxes, count=10**9)  # the real count is known only later
+    pager = poll_page.Pager(client, given, _find_page_size(client, given), [*warnings.printed, longest_skipped_note])
+    page = pager.select(snapshots)
+    remaining = poll_page.describe_rest(snapshots, page.snapshots)
+    printer = _MailPrinter(pager, given, page.part)
+    first_line, last_line = _frame(client, given, page)
+    output.out_lines(first_line)
+    printer.print_messages(in_order(page.snapshots))
     printer.print_notes(boxes, remaining)
+    output.out_lines(last_line)
     output.flush()
 
-    if client.session.harness:
-        from sotbus.client.session.questions import note_questions
-
-        note_questions(client, page)
-    boxes.advance(page)  # only after the flush, so that a failure to print loses no mail
-    if remaining and given.subcommand == "poll" and not client.session.subagent:
+    _mark_read(client, boxes, page)  # only after the flush, so that a failure to print loses no mail
+    if (remaining or page.is_cut) and given.subcommand == "poll":
         note_unfinished_read(client)
     try:
         if printer.message_ids and getattr(given, "ack", False):
@@ -134,6 +148,28 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     finally:
         _touch(client, handle)
     return 0
+
+
+def _frame(client: Client, given: Namespace, page: poll_page.Page) -> tuple[bytes, bytes]:
+    """Return the first and the last line of an agent's ordinary text output, or nothing for any other."""
+    if not (client.session.harness and page.count) or given.json or given.raw:
+        return b"", b""
+    first_line, last_line = poll_again.describe_page(page)
+    return f"{first_line}\n".encode(), f"{last_line}\n".encode()
+
+
+def _mark_read(client: Client, boxes: Mailboxes, page: poll_page.Page) -> None:
+    """Mark a printed page as read, except for a message whose last part is yet to come."""
+    if not page.is_cut:
+        if client.session.harness:
+            from sotbus.client.session.questions import note_questions
+
+            note_questions(client, page.snapshots)
+        boxes.advance(page.snapshots)
+    if page.part is not None:
+        from sotbus.bus.long_texts import note_part
+
+        note_part(client, page.part)
 
 
 def _hide_ended_requests(boxes: Mailboxes, snapshots: list[Snapshot]) -> None:
@@ -162,16 +198,10 @@ def _never_had_mail(boxes: Mailboxes) -> bool:
     return not boxes.missing and not any(box.exists() for box in boxes)
 
 
-def _room_for_messages(client: Client, boxes: Mailboxes, given: Namespace, warnings: _Warnings) -> int | None:
-    """Return how many bytes of messages a poll may print, or None for no limit.
-
-    Only an agent's ordinary text output is limited; see :mod:`sotbus.cli.poll_page`.
-    """
-    is_agent = bool(client.session.harness)
-    if not is_agent or given.json or given.raw or given.script:
+def _find_page_size(client: Client, given: Namespace) -> PageSize | None:
+    if given.script:
         return None
-    longest_skipped_note = _skipped_note(boxes, count=10**9)  # the real count is known only later
-    return poll_page.room_beside([*warnings.printed, longest_skipped_note])
+    return poll_page.find_page_size(client, is_for_programs=given.json or given.raw)
 
 
 class _Warnings:
@@ -192,31 +222,24 @@ class _Warnings:
 class _MailPrinter:
     """The printer of one poll's messages, and of the notes that follow them.
 
-    :param room: the bytes that the messages may take, or None for no limit.
+    :param part: what to print in place of the only message, if that is too long.
     """
 
-    def __init__(self, client: Client, given: Namespace, room: int | None) -> None:
+    def __init__(self, pager: poll_page.Pager, given: Namespace, part: TextPart | None = None) -> None:
         self.message_ids: list[str] = []
         """The IDs of the printed messages that can be acknowledged."""
         self._given = given
-        self._room = room
-        self._ages = messages.Ages(client.clock())
-        self._render = poll_page.make_renderer(client, given.raw, self._ages)
+        self._pager = pager
+        self._part = part
+        self._ages = pager.ages
         self._expired_texts: list[str] = []
         self._message_count = 0
         self._invalid_count = 0
-        self._has_cut_message = False
 
-    def select_page(self, snapshots: list[Snapshot]) -> list[Snapshot]:
-        """Return the snapshots shortened to the messages that fit the size limit."""
-        if self._room is None:
-            return snapshots
-        return poll_page.first_page(snapshots, self._render, self._room)
-
-    def print_messages(self, snapshots: list[Snapshot]) -> None:
-        """Print the new messages in order, except that expired ones come last, apart from current mail."""
-        for block in in_order(snapshots):
-            if self._room is not None:  # each message must be measured, so none is printed in bulk
+    def print_messages(self, blocks: Iterable[bytes]) -> None:
+        """Print the messages in these blocks of lines in order, except that expired ones come last."""
+        for block in blocks:
+            if self._pager.is_limited:  # each message must be printed as it was measured, so none is printed in bulk
                 self._parse_and_print(block)
                 continue
             for lines, is_plain in plain_lines.runs(block):
@@ -236,8 +259,12 @@ class _MailPrinter:
             output.out("No new messages.")
         if remaining:
             command = "'sotbus poll'" if self._given.subcommand == "poll" else "the same command"
-            output.out(f"note: {remaining} waiting; run {command} again")
-        if remaining or self._has_cut_message:
+            print_note = output.err if self._given.json else output.out
+            print_note(f"note: {remaining} waiting; run {command} again")
+        is_cut = self._part is not None and self._part.left > 0
+        if is_cut and self._given.json:
+            output.err("note: this message is long; the next poll shows its next part")
+        elif (remaining or is_cut) and not self._given.json:
             output.err(poll_page.INCOMPLETE)
         if self._invalid_count:
             output.err(_skipped_note(boxes, self._invalid_count))
@@ -265,22 +292,12 @@ class _MailPrinter:
                     self._invalid_count += 1
                 continue
             self._message_count += 1
-            text, is_cut = self._format(line, value)
-            if is_cut:
-                self._has_cut_message = True
+            text = self._pager.format(line, value) if self._part is None else self._pager.format_part(self._part)
             self.message_ids += messages.attested_ids(value)
             if message.is_expired(value, self._ages.now):
                 self._expired_texts.append(text)
             else:
                 output.out(text)
-
-    def _format(self, line: bytes, value: dict[str, Any]) -> tuple[str, bool]:
-        """Format a message, given as its stored line and parsed. Also return whether it was cut to the size limit."""
-        if self._given.json:
-            return messages.as_json(line), False
-        if self._room is None:
-            return self._render(value), False
-        return poll_page.fit(line, value, self._render, self._room)
 
 
 def _skipped_note(boxes: Mailboxes, count: int) -> str:

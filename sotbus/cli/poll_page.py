@@ -1,69 +1,184 @@
-"""The size limit on the output of ``sotbus poll`` when a coding agent runs it.
+"""The page of mail that ``sotbus poll`` prints when a coding agent runs it.
 
-Agent programs truncate long output: above 30,000 characters, Claude Code shows the model only the first 2 KB. Messages
-that exceed the limit therefore stay unread, and a single message that is too long is printed in parts.
-
-A command cannot tell whether its output is redirected, because some agent programs capture all output in a file. So
-the limit depends only on the options, and output that it shortens is also reported on standard error.
+Agent programs cut long output; see :mod:`sotbus.machine.output_limits`. Messages that do not fit therefore stay unread,
+and a single message that is too long is printed in parts.
 """
 
 from __future__ import annotations
 
+import json
+
 from sotbus.cli import messages
 from sotbus.client.nicknames import Nicknames
 from sotbus.client.session.mail import merged
+from sotbus.machine import harnesses
 from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
     from collections.abc import Callable, Iterator, Sequence
     from typing import Any
 
+    from sotbus.bus.long_texts import TextPart
     from sotbus.bus.values import Message
     from sotbus.client.session.client import Client
     from sotbus.folder.mailbox.reader import Snapshot
+    from sotbus.machine.output_limits import PageSize
 
     Render = Callable[[dict[str, Any]], str]
 
-MAX_BYTES = 16_000
-"""Maximum size of one poll's output."""
-
-MESSAGE_BYTES = MAX_BYTES - 600
-"""Maximum size of the messages in one poll. The rest of ``MAX_BYTES`` is reserved for notes."""
-
-PAGE_NOTE_BYTES = 350
-"""Maximum size of the notes that say how to read on: after a cut message, after a full page, and ``INCOMPLETE``."""
+NOTE_BYTES = 700
+"""Maximum size of a page's first and last line, and of the notes that say how to read on."""
 
 COUNTED_BYTES = 1 << 19
 """Size of each mailbox's remaining mail after which a poll stops counting it, so that its cost does not grow."""
 
 INCOMPLETE = (
     "note: the output is incomplete; run the command that its last note names. "
-    f"An agent's poll prints at most {MAX_BYTES:,} bytes, unless you add --raw"
+    "To save all new mail instead, run 'sotbus poll --raw > FILE'"
 )
 """The note for standard error, which the caller still sees if it has redirected the output."""
 
 
-def room_beside(warnings: Sequence[str]) -> int:
-    """Return the bytes left for messages in a poll that prints these warnings, but at least half of ``MAX_BYTES``."""
-    left = MAX_BYTES - PAGE_NOTE_BYTES - sum(map(_size, warnings))
-    return max(min(left, MESSAGE_BYTES), MAX_BYTES // 2)
+def find_page_size(client: Client, *, is_for_programs: bool) -> PageSize | None:
+    """Return the room for a command's output, or None if no model will read it.
 
-
-def first_page(snapshots: Sequence[Snapshot], render: Render, room: int) -> list[Snapshot]:
-    """Select the oldest new messages that fit into ``room`` bytes. At least one is always selected.
-
-    Return the mailbox snapshots shortened to those messages.
+    :param is_for_programs: whether the output has a format such as ``--json``. It is then limited only if no program or
+        file takes it. Ordinary text may be meant for the model even then, as in ``sotbus poll | grep -v DEBUG``.
     """
-    taken: list[list[bytes]] = [[] for _ in snapshots]
-    used = 0
-    for index, line, value in _in_order(snapshots):
-        size = 0 if value is None else _size(render(value))
-        if size and used and used + size > room:
-            return [seen.head(lines) for seen, lines in zip(snapshots, taken, strict=True)]
-        used += size
-        taken[index].append(line)
-    return list(snapshots)
+    if not client.session.harness:
+        return None
+    if is_for_programs:
+        from sotbus.machine.standard_output import is_output_of
+
+        if not is_output_of(client.session.shell_pid):
+            return None
+    return harnesses.output_limits(client.session.harness).shell_page
+
+
+class Page:
+    """The mail that one poll prints.
+
+    :param snapshots: the lines of each mailbox.
+    :param count: the number of messages among them, or 0 if the poll has no limit.
+    :param part: if the only message is too long, the part of it to print.
+    """
+
+    def __init__(self, snapshots: Sequence[Snapshot], count: int = 0, part: TextPart | None = None) -> None:
+        self.snapshots = snapshots
+        self.count = count
+        self.part = part
+
+    @property
+    def is_cut(self) -> bool:
+        """Whether more of its message follows, which therefore stays unread."""
+        return self.part is not None and self.part.left > 0
+
+
+class Pager:
+    """The selection and formatting of the mail that fits into one poll.
+
+    :param size: the limit, or None to select all mail.
+    :param warnings: the other lines that the poll prints. They take at most half of the page.
+    """
+
+    def __init__(self, client: Client, given: Namespace, size: PageSize | None, warnings: Sequence[str] = ()) -> None:
+        self.ages = messages.Ages(client.clock())
+        self.render = _as_json if given.json else make_renderer(client, given.raw, self.ages)
+        self.is_limited = size is not None
+        self._client = client
+        self._is_json: bool = given.json
+        self._size = size
+        self._room = 0
+        if size is not None:
+            left = size.room - NOTE_BYTES - sum(map(self._measure, warnings))
+            self._room = max(left, size.room // 2)
+
+    def select(self, snapshots: Sequence[Snapshot]) -> Page:
+        """Select the oldest new messages that fit, or else the next part of the oldest."""
+        if self._size is None:
+            return Page(snapshots)
+        taken: list[list[bytes]] = [[] for _ in snapshots]
+        page = Page(snapshots)
+        used = 0
+        for index, line, value in _in_order(snapshots):
+            if value is not None:
+                used += self._measure(self.format(line, value))
+                if used > self._room and page.count:
+                    page.snapshots = [seen.head(lines) for seen, lines in zip(snapshots, taken, strict=True)]
+                    break
+                if used > self._room:
+                    page.part = self._next_part(line)
+                page.count += 1
+            taken[index].append(line)
+        return page
+
+    def format(self, line: bytes, value: dict[str, Any]) -> str:
+        """Format a whole message, given as its stored line and parsed."""
+        return messages.as_json(line) if self._is_json else self.render(value)
+
+    def _measure(self, text: str) -> int:
+        return 0 if self._size is None else self._size.measure(f"{text}\n")
+
+    def _next_part(self, line: bytes) -> TextPart:
+        from sotbus.bus.long_texts import find_start
+        from sotbus.bus.values import parse_message
+
+        whole = parse_message(line, "")
+        assert whole is not None
+        return self.cut(whole, find_start(self._client, whole))
+
+    def cut(self, whole: Message, start: int) -> TextPart:
+        """Return as much of a message's text as fits, beginning at character ``start``."""
+        from bisect import bisect_right
+
+        from sotbus.bus.long_texts import TextPart
+
+        end = len(whole.text)
+        if self._size is None:
+            return TextPart(whole, start, end)
+        head = self._head(whole)
+
+        def measure(end: int) -> int:
+            return self._measure(self.render({**head, "msg": whole.text[start:end]}))
+
+        ends = range(start + 1, min(end, start + self._room) + 1)
+        length = bisect_right(ends, self._room, key=measure)
+        if start + length >= end:
+            return TextPart(whole, start, end)
+        # Break at the end of a line, since the reader could take half a line for a whole one.
+        line_end = whole.text.rfind("\n", start + length // 2, start + length + 1)
+        return TextPart(whole, start, line_end if line_end > start else start + max(length, 1))
+
+    def _head(self, whole: Message) -> dict[str, Any]:
+        """Return the fields that each part of a message repeats. Long ones would leave no room for the text."""
+        from sotbus.bus.long_texts import MAX_FIELD
+        from sotbus.bus.values import stored_sender
+
+        short = {"ts": whole.ts, "from": stored_sender(whole.raw), "repo": whole.repo}
+        short = {name: value[:MAX_FIELD] for name, value in short.items()}
+        head = {**whole.raw, **short, "msg": ""}
+        return head if self._measure(self.render(head)) <= self._room // 2 else short
+
+    def format_part(self, part: TextPart) -> str:
+        """Format a part of a long message. If more follows, it ends with the reference to the next part."""
+        value = {**self._head(part.message), "msg": part.text}
+        if self._is_json:
+            value |= {"continued": True} if part.start else {}
+            value |= {"rest": part.rest} if part.left else {}
+            return self.render(value)
+        lines = [self.render(value)]
+        if part.start:
+            lines.insert(0, "note: the message continues here")
+        if part.left:
+            command = f"sotbus poll --rest {part.rest}"
+            lines.append(f"note: this message has {part.left} more characters; run '{command}' to read them")
+        return "\n".join(lines)
+
+
+def _as_json(value: dict[str, Any]) -> str:
+    return messages.as_json(json.dumps(value, ensure_ascii=False).encode("utf-8", "backslashreplace"))
 
 
 def _in_order(snapshots: Sequence[Snapshot]) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
@@ -96,62 +211,6 @@ def describe_rest(snapshots: Sequence[Snapshot], page: Sequence[Snapshot]) -> st
     if not count:
         return ""
     return f"{bound}{count} more {'messages are' if count > 1 else 'message is'}"
-
-
-def _size(text: str) -> int:
-    """Return an upper bound for the bytes that printing a line takes."""
-    return len(text.encode("utf-8", "backslashreplace")) + 1
-
-
-def fits(text: str) -> bool:
-    """Check whether a formatted message is within the size limit of a poll."""
-    return _size(text) <= MESSAGE_BYTES
-
-
-def fit(line: bytes, value: dict[str, Any], render: Render, room: int) -> tuple[str, bool]:
-    """Format a stored message, or its first part if it exceeds ``room`` bytes. Also return whether text remains."""
-    text = render(value)
-    if _size(text) <= room:
-        return text, False
-    from sotbus.bus.values import parse_message
-
-    whole = parse_message(line, "")
-    assert whole is not None
-    return render_part(whole, 0, render, room)
-
-
-def render_part(whole: Message, start: int, render: Render, room: int | None) -> tuple[str, bool]:
-    """Format one part of a long message: as much of its text as fits into a poll, beginning at character ``start``.
-
-    Also return whether text remains. If so, the part ends with a note that gives the command for the next one.
-
-    :param room: the bytes that the part may take, or None to format all the remaining text.
-    """
-    from bisect import bisect_right
-
-    from sotbus.bus.long_texts import MAX_FIELD, fingerprint
-    from sotbus.bus.values import stored_sender
-
-    text = whole.text[start:]
-    head = {"ts": whole.ts[:MAX_FIELD], "from": stored_sender(whole.raw)[:MAX_FIELD], "repo": whole.repo[:MAX_FIELD]}
-    # Longer metadata would leave no room for the text.
-    if _size(render({**whole.raw, **head, "msg": ""})) < (room or MESSAGE_BYTES) // 2:
-        head = {**whole.raw, **head}
-
-    def part(length: int) -> str:
-        return ("note: the message continues here\n" if start else "") + render({**head, "msg": text[:length]})
-
-    lengths = range(1, min(len(text), MESSAGE_BYTES) + 1)
-    length = len(text) if room is None else bisect_right(lengths, room, key=lambda length: _size(part(length)))
-    if length == len(text):
-        return part(length), False
-    # Break at the end of a line, since the reader could take half a line for a whole one.
-    if (line_end := text.rfind("\n", length // 2, length + 1)) > 0:
-        length = line_end
-    return (
-        f"{part(length)}\nnote: this message has {len(text) - length} more characters; run "
-        f"'sotbus poll --rest {fingerprint(whole)}.{start + length}' to read them"
-    ), True
 
 
 def make_renderer(client: Client, raw: bool, ages: messages.Ages) -> Render:

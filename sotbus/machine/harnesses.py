@@ -9,6 +9,7 @@ most commands import no plugin.
 from __future__ import annotations
 
 import sotbus.package as package
+from sotbus.machine.output_limits import OutputLimits
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,6 +48,7 @@ class HarnessKind:
         self.parkable: bool = row["parkable"]
         self.daemon_argument: str = row["daemon_argument"]
         self.server_argument: str = row["server_argument"]
+        self.output_limits = OutputLimits(**row["output_limits"])
         self._has_own_test: bool = row["has_own_test"]
         self._load = load
         self._harness: Any = None
@@ -94,7 +96,8 @@ def describe_harness(harness: Any) -> dict[str, Any]:
     lists = {name: list(getattr(harness, name)) for name in sequences}
     arguments = ("daemon_argument", "server_argument")
     values = ("name", "one_process_each", "parkable", "subagent_variable", "has_own_test", *arguments)
-    return lists | {name: getattr(harness, name) for name in values}
+    limits = {"output_limits": vars(harness.output_limits)}
+    return lists | limits | {name: getattr(harness, name) for name in values}
 
 
 def make_harness_kind(harness: Any) -> HarnessKind:
@@ -125,6 +128,12 @@ def known() -> list[HarnessKind]:
 
 def named(name: str) -> HarnessKind | None:
     return _added.get(name) or next((kind for kind in defaults() if kind.name == name), None)
+
+
+def output_limits(name: str) -> OutputLimits:
+    """Return the limits of the named agent program, or the smallest ones for an unknown MCP client."""
+    kind = named(name)
+    return OutputLimits() if kind is None else kind.output_limits
 
 
 def is_shared(name: str) -> bool:

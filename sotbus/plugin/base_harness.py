@@ -9,6 +9,7 @@ import json
 import os
 
 from sotbus.machine.harnesses import runs_program
+from sotbus.machine.output_limits import OutputLimits
 from sotbus.wire import wording
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.hook_events import HOOK_EVENTS
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.installer import Installer
     from sotbus.protocols import HarnessSession, Prompt, Screen
 
-CALLER_FIELDS = ("session_id", "agent_id", "tool_use_id")
+CALLER_FIELDS = ("session_id", "agent_id", "tool_use_id", "script_id")
 
 CONTEXT_EVENTS = {"start": "SessionStart", "prompt": "UserPromptSubmit", "tool": "PostToolUse"}
 
@@ -112,6 +113,9 @@ class BaseHarness:
 
     A reply that ``sotbus ask`` prints later than that also stays unread, because the agent may not see the output.
     """
+
+    output_limits = OutputLimits()
+    """The most that the agent passes on to its model of a tool's result, a command's output and a hook's text."""
 
     meta_argument = False
     """Whether sotbus's extension for this agent passes an MCP call's ``_meta`` field as a tool argument.
@@ -239,7 +243,10 @@ class BaseHarness:
         return False
 
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
-        """Return the caller's ``session_id``, ``agent_id`` and ``tool_use_id`` from an MCP call's ``_meta``, if any."""
+        """Return the caller's ``session_id``, ``agent_id`` and ``tool_use_id`` from an MCP call's ``_meta``, if any.
+
+        ``script_id`` identifies the calls whose results reach the model as one output. They share one page of mail.
+        """
         return {name: meta[name] for name in CALLER_FIELDS if name in meta}
 
     def is_busy(self, transcript: str) -> bool | None:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from sotbus.errors import SotbusError
+from sotbus.machine.output_limits import OutputLimits
 from sotbus.plugin.base_harness import BaseHarness
 from sotbus.plugin.faults import Fault
 from sotbus.plugin.guard import Guard, Misbehaved
@@ -23,6 +24,12 @@ if TYPE_CHECKING:
 
 def _texts(several: Iterable[object] = ()) -> tuple[str, ...]:
     return (several,) if isinstance(several, str) else tuple(map(str, several))
+
+
+def _limits(stated: object = None) -> OutputLimits:
+    if stated is None:
+        return OutputLimits()
+    return OutputLimits(**{name: int(value) for name, value in vars(stated).items()})
 
 
 class _Attribute:
@@ -57,6 +64,7 @@ class GuardedHarness(Guard["Any"], BaseHarness):
     restricting_variables, unrepeatable_options = map(_attribute, [_texts] * 2)
     resume_note = _attribute(str)
     woken_by_sotd = _attribute(bool)
+    output_limits = _attribute(_limits)
     events, foreground_s, reports_exit = _attribute(dict), _attribute(float), _attribute(bool)
 
     def _optional(self, name: str) -> Any:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.api import WAKE, BaseHarness, claude_hook_output
+from sotbus.api import WAKE, BaseHarness, OutputLimits, claude_hook_output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -55,6 +55,8 @@ class Claude(BaseHarness):
     """See :class:`sotbus.api.Harness`."""
 
     name = "claude"
+    # A tool's result may have 25,000 tokens. A command's output may have 30,000 characters, but only if it succeeds.
+    output_limits = OutputLimits(tool_bytes=25_000, shell_bytes=10_000, hook_bytes=10_000)
     parkable = reports_exit = True
     woken_by_sotd = True
     foreground_s = 120.0

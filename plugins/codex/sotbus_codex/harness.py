@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.api import WAKE, BaseHarness, claude_hook_output
+from sotbus.api import WAKE, BaseHarness, OutputLimits, claude_hook_output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,6 +29,8 @@ class Codex(BaseHarness):
     """See :class:`sotbus.api.Harness`."""
 
     name = "codex"
+    # A model that Codex lists gets 40,000 bytes of a result, but a call does not tell whether Codex lists its model.
+    output_limits = OutputLimits(tool_bytes=10_000, shell_bytes=10_000, hook_bytes=10_000)
     parkable = reports_exit = True
     foreground_s = 10.0
     one_process_each = False
@@ -119,6 +121,7 @@ class Codex(BaseHarness):
             "session_id": session,
             "agent_id": "" if thread == session else thread,
             "tool_use_id": meta.get("callId"),
+            "script_id": meta.get("itemId"),
         }
         return {name: value for name, value in said.items() if value}
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.api import BaseHarness, select_options
+from sotbus.api import BaseHarness, OutputLimits, select_options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,6 +24,8 @@ class Hermes(BaseHarness):
     """
 
     name = "hermes"
+    # A result may take 15 % of the model's context, which must have at least 64,000 tokens of four characters.
+    output_limits = OutputLimits(tool_bytes=38_400, shell_bytes=38_400, hook_bytes=10_000)
     programs = (
         *("hermes", "hermes-acp", "hermes_cli.main"),
         *("acp_adapter", "acp_adapter.entry", "tui_gateway.entry", "tui_gateway.compute_host"),

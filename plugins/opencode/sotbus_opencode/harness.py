@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.api import BaseHarness
+from sotbus.api import BaseHarness, OutputLimits
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -16,6 +16,7 @@ META_KEY = "ai.opencode/sessionID"
 
 class Opencode(BaseHarness):
     name = "opencode"
+    output_limits = OutputLimits(tool_bytes=50 * 1024, shell_bytes=50 * 1024, lines=2000)
     programs = ("opencode", "opencode.exe", "opencode2")
     packages = ("opencode-ai",)
     variables = ("OPENCODE_SESSION_ID",)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.api import BaseHarness, select_options
+from sotbus.api import BaseHarness, OutputLimits, select_options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,6 +34,7 @@ class Pi(BaseHarness):
     """See :class:`sotbus.api.Harness`."""
 
     name = "pi"
+    output_limits = OutputLimits(tool_bytes=20 * 1024, shell_bytes=50 * 1024, lines=2000)
     programs = ("pi", "pi-rpc")
     packages = ("pi-coding-agent",)
     variables = ("SOTBUS_PI_SESSION", "PI_SESSION_ID")

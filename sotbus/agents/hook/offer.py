@@ -76,7 +76,8 @@ def make_offer(
     if not may_show:
         return offer
     is_shell_only = call.harness.is_shell_only()
-    if text := frame.framed(values, token, Nicknames(client).of, call.text("escapes"), is_shell_only=is_shell_only):
+    text = frame.framed(values, token, Nicknames(client).of, call.text("escapes"), is_shell_only=is_shell_only)
+    if text and call.harness.output_limits.hook_page.fits(f"{text}\n{offer.summary}"):
         with OwnRecordEditor(client) as record:
             record.offer, record.told = token, line_counts(boxes, snapshots)
             pairs = zip(boxes, snapshots, strict=True)

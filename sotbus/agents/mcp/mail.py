@@ -12,13 +12,16 @@ from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus import long_texts
-from sotbus.bus.blocking import parts
+from sotbus.bus.blocking import parts, pass_over
+from sotbus.bus.long_texts import MAX_FIELD, TextPart
 from sotbus.bus.values import as_data, parse_message
 from sotbus.client.nicknames import Nicknames
 from sotbus.client.session.mail import merged, note_unfinished_read, own_mailboxes
 from sotbus.client.session.questions import note_questions
+from sotbus.client.session.record import OwnRecordEditor
 from sotbus.client.session.subagent_mail import child_mailboxes
 from sotbus.folder.mailbox import reader
+from sotbus.machine import harnesses
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -28,11 +31,11 @@ if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.folder.mailbox.reader import Snapshot
 
-MAX_MESSAGES, MAX_CHARACTERS = 50, 30_000
-"""Maximum number of messages, and of characters after escaping, in one tool result.
+MAX_MESSAGES = 50
+"""Maximum number of messages in one tool result."""
 
-Agent programs pass at most about 50,000 characters of a result on to the model.
-"""
+MAX_SCRIPTS = 8
+"""Number of latest scripts whose output is counted. Subagents may run several at once."""
 
 EMPTY_PAGE = {"messages": [], "more": False}
 
@@ -57,66 +60,137 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
     boxes = child_mailboxes(client, child) if child else own_mailboxes(client, adopt=True)
     new = zip(boxes, boxes.read(client.notify, lazy=True), strict=True)
     each = [zip(repeat(box), parts(seen, box.key)) for box, seen in new]
+    result = _Result(client, EMPTY_PAGE)
     found: list[dict[str, Any]] = []
     shown: list[Snapshot] = []
     last: dict[str, Callable[[], None]] = {}
-    size, nicknames = len(escaped(EMPTY_PAGE)), Nicknames(client)
+    part: TextPart | None = None
     more = False
-    for box, part in merged(each, lambda pair: pair[1].message.raw):
-        data = _fitted(client, part.message, EMPTY_PAGE, nicknames=nicknames)
-        size += len(escaped(data)) + (len(", ") if found else 0)
-        more = len(found) == MAX_MESSAGES or (bool(found) and size > MAX_CHARACTERS)
-        if more:
+    for box, unread in merged(each, lambda pair: pair[1].message.raw):
+        data = result.as_data(unread.message)
+        fits = result.add(data)
+        if found and (len(found) == MAX_MESSAGES or not fits):
+            more = True
             break
+        if not fits:
+            data, part = result.cut(unread.message, long_texts.find_start(client, unread.message))
         found.append(data)
-        shown.append(part.seen)
-        last[box.path] = partial(reader.advance, box.client, box.key, part.seen)
+        if part is not None and part.left:
+            more = True
+            break
+        shown.append(unread.seen)
+        last[box.path] = partial(reader.advance, box.client, box.key, unread.seen)
     after: list[Callable[[], None]] = [partial(note_questions, client, shown), *last.values()]
-    if more and not (child or client.session.subagent):
+    if part is not None:
+        after.append(partial(long_texts.note_part, client, part))
+    if more and not child:
         after.append(partial(note_unfinished_read, client))
     return {"messages": found, "more": more}, after
 
 
-def read_rest(client: Client, rest: str) -> dict[str, Any]:
-    """Return the next part of a message that an earlier tool result truncated. Nothing is marked as read.
+def read_rest(client: Client, rest: str) -> tuple[dict[str, Any], list[Callable[[], None]]]:
+    """Do as :func:`read` for the next part of a message that an earlier tool result truncated.
 
     :param rest: the ``rest`` value from that result, which identifies the message and the offset to continue from.
 
     *Errors*: BadRequest, NotFound, SotbusError.
     """
-    found, start = long_texts.find_rest(client, rest)
-    return {**EMPTY_PAGE, "messages": [_fitted(client, found, EMPTY_PAGE, start)]}
+    data, part = _Result(client, EMPTY_PAGE).cut(*long_texts.find_rest(client, rest))
+    more = part.left > 0 or long_texts.has_other_mail(client, part.message)
+    return {"messages": [data], "more": more}, [partial(long_texts.note_rest, client, part)]
 
 
-def with_reply(client: Client, sent: dict[str, Any], line: str) -> dict[str, Any]:
-    """Build the result of the ``ask`` tool, by adding the reply to ``sent``, the result of sending the question.
+def with_reply(
+    client: Client, sent: dict[str, Any], line: str, child: str
+) -> tuple[dict[str, Any], Callable[[], None]]:
+    """Build the result of the ``ask`` tool, and the callback that marks what it shows of the reply as read.
 
+    :param sent: the result of sending the question.
     :param line: the reply as a line of JSON from the node.
+    :param child: the subagent that has asked, or ``""``.
     """
     result = {**sent, "reply": None}
     if reply := parse_message(line.encode(), ""):
-        result["reply"] = _fitted(client, reply, result)
-    return result
+        result["reply"], part = _Result(client, result).cut(reply, 0)
+        if part.left:
+            return result, partial(long_texts.note_part, client, part)
+    return result, partial(pass_over, client, line, child)
 
 
-def _fitted(
-    client: Client, mail: Message, result: object, start: int = 0, nicknames: Nicknames | None = None
-) -> dict[str, Any]:
-    """Convert a message to a dict, truncating its text so that ``result`` stays within ``MAX_CHARACTERS``.
+def fits_script(client: Client, script: str, result: dict[str, Any]) -> bool:
+    """Count a result towards the page of the script that has called the tool, and return whether it still fits.
 
-    :param result: the tool result that the dict will be added to.
-    :param start: the offset in the text at which to begin.
+    Some models call tools from a script, whose whole output is cut as one. A loop over ``inbox`` would overflow that.
+
+    :param script: the agent program's ID for the script, or ``""`` if it names none.
+
+    *Errors*: OSError.
     """
-    room = MAX_CHARACTERS - len(escaped(result))
-    data = as_data(mail, message.stamp(client.clock()), (nicknames or Nicknames(client)).of)
-    data = {name: value[: long_texts.MAX_FIELD] if isinstance(value, str) else value for name, value in data.items()}
-    data["text"] = text = mail.text[start:]
-    if len(text) <= room and len(escaped(data)) <= room:
-        return data
-    fingerprint = long_texts.fingerprint(mail)
+    if not script:
+        return True
+    size = harnesses.output_limits(client.session.harness).tool_page
+    with OwnRecordEditor(client) as record:
+        before = record.scripts.get(script, 0)
+        used = before + size.measure(escaped(result))
+        if before and used > size.room:
+            return False
+        record.scripts[script] = used
+        for oldest in list(record.scripts)[:-MAX_SCRIPTS]:
+            del record.scripts[oldest]
+    return True
 
-    def cut(length: int) -> dict[str, Any]:
-        note = f"{len(text) - length} more characters; call inbox with this 'rest' to read them"
-        return {**data, "text": text[:length], "cut": note, "rest": f"{fingerprint}.{start + length}"}
 
-    return cut(bisect_right(range(1, room), room, key=lambda length: len(escaped(cut(length)))))
+def refuse_page(client: Client) -> tuple[dict[str, Any], list[Callable[[], None]]]:
+    """Do as :func:`read` for a script that has had its page. ``more`` is false, or its loop would never end."""
+    note = "more mail is waiting, but this script's output is full; call inbox again in a new script"
+    return {**EMPTY_PAGE, "note": note}, [partial(note_unfinished_read, client)]
+
+
+class _Result:
+    """The room for messages in a tool's result.
+
+    :param empty: the result without any.
+    """
+
+    def __init__(self, client: Client, empty: object) -> None:
+        self._size = harnesses.output_limits(client.session.harness).tool_page
+        self._room = self._size.room - self._measure(empty)
+        self._used = 0
+        self._now = message.stamp(client.clock())
+        self._nicknames = Nicknames(client)
+
+    def _measure(self, value: object) -> int:
+        return self._size.measure(escaped(value)) + len(", ")
+
+    def as_data(self, mail: Message) -> dict[str, Any]:
+        """Convert a whole message to a dict, whose other fields leave room for its text."""
+        data = as_data(mail, self._now, self._nicknames.of)
+        data = {name: value[:MAX_FIELD] if isinstance(value, str) else value for name, value in data.items()}
+        return {**data, "text": mail.text}
+
+    def add(self, data: dict[str, Any]) -> bool:
+        """Count a message, and return whether the result still fits."""
+        self._used += self._measure(data)
+        return self._used <= self._room
+
+    def cut(self, mail: Message, start: int) -> tuple[dict[str, Any], TextPart]:
+        """Convert as much of a message as fits into a result of its own, beginning at character ``start``."""
+        data = self.as_data(mail)
+        if start:
+            data["continued"] = True
+
+        def convert(end: int) -> dict[str, Any]:
+            part = TextPart(mail, start, end)
+            if not part.left:
+                return {**data, "text": part.text}
+            note = f"{part.left} more characters; call inbox with this 'rest' to read them"
+            return {**data, "text": part.text, "cut": note, "rest": part.rest}
+
+        def measure(end: int) -> int:
+            return self._measure(convert(end))
+
+        end = len(mail.text)
+        if end - start > self._room or measure(end) > self._room:
+            ends = range(start + 1, min(end, start + self._room))
+            end = start + max(bisect_right(ends, self._room, key=measure), 1)
+        return convert(end), TextPart(mail, start, end)

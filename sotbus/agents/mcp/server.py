@@ -278,7 +278,7 @@ def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[st
         client = open_client(os.environ | inherited | {kind.variable: caller["session_id"]})
     tool, session = caller.get("tool_use_id", ""), client.session
     session.subagent = session.subagent or caller.get("agent_id") or load_own_record(client).tools.get(tool, "")
-    return Call(client, dict(given), tool)
+    return Call(client, dict(given), tool, script=caller.get("script_id", ""))
 
 
 def _caller(

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.agents.mcp import mail
-from sotbus.bus.blocking import pass_over
 from sotbus.bus.mailer import Mailer
 from sotbus.client.asking import SentQuestion
 from sotbus.client.fan_out import no_recipient, send_copies_blocking
@@ -42,6 +41,7 @@ class Call:
 
     :param given: the tool's arguments, under the names that they have in the request to the node.
     :param tool: the agent program's ID for this tool call, from which the node may identify the calling subagent.
+    :param script: its ID for the model's script that makes this call, and perhaps others.
     :param on_written: callbacks that mark messages as read once the result has been written to the agent.
     :param later: requests to the node that are made after those callbacks.
     :param question: the question that the tool has sent, whose answer is then awaited.
@@ -50,6 +50,7 @@ class Call:
     client: Client
     given: dict[str, Any]
     tool: str = ""
+    script: str = ""
     on_written: list[Callable[[], None]] = field(default_factory=list)
     later: list[Callable[[], object]] = field(default_factory=list)
     question: SentQuestion | None = None
@@ -176,19 +177,24 @@ def answered(call: Call, sent: dict[str, Any], line: str, foreground: Foreground
     :param sent: the result of sending the question.
     :param line: the first reply as a stored line of JSON.
     """
-    if foreground.is_same_turn():  # otherwise the reply stays unread, and wakes the agent
-        call.on_written.append(lambda: pass_over(call.client, line, call.child))
-    return mail.with_reply(call.client, sent, line)
+    result, mark_read = mail.with_reply(call.client, sent, line, call.child)
+    is_seen = foreground.is_same_turn() and mail.fits_script(call.client, call.script, result)
+    if is_seen:  # otherwise the reply stays unread, and wakes the agent
+        call.on_written.append(mark_read)
+    return result
 
 
 def _inbox(call: Call) -> dict[str, Any]:
     child = call.child
     rest = call.given.get("rest")
     if rest:
-        found = mail.read_rest(call.client, rest)
+        found, mark_read = mail.read_rest(call.client, rest)
     else:
-        found, advance = mail.read(call.client, call.given.get("child", ""))
-        call.on_written += advance
+        found, mark_read = mail.read(call.client, call.given.get("child", ""))
+    if not found["messages"] or mail.fits_script(call.client, call.script, found):
+        call.on_written += mark_read
+    elif not rest:
+        found, call.on_written = mail.refuse_page(call.client)
     ids = [message["id"] for message in found["messages"] if "id" in message]
     if call.given.get("ack") and ids:
         call.later.append(lambda: call.node.call(AckRequest(ids, child=child)))

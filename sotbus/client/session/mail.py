@@ -408,7 +408,7 @@ def _entry(client: Client, handle: str) -> Entry | None:
 
 def note_unfinished_read(client: Client) -> None:
     """Record that a size-limited read left mail unread, so that the rest wakes the session again. Best effort."""
-    if os.path.exists(own_record_path(client)):
+    if not client.session.subagent and os.path.exists(own_record_path(client)):
         try:
             with OwnRecordEditor(client) as record:
                 record.unfinished_reads += 1

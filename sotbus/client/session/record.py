@@ -60,7 +60,7 @@ MAX_KEY_BYTES = 160
 Longer keys are hashed, to leave room for a temporary file's suffix.
 """
 
-LINE_COUNTS = ("told", "earlier")
+LINE_COUNTS = ("told", "earlier", "begun", "scripts")
 """The fields that map names to numbers. All other dicts hold strings."""
 
 
@@ -175,6 +175,10 @@ class Record:
         """The token of the mail that a hook has given to the agent, until there is proof that the model got it."""
         self.offered: dict[str, str] = {}
         """The number and checksum of each mailbox's last line in that mail; see :mod:`sotbus.agents.hook.offer`."""
+        self.begun: dict[str, int] = {}
+        """The number of characters shown of each unread long message; see :mod:`sotbus.bus.long_texts`."""
+        self.scripts: dict[str, int] = {}
+        """The size of the mail that each of the model's latest scripts has got; see :mod:`sotbus.agents.mcp.mail`."""
         self.unfinished_reads = 0
         """The number of size-limited reads that left mail unread.
 

@@ -622,6 +622,10 @@ class History:
         """Yield the lines between two line boundaries, in order and without their newlines. *Errors*: OSError."""
         return lines_between(self.fd, start, end)
 
+    def unread_lines(self) -> Iterator[bytes]:
+        """Yield the lines after the cursor, in order. *Errors*: OSError."""
+        return self.forwards(max(self.start, self.new_from), self.end)
+
     def backwards(self) -> Iterator[tuple[int, bytes]]:
         """Yield each line's start offset and text, from the last line to the first. *Errors*: OSError."""
         return blocks.lines_backwards(self.fd, self.start, self.end)

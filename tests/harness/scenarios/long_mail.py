@@ -1,12 +1,138 @@
-"""Claude Code shortens long output, so its poll must show long mail in parts."""
+"""Agents cut long output, so they must get their mail in pages. Numbered sentences show what the model has seen."""
 
 import re
+from itertools import count, cycle
 
-from harness.agents import Claude, unique
+from harness.agents import Claude, Codex, CodexUnlisted, unique
+from harness.drivers.antigravity import Program
+from harness.drivers.hermes import Hermes
+from harness.drivers.opencode import Opencode1, Opencode2
+from harness.drivers.pi import Pi
 from harness.scenario import scenario
 
-MORE = re.compile(r"more messages? (is|are) waiting; run '(sotbus poll)'")
+AGENTS = (Claude, Codex, CodexUnlisted, Pi, Opencode1, Opencode2, Hermes, Program)
+
+NUMBER = re.compile(r"S(\d{5})\.")
 REST = re.compile(r"run '(sotbus poll --rest \S+)'")
+AGAIN = re.compile(r"'(sotbus poll --again \S+)'")
+
+SENTENCES = (
+    " The loss fell again in this epoch. ",
+    " Потери снова снизились. ",
+    " 损失在这一轮再次下降。",
+    " انخفضت الخسارة مرة أخرى ",
+    " 📉🧪🔬 ",
+    ' "C:\\data\\run" <b>\t',
+    "\n\n\n\n\n\n\n\n",
+)
+"""Several scripts, a text that grows when it is escaped, and one of many lines."""
+
+
+class Backlog:
+    """Mail that waits for an agent, and the numbers of its sentences that the model has seen."""
+
+    def __init__(self, box, agent):
+        self.box, self.agent = box, agent
+        self.messages, self.seen = [], set()
+        self._numbers = count()
+
+    def send(self, sentence, size, *options):
+        numbers = [next(self._numbers) for _ in range(size // len(f"S00000.{sentence}".encode()))]
+        self.messages.append(set(numbers))
+        text = "".join(f"{sentence}S{number:05}." for number in numbers)
+        self.box.sotbus("send", *options, self.agent.id, text)
+
+    def fill(self):
+        """Send many short messages, then long ones between short ones, and one beyond every agent's limit."""
+        sentences = cycle(SENTENCES)
+        for size in (*[950] * 20, *[11_000, 80] * len(SENTENCES), 55_000):
+            self.send(next(sentences), size, "--quiet")
+
+    def check(self, output):
+        """Check that the model has seen all of each message that counts as read. Return how many do not."""
+        self.seen |= set(map(int, NUMBER.findall(output)))
+        unread = self.box.overview(self.agent)["unread"]
+        for numbers in self.messages[: len(self.messages) - unread]:
+            assert numbers <= self.seen, f"read, but never seen: {sorted(numbers - self.seen)}"
+        return unread
+
+    def read_with(self, read):
+        for _ in range(100):
+            if not self.check(read()):
+                return
+        raise AssertionError("the backlog does not end")
+
+
+def start_backlog(box, kind):
+    agent = Program(box).start(tools=True) if kind is Program else box.start(kind)
+    agent.begin_turn()
+    return agent, Backlog(box, agent)
+
+
+def shell_of(agent):
+    """Codex's sandbox blocks the mail commands."""
+    return agent.run_approved if isinstance(agent, Codex) else agent.run
+
+
+@scenario(*AGENTS)
+def backlog_by_tool(box, kind):
+    agent, backlog = start_backlog(box, kind)
+    backlog.fill()
+    backlog.read_with(lambda: agent.tool("inbox"))
+
+
+@scenario()
+def backlog_by_loop(box):
+    """Codex cuts the output of a whole script, in which the model calls the tool until there is no more."""
+    agent, backlog = start_backlog(box, Codex)
+    backlog.fill()
+    script = (
+        f"let page; do {{ page = (await tools.{agent.tools}__inbox({{}})).content[0].text; text(page) }} "
+        "while (JSON.parse(page).more)"
+    )
+    backlog.read_with(lambda: agent.call({"script": script}))
+
+
+@scenario(*AGENTS)
+def backlog_by_poll(box, kind):
+    """Claude Code passes on least of a command that fails."""
+    agent, backlog = start_backlog(box, kind)
+    backlog.fill()
+    commands = cycle(("sotbus poll", "sotbus poll && false", "sotbus poll --json", "sotbus poll --raw"))
+    backlog.read_with(lambda: shell_of(agent)(next(commands)))
+
+
+@scenario(Claude, Codex, Pi)
+def poll_into_filters(box, kind):
+    """A model that cuts the output learns how to see all of it. A program that takes JSON gets all the mail."""
+    agent, backlog = start_backlog(box, kind)
+    run = shell_of(agent)
+    for cut in ("head -20", "tail -3"):
+        for _ in range(3):
+            backlog.send("A line of the report.\n", 2000, "--quiet")
+        shown = run(f"sotbus poll 2>&1 | {cut}")
+        assert "3 new messages" in shown
+        assert backlog.check(run(AGAIN.search(shown)[1])) == 0
+    for _ in range(3):
+        backlog.send(SENTENCES[0], 20_000, "--quiet")
+    assert re.search(r"^ *3$", run("sotbus poll --json | wc -l"), re.MULTILINE)
+
+
+@scenario(Claude, Codex, Pi, Opencode1, Opencode2, Hermes)
+def longest_wake(box, kind):
+    """Each line of a text is indented in a wake, so a short text of many lines fills a hook's output."""
+    agent = box.start(kind)
+    agent.expect_idle()
+    backlog = Backlog(box, agent)
+    backlog.send("\n" * 10, 1700)
+    if kind not in (Claude, Codex) and agent.thread is None:
+        agent.expect_wake(0)
+    else:
+        agent.next_request("a wake")
+    shown = agent.given_mail()
+    agent.end_turn()
+    assert set(map(int, NUMBER.findall(shown))) == backlog.messages[0]
+    assert backlog.check(shown) == 0
 
 
 def reply_to(box, agent, shown, text):
@@ -17,32 +143,13 @@ def reply_to(box, agent, shown, text):
     assert answer in box.sotbus("poll")
 
 
-def send_backlog(box, agent):
-    """Send three quiet messages of 12 KB and an urgent one. Return a marker from the end of each."""
-    markers = [unique("end") for _ in range(3)]
-    for marker in markers:
-        box.sotbus("send", "--quiet", agent.address, "log line\n" * 40 + "word " * 2330 + marker)
-    return [*markers, box.send(agent.address)]
-
-
-@scenario()
-def long_poll(box):
-    """The model follows the note at the end of each poll."""
-    agent = box.start(Claude)
-    markers = send_backlog(box, agent)
-    agent.expect_wake(0)
-    pages = [agent.read_mail()]
-    while more := MORE.search(pages[-1]):
-        pages.append(agent.run(more[2]))
-    assert ["".join(pages).count(marker) for marker in markers] == [1, 1, 1, 1]
-    reply_to(box, agent, pages[-1], markers[-1])
-
-
 @scenario()
 def long_poll_unfinished(box):
-    """The model ignores the note, and ends its turn after each poll."""
+    """The model ignores the notes, and ends its turn after each poll. It still gets to the urgent message."""
     agent = box.start(Claude)
-    *_, urgent = send_backlog(box, agent)
+    backlog = Backlog(box, agent)
+    backlog.send(SENTENCES[0], 12_000, "--quiet")
+    urgent = box.send(agent.address)
     agent.expect_wake(0)
     for _ in range(2):
         assert urgent not in agent.read_mail()
@@ -53,7 +160,7 @@ def long_poll_unfinished(box):
 
 @scenario()
 def long_message(box):
-    """All of a text of 256 KiB reaches the model through allowed commands."""
+    """All of a text of 256 KiB reaches the model through the commands that its parts name."""
     agent = box.start(Claude)
     text = "".join(f"{number:07}," for number in range(32 * 1024))
     (box.home.path / "text").write_text(text)

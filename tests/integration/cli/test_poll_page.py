@@ -3,6 +3,7 @@
 import json
 import random
 import re
+import shlex
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,12 @@ from support.world import until
 
 __all__ = ["desk"]
 
-LIMIT = 16_000
+SOTBUS = shlex.join(OWN)
+AGAIN = re.compile(r"'sotbus (poll --again \S+)'")
+
+LIMIT = 9000
+"""Claude Code passes on 10,000 characters of a command that fails."""
+
 REST = re.compile(r"\nnote: this message has \d+ more characters; run 'sotbus (poll --rest \S+)' to read them\n")
 
 
@@ -33,6 +39,17 @@ def poll(agent, *words):
     assert status == 0, errors
     assert len((out + errors).encode()) <= LIMIT
     assert ("incomplete" in errors) == bool(REST.search(out) or re.search(r"note: (at least )?\d+ more message", out))
+    if out == "No new messages.\n":
+        return out
+    first, *lines, last = out.splitlines(keepends=True)
+    assert last == f"End of {first}"
+    return "".join(lines)
+
+
+def run_in_shell(agent, line):
+    """The shell outlives the command, as it does in Claude Code."""
+    status, out, errors = agent.agent.command("sh", "-c", f"{line}; :", **agent.hook_environ())
+    assert status == 0, errors
     return out
 
 
@@ -53,13 +70,13 @@ def line(text, **fields):
 @pytest.mark.slow
 def test_urgent_mail_behind_long_quiet_mail_wakes_the_agent_until_it_is_read(desk, agent):
     for letter in "abc":
-        send(desk, "@project-vm", letter * 12_000, "--quiet")
+        send(desk, "@project-vm", letter * 6000, "--quiet")
     urgent = send(desk, agent.conversation, "urgent")
     for letter, left in (("a", 3), ("b", 2), ("c", 0)):
         agent.expect_wake()
         agent.begin_turn()
         shown = poll(agent)
-        assert letter * 12_000 in shown
+        assert letter * 6000 in shown
         assert (urgent in shown, unread(agent)) == (not left, left)
         assert (f"{left} more messages" in shown) == bool(left)
         agent.show(busy=False)
@@ -70,7 +87,7 @@ def test_urgent_mail_behind_long_quiet_mail_wakes_the_agent_until_it_is_read(des
 def test_each_unfinished_poll_holds_the_turn_once(desk, agent):
     agent.begin_turn()
     for letter in "abc":
-        send(desk, "@project-vm", letter * 12_000, "--quiet")
+        send(desk, "@project-vm", letter * 6000, "--quiet")
     urgent = send(desk, agent.conversation, "urgent")
     for _ in range(3):
         assert "block" in agent.hook("turn-end")
@@ -83,7 +100,7 @@ def test_each_unfinished_poll_holds_the_turn_once(desk, agent):
 @pytest.mark.slow
 def test_mail_that_the_inbox_tool_has_left_wakes_the_agent_again(desk, agent):
     for letter in "ab":
-        send(desk, agent.conversation, letter * 20_000)
+        send(desk, agent.conversation, letter * 12_000)
     agent.expect_wake()
     agent.begin_turn()
     agent.agent.conversation = agent.conversation
@@ -95,13 +112,14 @@ def test_mail_that_the_inbox_tool_has_left_wakes_the_agent_again(desk, agent):
 
 @pytest.mark.quick
 def test_a_long_text_is_read_in_parts(desk, agent):
-    text = "".join(random.Random(1).choices("abc é€😀", k=20_000))
+    text = "".join(random.Random(1).choices("abc é€😀", k=16_000))
     send(desk, agent.conversation, text)
     parts, shown = [], poll(agent)
-    assert unread(agent) == 0
     while rest := REST.search(shown):
+        assert unread(agent) == 1
         parts.append(shown[: rest.start()])
-        shown = poll(agent, *rest[1].split())
+        shown = poll(agent, *rest[1].split()) if len(parts) % 2 else poll(agent)
+    assert unread(agent) == 0
     assert "".join(part.split("] ", 2)[2] for part in (*parts, shown[:-1])) == text
 
 
@@ -110,8 +128,8 @@ def test_raw_prints_all_the_rest_of_the_longest_text(desk, agent):
     send(desk, agent.conversation, text)
     first = poll(agent)
     rest = REST.search(first)
-    status, out, errors = agent.run(*rest[1].split(), "--raw")
-    assert (status, errors) == (0, "")
+    out = run_in_shell(agent, f"{SOTBUS} {rest[1]} --raw | cat")
+    assert unread(agent) == 0
     assert first[: rest.start()].split("] ", 2)[2] + out.split("] ", 2)[2] == f"{text}\n"
 
 
@@ -128,8 +146,19 @@ def test_ask_prints_the_whole_reply_and_leaves_a_long_one_unread(desk, agent, tm
     assert bool(REST.search(poll(agent))) == bool(left)
 
 
+@pytest.mark.parametrize(("redirection", "left"), [("", 1), ("> body", 0)])
+def test_a_long_body_counts_as_read_only_if_a_file_takes_it(desk, agent, tmp_path, redirection, left):
+    ended = tmp_path / "ended"
+    words = ("sh", "-c", f"cd {shlex.quote(str(tmp_path))}; {SOTBUS} ask --body sender question {redirection}; :")
+    agent.agent.leave_command(ended, tmp_path / "printed", *words, **agent.hook_environ())
+    question = json.loads(until(lambda: desk.sender.run("poll", "--json")[1]))["sotbus"]["id"]
+    assert desk.sender.command(*OWN, "reply", question, "-", stdin="x" * 20_000)[0] == 0
+    until(lambda: ended.exists() and ended.read_text())
+    assert unread(agent) == left
+
+
 def test_a_long_text_is_cut_between_lines(desk, agent):
-    lines = [f"step {number} loss 0.123456789" for number in range(700)]
+    lines = [f"step {number} loss 0.123456789" for number in range(400)]
     send(desk, agent.conversation, "\n".join(lines))
     first = poll(agent)
     second = poll(agent, *REST.search(first)[1].split())
@@ -146,7 +175,7 @@ def test_a_long_text_is_cut_between_lines(desk, agent):
 def test_no_line_exceeds_the_bound(desk, agent, stored):
     inbox(desk, agent).write_text(f"{stored}\nnot json\n{line('next')}\n".replace(", ", ",").replace(": ", ":"))
     assert "1 more message is" in poll(agent)
-    assert poll(agent).endswith("] next\n")
+    until(lambda: poll(agent).endswith("] next\n"))
 
 
 def test_warnings_count_towards_the_bound(desk, agent):
@@ -155,13 +184,13 @@ def test_warnings_count_towards_the_bound(desk, agent):
     inbox(desk, agent).write_text(f"{line('x' * 40_000)}\nnot json\n{line('next')}\n")
     _, out, errors = agent.run("poll")
     assert ("was truncated" in errors, "skipped 1 invalid line" in errors, "1 more message" in out) == (True,) * 3
-    assert LIMIT - 200 < len((out + errors).encode()) <= LIMIT
+    assert LIMIT - 600 < len((out + errors).encode()) <= LIMIT
 
 
 @pytest.mark.never_rerun
 @pytest.mark.slow
 def test_several_mailboxes_are_shown_once_each_in_order_with_expired_mail_last_on_its_page(desk, agent):
-    stored = [line(f"m{number} " + "x" * 700) for number in range(50)]
+    stored = [line(f"m{number} " + "x" * 380) for number in range(50)]
     stored[1] = line("m1 ", sotbus={"exp": "2026-01-01T00:00:01Z"})
     inbox(desk, agent).write_text("\n".join(stored) + "\n")
     send(desk, agent.conversation, "m50 ")
@@ -172,28 +201,76 @@ def test_several_mailboxes_are_shown_once_each_in_order_with_expired_mail_last_o
 
 
 def test_only_the_messages_shown_are_acknowledged(desk, agent):
-    ids = [send(desk, agent.conversation, "x" * 9000) for _ in range(2)]
+    ids = [send(desk, agent.conversation, "x" * 6000) for _ in range(2)]
     poll(agent, "poll", "--ack")
     assert [desk.sender.run("message", message_id)[1].split()[0] for message_id in ids] == ["acked", "filed"]
 
 
 @pytest.mark.parametrize(
     ("program", "words"),
-    [("claude", "poll --json"), ("claude", "poll --raw"), ("claude", "comm poll"), ("terminal", "poll")],
+    [
+        ("claude", "poll --json | cat"),
+        ("claude", "poll --raw > all && cat all"),
+        ("claude", "comm poll"),
+        ("terminal", "poll"),
+    ],
 )
-def test_json_raw_scripts_and_terminals_get_everything(desk, program, words):
+def test_programs_files_scripts_and_terminals_get_everything(desk, program, words):
     reader = desk.agent(program)
     reader.join("reader")
     for letter in "ab":
         send(desk, "@reader", letter * 20_000)
-    shown = reader.run(*words.split())[1]
+    shown = reader.command("sh", "-c", f"{SOTBUS} {words}; :")[1]
     assert "a" * 20_000 in shown
     assert "b" * 20_000 in shown
 
 
+def test_json_that_goes_straight_to_the_model_comes_in_pages(desk, agent):
+    texts = ['"' * 4000, "short", "é" * 3000]
+    for text in texts:
+        send(desk, agent.conversation, text)
+    found = []
+    while page := run_in_shell(agent, f"{SOTBUS} poll --json"):
+        assert len(json.dumps(page, ensure_ascii=False).encode()) <= LIMIT
+        for value in map(json.loads, page.splitlines()):
+            found.append((found.pop() if value.get("continued") else "") + value["msg"])
+    assert found == texts
+
+
+@pytest.mark.parametrize("cut", ["head -20", "tail -2"])
+def test_a_model_that_cuts_a_poll_is_told_how_to_see_it_again(desk, agent, cut):
+    send(desk, agent.conversation, "earlier")
+    poll(agent)
+    for to, word in ((agent.conversation, "one"), ("@project-vm", "two"), (agent.conversation, "three")):
+        send(desk, to, f"report {word}\n" * 50)
+    shown = run_in_shell(agent, f"{SOTBUS} poll 2>&1 | {cut}")
+    assert "3 new messages" in shown
+    send(desk, agent.conversation, "later")
+    _, again, _ = agent.run(*AGAIN.search(shown)[1].split())
+    assert [again.count(f"report {word}") for word in ("one", "two", "three")] == [50] * 3
+    assert ("earlier" in again, "later" in again, unread(agent)) == (False, False, 1)
+
+
+def test_a_part_can_be_seen_again(desk, agent):
+    send(desk, agent.conversation, "".join(f"{number}," for number in range(5000)))
+    poll(agent)
+    _, second, _ = agent.run("poll")
+    assert agent.run(*AGAIN.search(second)[1].split())[1] == second
+    assert unread(agent) == 1
+
+
+def test_the_next_conversation_gets_a_long_message_from_its_start(desk, agent):
+    text = "".join(f"{number}," for number in range(5000))
+    desk.sender.run("comm", "send", "@project-vm", text)
+    assert "] 0,1,2," in poll(agent)
+    agent.clear(conversation(2))
+    assert "] 0,1,2," in poll(agent)
+
+
 @pytest.mark.slow_variants
-@pytest.mark.parametrize("words", [["nonsense"], ["0" * 16 + ".1"], ["0" * 16 + ".1", "--ack"]])
-def test_an_invalid_part_is_refused_and_reads_nothing(desk, agent, words):
+@pytest.mark.parametrize("words", [["nonsense"], ["0" * 16 + ".1"], ["0" * 16 + ".1", "--ack"], ["0" * 8 + "+1"]])
+@pytest.mark.parametrize("option", ["--rest", "--again"])
+def test_an_invalid_part_is_refused_and_reads_nothing(desk, agent, option, words):
     send(desk, agent.conversation, "hello")
-    status, out, errors = agent.run("poll", "--rest", *words)
+    status, out, errors = agent.run("poll", option, *words)
     assert (bool(status), out, "Traceback" in errors, unread(agent)) == (True, "", False, 1)

@@ -40,7 +40,7 @@ class Client:
     def call(self, name, **arguments):
         result = self.request("tools/call", name=name, arguments=arguments)["result"]
         text = result["content"][0]["text"]
-        assert len(text) <= 30_000
+        assert len(json.dumps(text, ensure_ascii=False).encode()) <= 16_000
         return text if result.get("isError") else json.loads(text)
 
     def whole(self, message):
@@ -91,11 +91,22 @@ def test_long_texts_come_whole_in_bounded_results(client):
     texts = ["<" * 29_000, " ".join(map(str, range(15_000))), '😀\u202e"\n\U000e0041' * 3000, *["<" * 2000] * 4]
     for text in texts:
         client.place.send(U, text)
-    messages = []
+    found, cuts = [], []
     while page := client.call("inbox")["messages"]:
-        messages += page
-    assert [client.whole(message) for message in messages] == texts
-    assert ["cut" in message for message in messages] == [True] * 3 + [False] * 4
+        found += map(client.whole, page)
+        cuts += ["cut" in message for message in page]
+    assert found == texts
+    assert cuts == [True] * 3 + [False] * 4
+
+
+def test_a_long_text_stays_unread_until_its_last_part(client):
+    text = " ".join(map(str, range(8000)))
+    client.place.send(U, text)
+    pages = [client.call("inbox") for _ in range(3)]
+    assert [page["more"] for page in pages] == [True, True, False]
+    assert ["continued" in page["messages"][0] for page in pages] == [False, True, True]
+    assert "".join(page["messages"][0]["text"] for page in pages) == text
+    assert client.call("inbox")["messages"] == []
 
 
 @pytest.mark.slow

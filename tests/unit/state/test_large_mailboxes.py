@@ -2,6 +2,7 @@
 
 import os
 import random
+from argparse import Namespace
 
 import pytest
 
@@ -15,6 +16,7 @@ from sotbus.client.session.mail import Mailbox, Mailboxes
 from sotbus.client.state_folder import StateMail
 from sotbus.folder.mailbox import blocks, cursor, reader, shown_replies
 from sotbus.folder.mailbox.cursor import cksum
+from sotbus.machine.output_limits import OutputLimits, PageSize
 from sotbus.state.filing.unread_limit import UnreadLimit
 from sotbus.state.messages.service_mailbox import ServiceMailbox
 from sotbus.wire import message
@@ -58,7 +60,8 @@ def test_a_page_of_the_mcp_inbox_reads_little_more_than_it_shows(client, monkeyp
     monkeypatch.setattr(mcp_mail, "own_mailboxes", lambda *_, **__: Mailboxes([Mailbox(client, "b")]))
     (page, _), size = bytes_read(monkeypatch, lambda: mcp_mail.read(client))
     assert page["more"]
-    assert 0 <= mcp_mail.MAX_CHARACTERS - len(mcp_mail.escaped(page)) < len(LINE)
+    room = OutputLimits().tool_page
+    assert 0 <= room.room - room.measure(mcp_mail.escaped(page)) < len(LINE)
     assert size < blocks.BLOCK_BYTES / 8
 
 
@@ -78,7 +81,8 @@ def test_the_rest_of_a_message_that_was_just_read_is_found_at_once(client, world
 def test_a_poll_counts_the_rest_exactly_or_says_that_it_has_stopped(client, world, monkeypatch, count):
     def poll():
         snapshots = [reader.look_at(client, "b", print, lazy=True)]
-        return poll_page.describe_rest(snapshots, poll_page.first_page(snapshots, lambda value: value["msg"], 10_500))
+        pager = poll_page.Pager(client, Namespace(json=False, raw=True), PageSize(12_500, 2000))
+        return poll_page.describe_rest(snapshots, pager.select(snapshots).snapshots)
 
     world.inbox("b").write_bytes(LINE * count)
     words, size = bytes_read(monkeypatch, poll)

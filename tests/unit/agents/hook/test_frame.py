@@ -34,7 +34,11 @@ def test_only_a_reply_that_was_passed_on_says_how_to_see_its_question():
 
 @pytest.mark.parametrize("text", ["\ufeffone\r\ntwo", "one\r\ntwo\r"])
 def test_a_text_from_notepad_is_shown_like_a_clean_one(text):
-    assert framed(mail(text)) == framed(mail("one\ntwo")) != ""
+    words, _, frames = framed(mail(text)).partition("\n")
+    clean_words, _, clean_frames = framed(mail("one\ntwo")).partition("\n")
+    assert frames == clean_frames != ""
+    assert ("verbatim" in words, "--body" in words) == (False, True)
+    assert ("verbatim" in clean_words, "--body" in clean_words) == (True, False)
     assert frame.summary([mail(text)]) == frame.summary([mail("one\ntwo")])
 
 
