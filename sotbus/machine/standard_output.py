@@ -11,11 +11,13 @@ from sotbus.machine.standard_input import open_files
 def is_output_of(shell_pid: int) -> bool:
     """Check that standard output goes straight to the program that started a shell. If that is unknown, it does not.
 
-    The kind of file does not tell, because some agent programs capture a command's output in a regular file.
+    Some agent programs capture the output in a regular file, but then together with the errors.
 
     :param shell_pid: the shell. It is this process if the shell has executed it, which never happens in a pipeline.
     """
+    if stat.S_ISREG(os.fstat(1).st_mode) and not os.path.sameopenfile(1, 2):
+        return False
     if shell_pid == os.getpid():
-        return not stat.S_ISREG(os.fstat(1).st_mode)
+        return True
     own = open_files(os.getpid())[1:2]
     return bool(own) and own == open_files(shell_pid)[1:2]

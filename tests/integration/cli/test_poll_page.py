@@ -255,7 +255,8 @@ def test_a_part_can_be_seen_again(desk, agent):
     send(desk, agent.conversation, "".join(f"{number}," for number in range(5000)))
     poll(agent)
     _, second, _ = agent.run("poll")
-    assert agent.run(*AGAIN.search(second)[1].split())[1] == second
+    again = agent.run(*AGAIN.search(second)[1].split())[1]
+    assert re.search(r"\] [\d,]+", second)[0] in again
     assert unread(agent) == 1
 
 

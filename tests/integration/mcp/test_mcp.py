@@ -202,6 +202,20 @@ def test_a_subagent_reads_its_own_mail_by_its_tool_use(one, two):
     assert [[one["text"] for one in found["messages"]] for found in results] == [["for the child"], ["for the parent"]]
 
 
+def test_the_calls_of_one_script_share_a_page(bench):
+    """Codex cuts the output of a whole script."""
+    agent = bench.agent("codex")
+    first, second = ({"threadId": V, "itemId": script} for script in ("script-1", "script-2"))
+    calls = [("send", {"to": V, "text": letter * 6000}, {"threadId": V}) for letter in "ab"]
+    calls += [("inbox", {}, first), ("inbox", {}, first), ("inbox", {}, second)]
+    codex = (str(bench.nodes.runtime / "codex"), "-c", CLIENT, str(ENTRY))
+    status, out, errors = agent.command(*codex, stdin=json.dumps(calls), SERVERS_PYTHON=sys.executable)
+    assert status == 0, errors
+    pages = json.loads(out)[2:]
+    assert [[message["text"][0] for message in page["messages"]] for page in pages] == [["a"], [], ["b"]]
+    assert (pages[1]["more"], "new script" in pages[1]["note"]) == (False, True)
+
+
 def test_a_server_that_codex_starts_without_our_variables_finds_the_mail(bench):
     agent = bench.agent("codex")
     stripped = CLIENT.replace(
