@@ -7,7 +7,7 @@ those.
 
 from __future__ import annotations
 
-SMALLEST_BYTES = 10_000
+SMALLEST_BYTES = 8192
 """The smallest limit of any known agent program, which is assumed where nothing else is known."""
 
 FEWEST_LINES = 2000

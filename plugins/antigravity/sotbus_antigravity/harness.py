@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.api import BaseHarness, select_options
+from sotbus.api import BaseHarness, OutputLimits, select_options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ class Antigravity(BaseHarness):
     """See :class:`sotbus.api.Harness`. A hook's input is in Antigravity's format; ``relay.py`` chooses the event."""
 
     name = "antigravity"
+    output_limits = OutputLimits(tool_bytes=10 * 1024, shell_bytes=8 * 1024)
     programs = ("agy", "localharness")
     variables = (VARIABLE,)
     identity_variables = ("ANTIGRAVITY_TRAJECTORY_ID", "ANTIGRAVITY_LS_ADDRESS", "ANTIGRAVITY_CSRF_TOKEN")

@@ -22,6 +22,10 @@ class Program:
     def prepare(cls, home):
         """The program passes the model's address itself."""
 
+    @classmethod
+    def configure(cls, home):
+        """It has no settings."""
+
     def __init__(self, box, **environ):
         self.box = box
         box.model.answers_repeats = True  # the engine sometimes sends the last request of a woken turn twice
