@@ -8,6 +8,8 @@ Codex's default model calls most tools from a script, and so do these steps. If 
 for its end. With ``{"script": JAVASCRIPT}`` it does not: the scenario gets the request that says "Script running".
 ``{"function": NAME, "given": {...}}`` calls a tool without a script, such as ``wait`` or ``clock__sleep``.
 
+Claude Code defers some tools, and all of MCP. The stand-in loads such a tool with ``ToolSearch`` before its first call.
+
 We wrote the error responses after the APIs' documentation and the agents' code. None was recorded from a real service.
 """
 
@@ -25,6 +27,9 @@ AWAITED = "call_awaited_"
 
 WAITING = "call_waiting_"
 """Starts the ID of such a wait, which scenarios do not see."""
+
+POSTPONED = {}
+"""The steps that wait for their tool to be loaded, by the ID of the search. A search and its call count as one response."""
 
 YIELDED = re.compile(r"Script running with cell ID (\S+)")
 
@@ -118,9 +123,11 @@ class Anthropic(Call):
     """A request from Claude Code."""
 
     def offered(self):
-        # Claude Code defers MCP tools: it lists their names in a message, one per line.
-        deferred = [line for _, text in self.history() for line in text.splitlines() if line.startswith("mcp__")]
-        return super().offered() + deferred
+        return super().offered() + self._deferred()
+
+    def routine_step(self):
+        responses = [message for message in self.body["messages"] if message["role"] == "assistant"]
+        return self._postponed_by(responses[-1]) if responses else None
 
     def thread(self):
         """The ID of the subagent, or else of the conversation."""
@@ -128,8 +135,14 @@ class Anthropic(Call):
 
     def history(self):
         """Yield (role, text); tool results have the role ``tool``."""
+        is_searching = False
         for message in self.body["messages"]:
             role, content = message["role"], message["content"]
+            if role == "assistant":
+                completes_step = is_searching
+                is_searching = bool(self._postponed_by(message))
+                if completes_step:
+                    continue
             if isinstance(content, list):
                 yield from (("tool", text_of(part["content"])) for part in content if part["type"] == "tool_result")
             yield role, text_of(content)
@@ -139,8 +152,14 @@ class Anthropic(Call):
         if isinstance(step, str):
             block, delta = {"type": "text", "text": ""}, {"type": "text_delta", "text": step}
         else:
+            call_id = f"toolu_{number:024}"
             name, values = self._call(step)
-            block = {"type": "tool_use", "id": f"toolu_{number:024}", "name": name, "input": {}}
+            needs_search = name in self._deferred() and name not in self._loaded()
+            if needs_search and not self.routine_step():
+                POSTPONED[call_id] = step
+                values = {"query": f"select:{','.join(self._siblings(name))}"}
+                name = "ToolSearch"
+            block = {"type": "tool_use", "id": call_id, "name": name, "input": {}}
             delta = {"type": "input_json_delta", "partial_json": json.dumps(values)}
         message = {"id": f"msg_{number:024}", "type": "message", "role": "assistant", "model": self.body["model"]}
         yield {"type": "message_start", "message": message | {"content": [], "stop_reason": None, "usage": USAGE}}
@@ -158,6 +177,25 @@ class Anthropic(Call):
         error = {"type": ERROR_TYPES[step.status][0], "message": step.text}
         return headers | step.retry_after, {"type": "error", "error": error}
 
+    def _deferred(self):
+        """The names of the deferred tools, which a notice lists one per line."""
+        notices = (text for _, text in self.history() if "ToolSearch" in text)
+        return re.findall(r"^[\w-]+$", "\n".join(notices), re.MULTILINE)
+
+    def _siblings(self, name):
+        """Return all the deferred tools of this tool's MCP server, or else only this tool."""
+        server = name.rpartition("__")[0]
+        return [other for other in self._deferred() if other.startswith(server)] if server else [name]
+
+    def _loaded(self):
+        return re.findall(r'"type": "tool_reference", "tool_name": "([\w-]+)"', json.dumps(self.body["messages"]))
+
+    @staticmethod
+    def _postponed_by(message):
+        """Return the step for which this message searches a tool, or None."""
+        parts = message["content"] if isinstance(message["content"], list) else ()
+        return next((POSTPONED[part["id"]] for part in parts if part.get("id") in POSTPONED), None)
+
     def _call(self, step):
         if "run" in step:
             return "Bash", {"command": step["run"], "description": "Run a command"} | step.get("more", {})
@@ -174,7 +212,7 @@ class OpenAI(Call):
         return list(chain(super().tools(), *added))
 
     def offered(self):
-        """A script's tools are declared in the description of ``exec``. Of deferred ones, it gets only the namespace."""
+        """A script's tools are declared in the description of ``exec``. Deferred ones show only their namespace."""
         declared = re.findall(r"declare const tools: \{ (\w+)\(", json.dumps(self.tools()))
         notices = [text for role, text in self.history() if role == "developer"]
         lists = re.findall(r"<tools>.*?</tools>", "\n".join(notices), re.DOTALL)

@@ -51,6 +51,7 @@ class Box:
     def set_up(self, extended=(), own_command=False, kinds=()):
         assert os.geteuid() != 0
         self.home.make()
+        self.home.link_codex_daemon()
         for kind in kinds:
             kind.configure(self.home)
         for kind in extended:

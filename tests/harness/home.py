@@ -30,18 +30,15 @@ CLAUDE_EVENTS = (
 )
 CODEX_EVENTS = tuple(event for event in CLAUDE_EVENTS if event != "Notification")
 
+# The provider leads to the stand-in. The model, and with it the tools, is the default one.
 CODEX_CONFIG = """
 model_provider = "loopback"
-check_for_update_on_startup = false
 
 [model_providers.loopback]
 name = "loopback"
 base_url = "{url}/v1"
 env_key = "LOOPBACK_KEY"
 wire_api = "responses"
-
-[analytics]
-enabled = false
 
 [projects."{project}"]
 trust_level = "trusted"
@@ -66,6 +63,11 @@ class Home:
         """Another project whose folder has the same name."""
         return self.path / "client/project"
 
+    @property
+    def codex_daemon(self) -> Path:
+        """The link to the package from which Codex starts its daemon."""
+        return self.path / ".codex/packages/app-server-daemon/current"
+
     def environ(self, base: Mapping[str, str]) -> dict[str, str]:
         """The environment of a person's shell."""
         kept = {name: base[name] for name in ("PATH", "LANG") if name in base}
@@ -74,7 +76,6 @@ class Home:
             "TERM": "xterm-256color",
             "ANTHROPIC_BASE_URL": self.model_url,
             "ANTHROPIC_API_KEY": KEY,
-            "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
             "LOOPBACK_KEY": KEY,
         }
 
@@ -103,6 +104,12 @@ class Home:
         (self.path / ".claude").mkdir()
         (self.path / ".codex").mkdir()
         (self.path / ".codex/config.toml").write_text(CODEX_CONFIG.format(url=self.model_url, project=self.project))
+
+    def link_codex_daemon(self) -> None:
+        """Spare Codex's first start from copying its whole package, 400 MB, for its daemon."""
+        (manifest,) = self.programs.glob("@openai/codex-*/vendor/*/codex-package.json")
+        self.codex_daemon.parent.mkdir(parents=True)
+        self.codex_daemon.symlink_to(manifest.parent)
 
     def choose_codex_model(self, name: str) -> None:
         """Replace Codex's default model."""

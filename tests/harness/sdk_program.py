@@ -16,6 +16,9 @@ from sotbus_antigravity.sdk import open_agent
 site.addsitedir(os.environ["SDK_PACKAGES"])
 sdk, policy = import_module("google.antigravity"), import_module("google.antigravity.hooks.policy")
 
+WITH_SHELL = {"policies": [policy.allow_all()]}
+"""The default policies deny every shell command."""
+
 
 def say(*words):
     print(json.dumps(words), flush=True)
@@ -27,7 +30,7 @@ class Program:
             model="made-up",
             base_url=f"{url}/v1",
             workspaces=[os.getcwd()],
-            policies=[policy.allow_all()],
+            **({} if "SDK_DEFAULT_POLICIES" in os.environ else WITH_SHELL),
             save_dir=os.path.expanduser("~/conversations"),
         )
         self.agents, self.stacks = {}, {}

@@ -10,15 +10,21 @@ BOUND_S = 60.0
 PASTE_S = 0.3
 """Agents treat an Enter that follows fast typing sooner than this as part of a paste."""
 
+LONGEST_REST_S = 0.5
+"""A wait rests for as long as its check took, up to this, so that checks by commands leave the agents a core."""
+
 
 def wait_until(condition, what, bound_s=BOUND_S, interval_s=0.1):
     """Return the first true result of `condition`, or raise TimeoutError."""
     deadline = time.monotonic() + bound_s
-    while not (result := condition()):
+    while True:
+        started = time.monotonic()
+        if result := condition():
+            return result
         if time.monotonic() > deadline:
             raise TimeoutError(f"{what}: not within {bound_s:g} s")
-        time.sleep(interval_s)
-    return result
+        cost_s = min(time.monotonic() - started, LONGEST_REST_S)
+        time.sleep(max(interval_s, cost_s))
 
 
 def tmux(socket, *arguments):

@@ -92,8 +92,11 @@ class Extended(Agent):
     def read_mail(self):
         return self.given_mail() + self.run("sotbus poll")
 
-    def new_conversation(self):
+    def request_new(self):
         self.terminal.enter(self.NEW)
+
+    def new_conversation(self):
+        self.request_new()
         self.thread = None
         self.expect_ready()
         self.expect_joined()

@@ -24,13 +24,13 @@ class Hermes(Extended):
 
     @classmethod
     def prepare(cls, home, folder=".hermes"):
-        model = {"provider": "custom", "default": "made-up", "api_key": "made-up", "context_length": 200_000}
+        model = {"provider": "custom", "default": "made-up", "api_key": "made-up"}
         settings = {
             "model": model | {"base_url": f"{home.model_url}/v1"},
-            "security": {"tirith_enabled": False, "allow_lazy_installs": False},
-            "model_catalog": {"enabled": False},
-            "approvals": {"mode": "manual", "destructive_slash_confirm": False},
-            "memory": {"nudge_interval": 0},  # these two start reviews
+            "security": {"allow_lazy_installs": False},  # pip would change the installation that all scenarios share
+            # These two start a review after ten turns or tool calls. Its request looks like an unexpected turn of the
+            # session, so only the scenarios that expect a review enable one.
+            "memory": {"nudge_interval": 0},
             "skills": {"creation_nudge_interval": 0},
         }
         (home.path / folder).mkdir(parents=True, exist_ok=True)
@@ -75,6 +75,10 @@ class Hermes(Extended):
                 return wait_until(self.is_idle, "the turn ends", 15)
 
         wait_until(stopped, f"{self.id} is interrupted")
+
+    def request_new(self):
+        super().request_new()
+        self.terminal.answer("Approve Once", "1", "Enter")
 
     def switch(self, command):
         """Change the conversation with a command that keeps the process."""

@@ -14,13 +14,8 @@ class Opencode(Extended):
     PROGRAM = "opencode"
     QUIT = "/exit"
     SHELL = None
-    ENVIRON = {  # noqa: RUF012
-        **{
-            f"OPENCODE_DISABLE_{name}": "1"
-            for name in ("AUTOUPDATE", "MODELS_FETCH", "DEFAULT_PLUGINS", "LSP_DOWNLOAD")
-        },
-        "npm_config_offline": "true",
-    }
+    ENVIRON = {"npm_config_offline": "true"}  # noqa: RUF012
+    """Without a network, its installs would retry for minutes."""
 
     @classmethod
     def prepare(cls, home):
@@ -29,14 +24,8 @@ class Opencode(Extended):
             "options": {"baseURL": f"{home.model_url}/v1", "apiKey": "made-up"},
             "models": {"stand-in": {}, "other": {}},
         }
-        settings = {
-            "provider": {"loopback": provider},
-            "enabled_providers": ["loopback"],
-            "model": "loopback/stand-in",
-            "small_model": "loopback/stand-in",
-            "autoupdate": False,
-            "share": "disabled",
-        }
+        # It has no default model. The name chooses the prompt and the tools that edit files, but not the shell or MCP.
+        settings = {"provider": {"loopback": provider}, "model": "loopback/stand-in"}
         folder = home.path / ".config/opencode"
         folder.mkdir(parents=True)
         (folder / "opencode.json").write_text(json.dumps(settings))

@@ -13,7 +13,6 @@ PROBE = Path(__file__).with_name("pi_probe.js")
 class Pi(Extended):
     NAME = PROGRAM = "pi"
     TOOLS = "mcp__sotbus"
-    ENVIRON = {"PI_OFFLINE": "1"}  # noqa: RUF012
     JOINS_AT_START = True
 
     @classmethod
@@ -21,10 +20,11 @@ class Pi(Extended):
         folder = home.path / ".pi/agent"
         (folder / "extensions").mkdir(parents=True)
         (folder / "extensions/probe.js").write_text(PROBE.read_text())
+        # It has no default model, and gives every model the same tools.
         provider = {"baseUrl": f"{home.model_url}/v1", "api": "openai-completions", "apiKey": "none"}
         models = {"providers": {"loopback": provider | {"models": [{"id": "made-up"}]}}}
         (folder / "models.json").write_text(json.dumps(models))
-        settings = {"defaultProvider": "loopback", "defaultModel": "made-up", "compaction": {"keepRecentTokens": 1}}
+        settings = {"defaultProvider": "loopback", "defaultModel": "made-up"}
         (folder / "settings.json").write_text(json.dumps(settings))
 
     @classmethod

@@ -75,6 +75,22 @@ def sdk_commands(box):
 
 
 @scenario(needs=[Program])
+def sdk_default_policies(box):
+    """They deny the shell, and allow the tools."""
+    program, text = Program(box, SDK_DEFAULT_POLICIES="1"), unique("text")
+    agent = program.start(tools=True)
+    mail = box.send(agent.id)
+    agent.expect_wake()
+    assert mail in agent.given_mail() + agent.tool("inbox")
+    assert "denied" in agent.run("true").lower()
+    agent.tool("send", to="person", text=text)
+    assert sender_of(box, text) == agent.id
+    agent.respond("done")
+    agent.close()
+    program.finish()
+
+
+@scenario(needs=[Program])
 def sdk_wake(box):
     program = Program(box)
     agent = program.start()

@@ -79,7 +79,7 @@ def check_question(box, agent):
         step = {"tool": "AskUserQuestion", "given": {"questions": [question | {"multiSelect": False}]}}
     else:
         agent.terminal.enter("/plan")  # only that mode has the tool
-        step = {"tool": "request_user_input", "given": {"questions": [question | {"id": "colour"}]}}
+        step = {"tool": "message_user__request_user_input", "given": {"questions": [question | {"id": "colour"}]}}
     agent.begin_turn()
     agent.respond(step)
     expect_shown(box, agent, state="blocked", request="a question: Which colour?")

@@ -2,7 +2,7 @@
 
 import re
 
-from harness.agents import MESSAGE_ID, SHELL_TEXT, Claude, Codex
+from harness.agents import MESSAGE_ID, SHELL_TEXT, Claude, Codex, CodexUnlisted
 from harness.sandbox import SCRATCH
 from harness.scenario import scenario
 from harness.terminal import wait_until
@@ -130,7 +130,7 @@ def tools_after_clear(box):
     assert parked not in mail
 
 
-@scenario(Claude, Codex)
+@scenario(Claude, Codex, CodexUnlisted)
 def subagent_inbox(box, kind):
     parent = box.start(kind)
     parent.begin_turn()

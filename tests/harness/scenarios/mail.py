@@ -4,7 +4,7 @@ import json
 import os
 import re
 
-from harness.agents import MESSAGE_ID, WAKE_LINE, Claude, Codex, unique
+from harness.agents import MESSAGE_ID, WAKE_LINE, Claude, Codex, CodexUnlisted, unique
 from harness.scenario import scenario
 
 from sotbus.wire.surface import OPERATIONS
@@ -43,7 +43,7 @@ def claude_asks_codex(box):
     assert answer in claude.next_request().text("tool")
 
 
-@scenario(Claude, Codex)
+@scenario(Claude, Codex, CodexUnlisted)
 def tools(box, kind):
     agent = box.start(kind)
     agent.begin_turn()
@@ -77,7 +77,7 @@ def turn_is_held(box, kind):
     assert box.wakes() == 0
 
 
-@scenario(Claude, Codex)
+@scenario(Claude, Codex, CodexUnlisted)
 def mid_turn_notice(box, kind):
     def notices():
         # The output of an asynchronous hook can arrive a tool call late.

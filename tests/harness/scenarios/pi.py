@@ -104,6 +104,9 @@ def reload(box, kind):
 
 @scenario(Pi)
 def compaction(box, kind):
+    path = box.home.path / ".pi/agent/settings.json"
+    short = {"compaction": {"keepRecentTokens": 1}}  # otherwise two turns leave nothing to compact
+    path.write_text(json.dumps(json.loads(path.read_text()) | short))
     agent = box.start(kind)
     agent.take_turn()
     agent.take_turn()

@@ -153,7 +153,7 @@ def background_terminal_codex(box):
     """Codex starts no turn when a terminal ends, so nobody waits for one."""
     agent, words = box.start(Codex), unique("words")
     question = ask(agent)
-    assert "running" in agent.run("sleep 600", yield_time_ms=250)
+    assert "session_id" in agent.run("sleep 600", yield_time_ms=250)
     question.expect_reminder(words)
     agent.end_turn()
     question.expect_end(words)

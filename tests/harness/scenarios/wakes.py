@@ -4,7 +4,7 @@ import os
 import subprocess
 import time
 
-from harness.agents import Claude, Codex
+from harness.agents import Claude, Codex, CodexUnlisted
 from harness.scenario import scenario
 
 TEN_MINUTES_AND_MORE_S = 640
@@ -156,6 +156,13 @@ def with_background_subagent(box):
     text = box.send(agent.address)
     agent.expect_wake(0)
     assert text in agent.read_mail()
+
+
+@scenario(Codex, CodexUnlisted)
+def first_start(box, kind):
+    """Codex installs its daemon itself, which the other scenarios spare it."""
+    box.home.codex_daemon.unlink()
+    box.start(kind).check_reply(with_tools=True)
 
 
 @scenario()
