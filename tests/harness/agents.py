@@ -76,6 +76,10 @@ class Conversation:
 
         wait_until(offered, "the MCP server starts")
 
+    def load_tools(self):
+        """Have Claude Code load its deferred tools now. The hook after that search would show any unread mail."""
+        self.tool("node")
+
     def tool(self, name, **arguments):
         """Call one of sotbus's MCP tools."""
         self.expect_tools()

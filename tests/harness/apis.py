@@ -29,7 +29,7 @@ WAITING = "call_waiting_"
 """Starts the ID of such a wait, which scenarios do not see."""
 
 POSTPONED = {}
-"""The steps that wait for their tool to be loaded, by the ID of the search. A search and its call count as one response."""
+"""The steps whose tool is being loaded, by the ID of the search. A search and its call count as one response."""
 
 YIELDED = re.compile(r"Script running with cell ID (\S+)")
 

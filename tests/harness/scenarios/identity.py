@@ -124,6 +124,7 @@ def tools_after_clear(box):
     old = agent.id
     agent.switch("/clear")
     agent.begin_turn()
+    agent.load_tools()
     parked, own = box.send(old, "queued"), box.send(agent.id)
     mail = agent.tool("inbox")
     assert own in mail
@@ -137,6 +138,8 @@ def subagent_inbox(box, kind):
     child = parent.subagent()
     address = f"{parent.id}/{child.id}"
     assert ": in a turn" in box.sotbus("resolve", address)
+    parent.load_tools()
+    child.load_tools()
     for_parent, for_child = box.send(parent.address), box.send(address, "queued")
     mail = child.tool("inbox")
     assert for_child in mail
