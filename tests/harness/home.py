@@ -76,6 +76,9 @@ class Home:
             "TERM": "xterm-256color",
             "ANTHROPIC_BASE_URL": self.model_url,
             "ANTHROPIC_API_KEY": KEY,
+            # Without it, auto mode has the model judge each call, and refuses those that the stand-in cannot judge.
+            # With it, it asks the user, so a scenario sees every call that setup's rules do not allow.
+            "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
             "LOOPBACK_KEY": KEY,
         }
 
