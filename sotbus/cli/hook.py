@@ -50,7 +50,7 @@ def run_hook(given: Namespace) -> int:
         text = handle(event, call, box, config, log)
         done()
         if text:
-            os.write(1, text.encode() + b"\n")
+            os.write(1, call.harness.adapt_output(call.fields, text).encode() + b"\n")
     except KeyboardInterrupt:
         return 0
     except Exception as error:  # no error may fail the turn

@@ -209,6 +209,13 @@ class BaseHarness:
             return ""
         return json.dumps({"text": text})
 
+    def adapt_output(self, fields: Mapping[str, object], output: str) -> str:
+        """Return what a hook prints in place of ``output``. Override this if the format depends on the hook's input.
+
+        :param fields: the result of :meth:`read_input`.
+        """
+        return output
+
     def prefix_command(self, fields: Mapping[str, object], comment: str) -> str:
         """Return the output of ``subagent-tool`` that puts a comment before a subagent's shell command, or ``""``.
 

@@ -171,6 +171,9 @@ class GuardedHarness(Guard["Any"], BaseHarness):
     def answer(self, event: str, text: str) -> str:
         return str(self._call("answer", str, "", event, text))
 
+    def adapt_output(self, fields: Mapping[str, object], output: str) -> str:
+        return str(self._call("adapt_output", str, "", fields, output))
+
     def prefix_command(self, fields: Mapping[str, object], comment: str) -> str:
         return str(self._call("prefix_command", str, "", fields, comment))
 

@@ -78,6 +78,8 @@ class Claude(BaseHarness):
         "UserPromptSubmit": "prompt",
         "PreToolUse": "subagent-tool",
         "PostToolUse": "tool",
+        "PostToolUseFailure": "tool",
+        "PostToolBatch": "tool",  # the only hook after a call that was denied or invalid
         "PermissionRequest": "blocked",
         "Notification": "blocked",
         "Stop": "turn-end",
@@ -235,6 +237,17 @@ class Claude(BaseHarness):
 
     def answer(self, event: str, text: str) -> str:
         return claude_hook_output(event, text) if text and event in ("start", "prompt", "tool", "turn-end") else ""
+
+    def adapt_output(self, fields: Mapping[str, object], output: str) -> str:
+        """Name the event that ran the hook. Three of them mean ``tool``, and an output for another one is rejected."""
+        own_event = str(fields.get("hook_event_name"))
+        if self.events.get(own_event) != "tool":
+            return output
+        from sotbus.api import decode_json, encode_json
+
+        adapted = decode_json(output)
+        adapted["hookSpecificOutput"]["hookEventName"] = own_event
+        return encode_json(adapted)
 
     def prefix_command(self, fields: Mapping[str, object], comment: str) -> str:
         from sotbus_claude.shell_calls import prefix_command
