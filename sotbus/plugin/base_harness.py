@@ -147,6 +147,9 @@ class BaseHarness:
     restricting_variables: Sequence[str] = ()
     """The environment variables that can restrict the agent. A resume repeats these and ``settings_variables``."""
 
+    provider_variables: Sequence[str] = ()
+    """The environment variables that choose the model's server, but no keys. If one differs, a resume is refused."""
+
     @property
     def unrepeatable_options(self) -> Sequence[str]:
         """Those of :meth:`restricting_options` that a resumed session cannot have. sotbus then refuses to resume it."""
@@ -329,6 +332,18 @@ class BaseHarness:
         :param arguments: its command line, without the first word.
         """
         return ()
+
+    def configured_variables(
+        self, environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]
+    ) -> Mapping[str, str]:
+        """Return the environment variables that the agent's own settings set, in place of those of its shell.
+
+        Only ``provider_variables`` matter.
+
+        :param folder: the folder in which the agent starts.
+        :param options: the result of :meth:`restricting_options`.
+        """
+        return {}
 
     def mode_options(self, mode: str) -> Sequence[str]:
         """Return the options that resume a conversation in the ``permission_mode`` that its hooks reported last.

@@ -62,6 +62,7 @@ class GuardedHarness(Guard["Any"], BaseHarness):
     parkable, one_process_each, ends_every_turn, has_watcher, needs_waker, meta_argument = map(_attribute, [bool] * 6)
     programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
     restricting_variables, unrepeatable_options = map(_attribute, [_texts] * 2)
+    provider_variables = _attribute(_texts)
     resume_note = _attribute(str)
     woken_by_sotd = _attribute(bool)
     output_limits = _attribute(_limits)
@@ -206,6 +207,12 @@ class GuardedHarness(Guard["Any"], BaseHarness):
         if options is None:
             raise SotbusError(f"the plugin for {self.name} cannot tell which options restrict this session")
         return [_texts(option) for option in options]
+
+    def configured_variables(
+        self, environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]
+    ) -> Mapping[str, str]:
+        found = self._call("configured_variables", Mapping, {}, environ, folder, options)
+        return {name: value for name, value in found.items() if isinstance(value, str)}
 
     def mode_options(self, mode: str) -> Sequence[str]:
         return _texts(self._call("mode_options", list | tuple, (), mode))

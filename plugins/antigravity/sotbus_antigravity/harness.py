@@ -36,6 +36,7 @@ class Antigravity(BaseHarness):
     programs = ("agy", "localharness")
     variables = (VARIABLE,)
     identity_variables = ("ANTIGRAVITY_TRAJECTORY_ID", "ANTIGRAVITY_LS_ADDRESS", "ANTIGRAVITY_CSRF_TOKEN")
+    provider_variables = ("GOOGLE_GEMINI_BASE_URL", "GOOGLE_GENAI_USE_VERTEXAI")
     parkable = True
     one_process_each = False
     has_watcher = False

@@ -9,8 +9,9 @@ from contextlib import suppress
 from typing import Any
 
 from sotbus.api import SotbusError, ancestry, arguments_of, decode_text, own_pids, read_whole
-from sotbus_claude.installer import MANAGED_FOLDER, NAME
+from sotbus_claude.installer import NAME
 from sotbus_claude.session_files import config_folder, live_sessions, state_of
+from sotbus_claude.setting_files import MANAGED_FOLDER
 
 DENY_RULES = ("Bash", "Bash(*)", "Bash(sotbus:*)", "Bash(sotbus *)")
 """The rules that deny all of sotbus's commands."""

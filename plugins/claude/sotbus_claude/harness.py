@@ -73,6 +73,15 @@ class Claude(BaseHarness):
     )
     resume_note = "options that only grant rights, such as --allowedTools, are not repeated; pass them after '--'"
     settings_variables = ("CLAUDE_CONFIG_DIR",)
+    provider_variables = (
+        *("ANTHROPIC_BASE_URL", "ANTHROPIC_UNIX_SOCKET", "CLAUDE_CODE_USE_GATEWAY"),
+        *("CLAUDE_CODE_USE_BEDROCK", "ANTHROPIC_BEDROCK_BASE_URL", "AWS_ENDPOINT_URL_BEDROCK_RUNTIME"),
+        *("CLAUDE_CODE_USE_MANTLE", "ANTHROPIC_BEDROCK_MANTLE_BASE_URL"),
+        *("CLAUDE_CODE_USE_VERTEX", "ANTHROPIC_VERTEX_BASE_URL", "ANTHROPIC_VERTEX_PROJECT_ID"),
+        *("CLAUDE_CODE_USE_FOUNDRY", "ANTHROPIC_FOUNDRY_BASE_URL", "ANTHROPIC_FOUNDRY_RESOURCE"),
+        *("CLAUDE_CODE_USE_ANTHROPIC_AWS", "ANTHROPIC_AWS_BASE_URL"),
+        *("CLAUDE_CODE_USE_ANTHROPIC_GOOGLE_CLOUD", "ANTHROPIC_GOOGLE_CLOUD_BASE_URL"),
+    )
     events: Mapping[str, str] = {
         "SessionStart": "start",
         "UserPromptSubmit": "prompt",
@@ -170,6 +179,13 @@ class Claude(BaseHarness):
         from sotbus_claude.restrictions import PRINT_ONLY, SPARE
 
         return (*PRINT_ONLY, SPARE)
+
+    def configured_variables(
+        self, environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]
+    ) -> Mapping[str, str]:
+        from sotbus_claude.provider import configured_variables
+
+        return configured_variables(environ, folder, options)
 
     def mode_options(self, mode: str) -> Sequence[str]:
         from sotbus_claude.restrictions import MODE, MODES

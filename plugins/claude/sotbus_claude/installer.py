@@ -6,10 +6,10 @@ import json
 import os
 import re
 from collections.abc import Mapping, Sequence
-from glob import glob
 from typing import Any
 
-from sotbus.api import Installer, MarketplaceInstaller, Rules, SotbusError, system
+from sotbus.api import Installer, MarketplaceInstaller, Rules, SotbusError
+from sotbus_claude.setting_files import PROJECT_SETTINGS, managed_files
 from sotbus_claude.shell_calls import SHELL_TOOLS, SUBAGENT_GATE
 
 NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
@@ -25,12 +25,6 @@ WAITS = {"asyncRewake": True, "timeout": 24 * 86_400, "rewakeSummary": "sotbus m
 
 PLUGINS_VARIABLE = "CLAUDE_CODE_PLUGIN_CACHE_DIR"
 """Moves the profile's whole ``plugins`` folder, not only the cache."""
-
-PROJECT_SETTINGS = (".claude/settings.local.json", ".claude/settings.json")
-"""Relative to the folder in which Claude Code, or doctor, is started."""
-
-MANAGED_FOLDER = "/Library/Application Support/ClaudeCode" if system.NAME == "darwin" else "/etc/claude-code"
-"""Holds the administrator's settings, which override the user's."""
 
 
 class ClaudeInstaller(MarketplaceInstaller):
@@ -48,7 +42,7 @@ class ClaudeInstaller(MarketplaceInstaller):
         return {PLUGINS_VARIABLE: self.plugins_folder}
 
     def check_settings(self, settings: Mapping[str, Any]) -> None:
-        for path in _managed_files():
+        for path in managed_files():
             managed = self.load(path) if os.access(path, os.R_OK) else {}
             is_approved = self.setting(managed, self.ENABLED_KEYS) is True  # exempt from allowManagedHooksOnly
             for key in ("disableAllHooks",) if is_approved else ("disableAllHooks", "allowManagedHooksOnly"):
@@ -99,7 +93,7 @@ class ClaudeInstaller(MarketplaceInstaller):
         of_projects = (f"{project}/{name}" for project in projects for name in PROJECT_SETTINGS)
         return [
             (f"{path} allows {rule}", re.sub(r":\*$", " *", found[1]))  # an older spelling of the same
-            for path in (*_managed_files(), self.settings_file, *of_projects)
+            for path in (*managed_files(), self.settings_file, *of_projects)
             for rule in self._allow_rules(path)
             if (found := re.fullmatch(r"Bash\((.*)\)", str(rule), re.DOTALL))
         ]
@@ -110,10 +104,6 @@ class ClaudeInstaller(MarketplaceInstaller):
         except (SotbusError, OSError):
             return []
         return rules if isinstance(rules, list) else []
-
-
-def _managed_files() -> list[str]:
-    return [f"{MANAGED_FOLDER}/managed-settings.json", *sorted(glob(f"{MANAGED_FOLDER}/managed-settings.d/*.json"))]
 
 
 def _allow(settings: Any, rule: str) -> bool:

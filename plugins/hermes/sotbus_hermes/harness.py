@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.api import BaseHarness, OutputLimits, select_options
+from sotbus.api import BaseHarness, OutputLimits, read_whole, select_options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -15,6 +15,14 @@ RESTRICTING_FLAGS = ("--ignore-user-config", "--ignore-rules", "--safe-mode")
 RESTRICTING_VALUES = ("--toolsets", "--max-turns", "--skills")
 
 SHORT = ("-t", "-s")
+
+PROVIDERS = (
+    *("ALIBABA_CODING_PLAN", "ANTHROPIC", "ARCEE", "AZURE_FOUNDRY", "BEDROCK", "COPILOT_ACP", "COPILOT_API", "CUSTOM"),
+    *("DASHSCOPE", "DEEPSEEK", "GEMINI", "GLM", "GMI", "HERMES_CODEX", "HERMES_QWEN", "HERMES_XAI", "HF", "KILOCODE"),
+    *("KIMI", "LM", "MINIMAX", "MINIMAX_CN", "NOUS_INFERENCE", "NOVITA", "NVIDIA", "OLLAMA", "OPENAI", "OPENCODE_GO"),
+    *("OPENCODE_ZEN", "OPENROUTER", "STEPFUN", "TOKENHUB", "UPSTAGE", "XAI", "XIAOMI"),
+)
+"""The prefixes of the variables that end in ``_BASE_URL``."""
 
 
 class Hermes(BaseHarness):
@@ -36,6 +44,7 @@ class Hermes(BaseHarness):
     """``--profile`` sets it too."""
 
     restricting_variables = ("HERMES_WRITE_SAFE_ROOT",)
+    provider_variables = ("HERMES_INFERENCE_PROVIDER", *(f"{name}_BASE_URL" for name in PROVIDERS))
     words = "read it with the tool sotbus_inbox if available, otherwise run sotbus poll"
     usage = (
         "Write with the tool sotbus_send (expect: 10m if you need an answer). "
@@ -50,6 +59,22 @@ class Hermes(BaseHarness):
     def restricting_options(self, environ: Mapping[str, str], arguments: Sequence[str]) -> Sequence[Sequence[str]]:
         values = (*_abbreviations(RESTRICTING_VALUES), *SHORT)
         return select_options(arguments, flags=_abbreviations(RESTRICTING_FLAGS), values=values)
+
+    def configured_variables(
+        self, environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]
+    ) -> Mapping[str, str]:
+        """Read the ``.env`` file of its profile."""
+        profile = environ.get("HERMES_HOME") or f"{environ.get('HOME')}/.hermes"
+        try:
+            lines = read_whole(f"{profile}/.env").decode(errors="replace").splitlines()
+        except OSError:
+            return {}
+        variables = {}
+        for line in lines:
+            name, equals, value = line.strip().removeprefix("export ").partition("=")
+            if equals:
+                variables[name.strip()] = value.strip().strip("'\"")
+        return variables
 
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_hermes.installer import HermesInstaller

@@ -26,6 +26,10 @@ class Opencode(BaseHarness):
     ends_every_turn = True
     meta_argument = True
     settings_variables = ("OPENCODE_CONFIG_DIR",)
+    provider_variables = (
+        *("ANTHROPIC_BASE_URL", "OPENAI_BASE_URL", "GITLAB_INSTANCE_URL"),
+        *("AZURE_RESOURCE_NAME", "AZURE_COGNITIVE_SERVICES_RESOURCE_NAME"),
+    )
     restricting_variables = (
         *("OPENCODE_PERMISSION", "OPENCODE_CONFIG", "OPENCODE_CONFIG_CONTENT"),
         *("OPENCODE_DISABLE_PROJECT_CONFIG", "OPENCODE_CONFIG_PROJECT_DISABLE"),

@@ -43,6 +43,10 @@ class Pi(BaseHarness):
     subagent_variable = "PI_SESSION_ID"
     identity_variables = ("AI_AGENT", "PI_CODING_AGENT", "PI_SESSION_FILE")
     settings_variables = ("PI_CODING_AGENT_DIR",)
+    provider_variables = (
+        *("AZURE_OPENAI_BASE_URL", "AZURE_OPENAI_RESOURCE_NAME", "LLAMA_BASE_URL"),
+        "AWS_ENDPOINT_URL_BEDROCK_RUNTIME",
+    )
     ends_every_turn = reports_exit = True
 
     def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:

@@ -200,6 +200,7 @@ def _note_main_agent(
 def _note_restrictions(call: HookCall, client: Client, record: Record) -> None:
     """Store the options and variables that restrict the agent, for a resume. After a failure, that is refused."""
     from sotbus.client.session import restrictions
+    from sotbus.client.session.provider import find_provider
 
     record.restrictions = restrictions.STORED
     arguments = call.fields.get("arguments")
@@ -209,7 +210,8 @@ def _note_restrictions(call: HookCall, client: Client, record: Record) -> None:
         if not isinstance(arguments, list):
             arguments = system.arguments(record.pid, client.box.proc, -1)  # an empty one counts, as in --tools ""
         options = call.harness.restricting_options(call.environ, arguments[1:])
-        restrictions.store(client, record, restrictions.Restrictions(options, variables, record.folder))
+        provider = find_provider(call.harness, call.environ, record.folder, options)
+        restrictions.store(client, record, restrictions.Restrictions(options, variables, record.folder, provider))
     except (SotbusError, OSError) as error:
         client.notify(f"warning: cannot store this session's restrictions, so 'spawn --resume' will refuse it: {error}")
 

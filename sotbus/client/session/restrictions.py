@@ -11,6 +11,7 @@ import json
 import os
 
 from sotbus.client.session.conversation import conversation_uuid
+from sotbus.client.session.provider import Provider
 from sotbus.client.session.record import Records, paths_in
 from sotbus.client.state_folder import state_path
 from sotbus.folder.folder import make_folders, read_file, remove_quietly, replace_file
@@ -34,12 +35,20 @@ class Restrictions:
     :param options: each option with its values.
     :param variables: the environment variables that restrict it, or choose its settings.
     :param folder: the folder to which their relative paths refer.
+    :param provider: its model provider, which a resume checks and does not repeat; None if that was not recorded.
     """
 
-    def __init__(self, options: Sequence[Sequence[str]], variables: Mapping[str, str], folder: str) -> None:
+    def __init__(
+        self,
+        options: Sequence[Sequence[str]],
+        variables: Mapping[str, str],
+        folder: str,
+        provider: Provider | None = None,
+    ) -> None:
         self.options = [list(option) for option in options]
         self.variables = dict(variables)
         self.folder = folder
+        self.provider = provider
 
     def __repr__(self) -> str:
         return f"<Restrictions {' '.join(self.names)}>"
@@ -65,16 +74,23 @@ def store(client: Located, record: Record, restrictions: Restrictions) -> None:
     """Replace the restrictions of a record's conversation, and note in the record if it has any. *Errors*: OSError."""
     path = _path(client, record)
     remove_quietly(path)  # an earlier run's must not outlast a failed write
-    if restrictions.names:
+    has_provider = restrictions.provider is not None and bool(restrictions.provider.digests)
+    is_needed = bool(restrictions.names) or has_provider
+    try:  # even without restrictions, the file tells that no variable chose the provider
         make_folders(os.path.dirname(path))
-        replace_file(path, json.dumps(vars(restrictions)).encode())
-    record.restrictions = STORED if restrictions.names else NONE
+        replace_file(path, json.dumps(restrictions, default=vars).encode())
+    except OSError:
+        if is_needed:
+            raise
+    record.restrictions = STORED if is_needed else NONE
 
 
 def load(client: Located, record: Record) -> Restrictions | None:
     """Return the restrictions of a record's conversation, or None if it had some that cannot be read."""
     try:
-        return Restrictions(**json.loads(read_file(_path(client, record))))
+        stored = dict(json.loads(read_file(_path(client, record))))
+        provider = stored.pop("provider", None)
+        return Restrictions(**stored, provider=Provider(**provider) if provider else None)
     except FileNotFoundError:
         return None if record.restrictions == STORED else Restrictions((), {}, record.folder)
     except (OSError, ValueError, TypeError):

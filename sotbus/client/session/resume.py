@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.session import restrictions
 from sotbus.client.session.ending import find_ending, resume_command
+from sotbus.client.session.provider import find_provider
 from sotbus.client.session.record import Record, Records, paths_in, read
 from sotbus.client.session.status import DIED, RESUME_BY_HAND
 from sotbus.errors import NotHere, SlotTaken, SotbusError
@@ -70,6 +71,7 @@ class Resumable:
             )
         self.has_known_restrictions = bool(record.restrictions)
         self.restrictions = self._load_restrictions(record, kind, given)
+        self._check_provider(kind, given)
         repeated = [word for option in self.restrictions.options for word in option]
         self.command, self.prompt = resume_command(record, [*repeated, *given], is_local=True)
 
@@ -91,6 +93,20 @@ class Resumable:
         if mode := list(harness.mode_options(record.mode)):
             stored.options = [*(option for option in stored.options if option[0] != mode[0]), mode]
         return stored
+
+    def _check_provider(self, kind: harnesses.HarnessKind, given: Sequence[str]) -> None:
+        """Refuse the resume if the caller's environment would send the conversation to another server."""
+        stored = self.restrictions
+        if stored.provider is None:
+            return
+        environ = {**self._client.environ, **stored.variables}
+        options = [*stored.options, *kind.harness.restricting_options(environ, given)]
+        if changes := stored.provider.list_changes(find_provider(kind.harness, environ, self.folder, options)):
+            raise SotbusError(
+                f"the conversation would go to another provider: {shown('; '.join(changes))}; nothing was started",
+                hint="run this with the variables and the key that it ran with; to change its provider, resume the "
+                f"conversation {self.id} in the agent itself",
+            )
 
     def _newest_runs(self) -> list[Record]:
         """Return the last record of each agent session, the most recently active first."""
