@@ -108,6 +108,8 @@ class Conversation {
   ended = false;
   /** Whether the last hook ran and exited with status 0. */
   works = false;
+  /** Whether a hook has given the greeting. If the start has failed, `beginTurn` resolves once that is made up for. */
+  hasGreeting = false;
   /** In a process with several conversations, the ID of the one that this new one has replaced in its terminal. */
   replaces;
   /** The name that the user gave it. Set it before `start`, and call `rename` later. */
@@ -130,7 +132,7 @@ class Conversation {
   /** Join. The greeting goes to `takeText`. */
   start(fields) {
     return this.#run("start", fields).then((output) => {
-      this.#keep(output);
+      this.#keepGreeting(output);
       this.#watch();
     });
   }
@@ -141,14 +143,14 @@ class Conversation {
     this.#lastWords = "";
     this.#turns++;
     this.#stopWatching();
-    return this.report("prompt");
+    return this.#prompt();
   }
 
   /** Note that the person has submitted a prompt, before or during a turn. That restores the wake budget. */
   typed() {
     this.#typed = true;
     this.#hasFailed = false;
-    if (this.busy) this.report("prompt");
+    if (this.busy) this.#prompt();
   }
 
   /** Make a name the session's label. Never pass one that the agent made up. */
@@ -168,7 +170,7 @@ class Conversation {
     const requested = this.#requested.splice(0);
     this.#offered = this.#offered.filter((output) => !requested.includes(output));
     this.#shown.push(...requested.map(({ offer }) => offer));
-    if (this.#hasFailed && this.busy) this.report("prompt", { answered: true });
+    if (this.#hasFailed && this.busy) this.#prompt({ answered: true });
     [this.#hasAnswered, this.#hasFailed] = [true, false];
   }
 
@@ -237,6 +239,13 @@ class Conversation {
     return this.take().text;
   }
 
+  /** Take only the greeting, or "". */
+  takeGreeting() {
+    const greeting = this.#kept.findLast(({ isGreeting }) => isGreeting);
+    this.#kept = this.#kept.filter(({ isGreeting }) => !isGreeting);
+    return greeting?.text ?? "";
+  }
+
   /** Return the same as `text`, and as `summary` what to show the person for it. */
   take() {
     const outputs = this.#kept.splice(0);
@@ -283,6 +292,15 @@ class Conversation {
     const { id, cwd, interactive, replaces, showsText, givenName, commandLine } = this;
     const optional = { replaces, given_name: givenName, arguments: commandLine, shows_text: showsText || undefined };
     return { session_id: id, cwd, interactive, ...optional, ...fields };
+  }
+
+  #prompt(fields) {
+    return this.#run("prompt", fields).then((output) => this.#keepGreeting(output));
+  }
+
+  #keepGreeting(output) {
+    if (output.text) this.hasGreeting = true;
+    this.#keep({ ...output, isGreeting: true });
   }
 
   #keep(output) {

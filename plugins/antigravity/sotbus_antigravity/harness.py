@@ -66,6 +66,7 @@ class Antigravity(BaseHarness):
             "transcript_path": _text(hook_input, "transcriptPath"),
             "running_agents": [] if hook_input.get("fullyIdle") is True else None,
             "last_words": _text(hook_input, "finalModelOutput"),
+            "text_lasts": event != "tool",
             **{name: hook_input[name] for name in SDK_FIELDS if name in hook_input},
         }
 
@@ -73,14 +74,14 @@ class Antigravity(BaseHarness):
         return super().is_interactive(environ, hook_input) and not _options(_command_line()[1:]) & PRINT_OPTIONS
 
     def answer(self, event: str, text: str) -> str:
-        if not text or event not in ("start", "tool", "turn-end"):
+        if not text or event not in ("start", "prompt", "tool", "turn-end"):
             return ""
         import json
 
         if event == "turn-end":
             return json.dumps({"decision": "continue", "reason": text})
         # An ephemeral message is dropped after the turn, and the greeting has to last.
-        step = {"systemMessage": {"systemMessage": text}} if event == "start" else {"ephemeralMessage": text}
+        step = {"ephemeralMessage": text} if event == "tool" else {"systemMessage": {"systemMessage": text}}
         return json.dumps({"injectSteps": [step]})
 
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:

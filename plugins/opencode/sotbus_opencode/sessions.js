@@ -139,14 +139,20 @@ class Root {
       after: globalThis[LEAVES],
     });
     conversation.givenName = this.#givenName;
-    this.ready = conversation.start().then(() => (this.greeting = conversation.takeText()));
+    this.ready = conversation.start().then(() => (this.greeting = conversation.takeGreeting()));
     return (this.#conversation = conversation);
   }
 
   #beginTurn() {
     clearTimeout(this.#timer);
     const conversation = this.#join();
-    if (!conversation.busy) conversation.beginTurn();
+    if (conversation.busy) return;
+    const begun = conversation.beginTurn();
+    this.ready = this.ready.then(async () => {
+      if (this.greeting) return;
+      await begun; // the start has failed, so the prompt's hook has the greeting
+      this.greeting = conversation.takeGreeting();
+    });
   }
 
   #endTurn(aborted, error) {

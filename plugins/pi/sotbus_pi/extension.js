@@ -63,6 +63,7 @@ class MainSession {
 
   async before_agent_start() {
     await briefly(this.#started);
+    if (!this.conversation.hasGreeting && !this.conversation.busy) await briefly(this.conversation.beginTurn());
     const taken = this.conversation.take();
     if (taken.text) return { message: this.#present(taken) };
   }

@@ -12,7 +12,7 @@ from sotbus.agents.hook import session
 from sotbus.agents.hook.presence import Presence, note_event
 from sotbus.client.session.autostart import ensure_node
 from sotbus.client.session.client import Client
-from sotbus.client.session.record import IDLE, WORKING, load_own_record
+from sotbus.client.session.record import IDLE, WORKING, OwnRecordEditor, load_own_record
 from sotbus.client.session.session import Project
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.folder.folder import Folder
@@ -46,8 +46,7 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
         return ""  # nobody has joined here
     note_event(folder, call.harness.name, event)
     if call.is_unprompted:
-        session.postponed_start(folder, call).write("due")
-        return ""
+        return ""  # its first prompt joins, and gets the greeting
     client = assemble(box, call.environ, config, log, Client)
     if call.folder and not os.path.isdir(call.folder):  # a worktree that the agent has removed
         client.project = Project(os.path.realpath(call.folder), os.path.basename(call.folder))
@@ -121,10 +120,12 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
         presence.stamp(client)
     if event == "prompt" and call.fields.get("by_person") is not True and load_own_record(client).failure:
         presence.make_due()  # the first tool call then shows that the model is back
-    if event == "prompt" and (postponed := session.postponed_start(client.folder, call)).read():
-        postponed.remove()
-        return _greet(event, call, client)
     is_subagent = call.text("agent_id") or client.session.subagent
+    may_greet = event in ("prompt", "tool") and not is_subagent and call.fields.get("text_lasts") is not False
+    if may_greet and load_own_record(client).needs_greeting:
+        output = _greet(event, call, client)
+        presence.make_due()  # the next tool hook announces the mail that this one leaves
+        return output
     if is_subagent or not (event == "tool" or (event == "prompt" and call.is_wake)):
         return ""
     if event == "tool" and is_in_doubt:  # an announcement would repeat the offered mail
@@ -136,8 +137,21 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
 
 
 def _greet(event: str, call: HookCall, client: Client) -> str:
+    """Return the output that greets the session, and note that it needs no further greeting."""
     greeting = session.start(call, client)
-    return greeting and call.harness.answer(event, greeting)
+    try:
+        with OwnRecordEditor(client) as record:
+            if event != "start" and not record.needs_greeting:
+                return ""  # the hook of a parallel tool call was quicker
+            record.needs_greeting = False
+            record.greeted = call.key
+    except OSError as error:  # it may then be greeted again, which is better than never
+        client.notify(str(error))
+    if not greeting:
+        return ""
+    if event != "start" and call.shows_text:
+        return call.harness.present(event, greeting, "", "")
+    return call.harness.answer(event, greeting)
 
 
 def _end_turn(

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client
     from sotbus.client.session.record import Record
-    from sotbus.folder.folder import Folder
 
 
 ACTIVITY = {"start": IDLE, "prompt": WORKING, "tool": WORKING, "blocked": BLOCKED, "turn-abort": IDLE}
@@ -112,6 +111,8 @@ def report(event: str, call: HookCall, client: Client) -> None:
                 record.dialog_at = 0.0
                 forget_turn(record)
                 record.began_at = float(client.clock())
+            if event == "start" or (not was_current and record.greeted != call.key):
+                record.needs_greeting = True
             if is_newest:
                 _note_main_agent(event, call, client, record, tick=tick, was_current=was_current)
             if not is_subagent:
@@ -445,11 +446,6 @@ def _own_handle(client: Client) -> str:
     return handle if not entry.has_slot or not session.harness or entry.may_be_alive(session) else ""
 
 
-def postponed_start(folder: Folder, call: HookCall) -> Tick:
-    """Return the file that exists while a session's join and greeting wait for its first prompt."""
-    return Tick(folder, f"{MAIL_TICK}{call.key}.start")
-
-
 def start(call: HookCall, client: Client) -> str:
     """Handle a session's start, and return a greeting with its handle and usage instructions. *Errors*: NotJoined."""
     from sotbus.client.session.node_presence import is_contained
@@ -517,7 +513,7 @@ def _remove_old_files(client: Client) -> None:
 def clean_up(call: HookCall, client: Client) -> None:
     """Remove the files that the hooks kept for a conversation."""
     Presence(client.environ, call.key, client.clock).forget()
-    for ending in ("", ".ends", ".tool-ends", ".stop", ".start"):
+    for ending in ("", ".ends", ".tool-ends", ".stop"):
         Tick(client.folder, f"{MAIL_TICK}{call.key}{ending}").remove()
 
 

@@ -123,6 +123,10 @@ class Record:
         """The time at which the session last registered or ended, in seconds since the epoch."""
         self.began_at = 0.0
         """The time at which the hooks first saw this conversation in this process."""
+        self.needs_greeting = False
+        """True until a hook has shown the greeting to this conversation. Its ``start`` hook may have failed."""
+        self.greeted = ""
+        """The hooks' key for the conversation that was greeted last. A greeting can precede a failed registration."""
         self.ended = False
         self.closed = False
         """True if the conversation was ended on purpose: by the person, by ``/clear`` or by ``sotbus despawn``."""

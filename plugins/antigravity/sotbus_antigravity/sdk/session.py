@@ -86,7 +86,7 @@ class SdkSession:
         """Report a new turn. The program's own call of ``chat`` counts as the person's prompt."""
         self._stop_watching()
         self._offer, self._is_cancelled = "", False
-        self._spawn(self._report("prompt", by_person=by_person))
+        self._spawn(self._prompt(by_person=by_person))
 
     def note_cancel(self, is_idle: Callable[[], bool]) -> None:
         """Note that the program cancels the turn. The SDK reports that turn's end as a normal one, or not at all.
@@ -134,6 +134,11 @@ class SdkSession:
     async def _start(self) -> AgentText:
         self._texts.append((await self._report("start")).text)
         return AgentText()
+
+    async def _prompt(self, *, by_person: bool) -> None:
+        """Report a prompt. Its hook has the greeting if the start has failed."""
+        greeting = await self._report("prompt", by_person=by_person)
+        self._texts.append(greeting.text)
 
     def _rest(self, last_report: asyncio.Task[AgentText]) -> None:
         self._stop_watching()

@@ -44,6 +44,7 @@ class Conversation:
     ) -> None:
         self.id, self.cwd = conversation_id, cwd
         self.is_busy = self.has_ended = False
+        self.has_greeting = False
         self.failure = ""
         """The kind of error with which the latest model request has failed, or ``""``."""
         self.last_words = ""
@@ -69,14 +70,15 @@ class Conversation:
         """Join. The greeting goes to :meth:`take`."""
         return self.report("start", self._started, **fields)
 
-    def begin_turn(self, *, by_person: bool) -> None:
+    def begin_turn(self, *, by_person: bool) -> Event:
+        """Report a prompt. If the start has failed, the greeting goes to :meth:`take` before the result is set."""
         with self._lock:
             self.is_busy = True
             self._turns += 1
             self.failure, self._has_answered = "", False
             self._has_failed &= not by_person
             self._stop_watching()
-            self.report("prompt", by_person=by_person)
+            return self.report("prompt", self._keep_greeting, by_person=by_person)
 
     def rename(self, name: str) -> None:
         """Make a name that the user gave the session's label."""
@@ -102,7 +104,7 @@ class Conversation:
             self._offered = [output for output in self._offered if output not in self._requested]
             self._requested = []
             if self._has_failed and self.is_busy:
-                self.report("prompt", by_person=False, answered=True)
+                self.report("prompt", self._keep_greeting, by_person=False, answered=True)
             self.failure, self._has_answered, self._has_failed = "", True, False
 
     def after_tool(self) -> Event:
@@ -161,8 +163,12 @@ class Conversation:
             if output.text and output not in self._kept:
                 self._kept.append(output)
 
-    def _started(self, greeting: HookOutput) -> None:
+    def _keep_greeting(self, greeting: HookOutput) -> None:
+        self.has_greeting |= bool(greeting.text)
         self._keep(greeting)
+
+    def _started(self, greeting: HookOutput) -> None:
+        self._keep_greeting(greeting)
         self._watch()
 
     def _turn_ended(self, turns: int, reason: HookOutput) -> None:

@@ -108,8 +108,10 @@ class HermesSession:
             self._callers[task_id] = ToolCaller(conversation)
             self._task_id, self._turn_id = task_id, turn_id
             self._start_by = None
-            conversation.begin_turn(by_person=self._is_typed(str(user_message)))
+            begun = conversation.begin_turn(by_person=self._is_typed(str(user_message)))
         self._hooks.briefly(self._greeted)
+        if not conversation.has_greeting:
+            self._hooks.briefly(begun)
         text = self._take_text(conversation)
         return {"context": text} if text else None
 
