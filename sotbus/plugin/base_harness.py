@@ -228,6 +228,15 @@ class BaseHarness:
         """
         return ""
 
+    def redirect_tool(self, fields: Mapping[str, object]) -> str:
+        """Return the output of ``subagent-tool`` that declines one of sotbus's tools and names its command, or ``""``.
+
+        This is called only if the input has ``tools_need_approval``.
+
+        :param fields: the result of :meth:`read_input`.
+        """
+        return ""
+
     def dialog_request(self, fields: Mapping[str, object]) -> str:
         """Return what a ``blocked`` event's dialog asks for, in words that follow "asks", such as ``to run: make``.
 

@@ -178,6 +178,9 @@ class GuardedHarness(Guard["Any"], BaseHarness):
     def prefix_command(self, fields: Mapping[str, object], comment: str) -> str:
         return str(self._call("prefix_command", str, "", fields, comment))
 
+    def redirect_tool(self, fields: Mapping[str, object]) -> str:
+        return str(self._call("redirect_tool", str, "", fields))
+
     def dialog_request(self, fields: Mapping[str, object]) -> str:
         return str(self._call("dialog_request", str, "", fields))
 

@@ -130,6 +130,7 @@ class Claude(BaseHarness):
             "tool_use_id": hook_input.get("tool_use_id") if is_mcp_call else None,
             "continues": False if notification in WAIT_STOPPED else None,
             "shows_text": has_transcript and event != "wait",
+            "tools_need_approval": hook_input.get("permission_mode") == "plan",
             "text_follows": has_transcript,
             **from_files,
         }
@@ -269,6 +270,11 @@ class Claude(BaseHarness):
         from sotbus_claude.shell_calls import prefix_command
 
         return prefix_command(fields, comment)
+
+    def redirect_tool(self, fields: Mapping[str, object]) -> str:
+        from sotbus_claude.plan_mode import redirect_tool
+
+        return redirect_tool(fields)
 
     def dialog_request(self, fields: Mapping[str, object]) -> str:
         from sotbus_claude.dialogs import describe_request

@@ -167,6 +167,15 @@ class HookCall:
         return self.fields.get("shows_text") is True
 
     @property
+    def tools_need_approval(self) -> bool:
+        """Whether the agent's mode makes sotbus's tools wait for the user, although its commands do not."""
+        return self.fields.get("tools_need_approval") is True
+
+    def is_shell_only(self) -> bool:
+        """Return whether this hook's text must name only the command to reply with, and not the tool."""
+        return self.tools_need_approval or self.harness.is_shell_only()
+
+    @property
     def is_wake(self) -> bool:
         """Whether this is the ``prompt`` hook of a wake that has carried no mail, and can add it to the prompt."""
         return self.fields.get("is_wake") is True

@@ -66,9 +66,20 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
         log(str(error))
     if event in ("turn-end", "turn-abort"):  # the session can be woken from now on
         ensure_node(client, 0)
+    if call.tools_need_approval and (redirect := _redirect(event, call, folder)):
+        return redirect
     if event == "subagent-tool" and (agent_id := call.text("agent_id")):
         return call.harness.prefix_command(call.fields, f"{SUBAGENT_COMMENT}{shown(agent_id)}\n")
     return _respond(event, call, client, log)
+
+
+def _redirect(event: str, call: HookCall, folder: Folder) -> str:
+    """Return the output that sends the agent from a tool to the shell, or ``""``."""
+    from sotbus.agents.hook.redirect import forget_redirects, redirect_to_shell
+
+    if event in ("prompt", "turn-end"):
+        forget_redirects(call, folder)
+    return redirect_to_shell(call, folder) if event == "subagent-tool" else ""
 
 
 def _end(call: HookCall, client: Client) -> None:

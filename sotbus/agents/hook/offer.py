@@ -75,7 +75,7 @@ def make_offer(
     may_show = has_text and call.shows_text and not needs_poll
     if not may_show:
         return offer
-    is_shell_only = call.harness.is_shell_only()
+    is_shell_only = call.is_shell_only()
     text = frame.framed(values, token, Nicknames(client).of, call.text("escapes"), is_shell_only=is_shell_only)
     if text and call.harness.output_limits.hook_page.fits(f"{text}\n{offer.summary}"):
         with OwnRecordEditor(client) as record:

@@ -40,7 +40,7 @@ def remind(call: HookCall, client: Client) -> str:
             due = [question for question in due if question.from_person]
         output = ""
         if due:
-            text = _word_reminder([question.id for question in due], is_shell_only=call.harness.is_shell_only())
+            text = _word_reminder([question.id for question in due], is_shell_only=call.is_shell_only())
             output = call.harness.answer("turn-end", text)
         record.reminded = " ".join(record.questions)  # also the answered ones, so that the node is not asked again
         record.is_reminding = bool(output)

@@ -513,7 +513,7 @@ def _remove_old_files(client: Client) -> None:
 def clean_up(call: HookCall, client: Client) -> None:
     """Remove the files that the hooks kept for a conversation."""
     Presence(client.environ, call.key, client.clock).forget()
-    for ending in ("", ".ends", ".tool-ends", ".stop"):
+    for ending in ("", ".ends", ".tool-ends", ".stop", ".declined"):
         Tick(client.folder, f"{MAIL_TICK}{call.key}{ending}").remove()
 
 
