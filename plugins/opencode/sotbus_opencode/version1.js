@@ -86,6 +86,29 @@ async function server1({ client, directory }) {
     else if (/^(permission|question)\.(replied|rejected)$/.test(type)) session.root.unblocked();
   }
 
+  /** Resolves to the notice of new mail after a tool call, if there is one, and shows the person its summary. */
+  async function afterTool(sessionID) {
+    const { text, summary } = (await (await sessions.find(sessionID))?.afterTool()) ?? {};
+    const toast = guarded(() => client.tui.showToast({ body: { message: summary, variant: "info" } }));
+    if (summary && sessionID === shown?.id) await toast();
+    return text;
+  }
+
+  /** The notice that follows each failed tool call, by the ID of its part. opencode stores no change to a request. */
+  const notices = new Map();
+
+  /** No hook runs after a tool call that fails or is denied, so add the notice to its error in each later request. */
+  async function addNotices(messages) {
+    const hasFailed = ({ type, state }) => type === "tool" && state.status === "error";
+    const latest = messages.at(-1).parts.findLast(hasFailed);
+    const text = latest && !notices.has(latest.id) && (await afterTool(messages[0].info.sessionID));
+    if (text) notices.set(latest.id, text);
+    if (!notices.size) return;
+    for (const { id, state } of messages.flatMap(({ parts }) => parts)) {
+      if (notices.has(id) && !state.error.endsWith(notices.get(id))) state.error += `\n\n${notices.get(id)}`;
+    }
+  }
+
   return {
     config: guarded(async (config) => {
       if (config.mcp?.sotbus) return withoutSession(config.mcp.sotbus);
@@ -105,6 +128,7 @@ async function server1({ client, directory }) {
       return sessions.prompted(sessionID, byPerson);
     }),
     "experimental.chat.messages.transform": guarded(async (_, { messages }) => {
+      await guarded(addNotices)(messages);
       (await sessions.find(messages[0].info.sessionID))?.beginRequest(messages);
     }),
     "experimental.chat.system.transform": guarded(async ({ sessionID }, { system }) => {
@@ -122,11 +146,9 @@ async function server1({ client, directory }) {
       (await sessions.find(sessionID))?.answered();
     }),
     "tool.execute.after": guarded(async ({ sessionID }, result) => {
-      const { text, summary } = (await (await sessions.find(sessionID))?.afterTool()) ?? {};
+      const text = await afterTool(sessionID);
       if (text && Array.isArray(result.content)) result.content.push({ type: "text", text });
       else if (text) result.output += `\n\n${text}`;
-      if (!summary || sessionID !== shown?.id) return;
-      await client.tui.showToast({ body: { message: summary, variant: "info" } });
     }),
     dispose: guarded(() => {
       channel.close();

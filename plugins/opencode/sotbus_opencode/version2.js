@@ -131,11 +131,12 @@ async function server2(ctx) {
     "execute.after",
     guarded(async ({ tool, sessionID, result }) => {
       if (tool === "execute") scripts.delete(sessionID);
-      if (!result || scripts.has(sessionID)) return;
+      if (scripts.has(sessionID) || !(result || hasSynthetic)) return; // a failed call has no result to add to
       const { text, summary } = (await (await sessions.find(sessionID))?.afterTool()) ?? {};
       if (!text) return;
-      if (summary && hasSynthetic) {
-        return ctx.session.synthetic({ sessionID, text, description: summary, delivery: "steer", resume: false });
+      if (hasSynthetic && (summary || !result)) {
+        const description = summary || text;
+        return ctx.session.synthetic({ sessionID, text, description, delivery: "steer", resume: false });
       }
       const { content = JSON.stringify(result.output) ?? "" } = result;
       result.content = typeof content === "string" ? `${content}\n\n${text}` : [...content, { type: "text", text }];

@@ -17,6 +17,7 @@ from sotbus.api import harness_named
 from sotbus.cli import commands
 from sotbus.client.session import record as records
 from sotbus.client.session import restrictions
+from sotbus.client.session.provider import find_provider
 from sotbus.client.session.recipient_note import judge_holder
 from sotbus.client.session.resume import Resumable
 from sotbus.client.session.resume_prompt import RESUMED
@@ -138,6 +139,85 @@ def test_a_record_without_the_fields_for_restrictions_is_resumed_as_unknown(clie
     del stored["restrictions"], stored["mode"]
     Path(records.Records(client.folder, client.box).path_of_id(ONE)).write_text(json.dumps(stored))
     assert not Resumable(client, "api", []).has_known_restrictions
+
+
+URL, BEDROCK = "ANTHROPIC_BASE_URL", "CLAUDE_CODE_USE_BEDROCK"
+
+
+def ran_with_provider(client, variables, options=(), harness="claude"):
+    """Leave the record and the provider of an agent whose hooks had these variables."""
+    record = ran(client, harness=harness)
+    provider = find_provider(harness_named(harness), client.environ | variables, record.folder, options)
+    restrictions.store(client, record, restrictions.Restrictions(options, {}, record.folder, provider))
+    ran(client, harness=harness, restrictions=record.restrictions)
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("then", "now"),
+    [
+        ({URL: "https://me:secret@lab.test"}, {}),
+        ({}, {URL: "https://me:secret@lab.test"}),
+        ({URL: "https://lab.test/secret"}, {URL: "https://lab.test/other"}),
+        ({BEDROCK: "1"}, {BEDROCK: "0"}),
+    ],
+)
+def test_a_resume_with_another_provider_is_refused_by_the_variables_name(client, then, now):
+    ran_with_provider(client, then)
+    client.environ |= now
+    with pytest.raises(SotbusError, match=min(then | now)) as raised:
+        Resumable(client, "api", [])
+    (stored,) = Path(restrictions.restrictions_folder(client)).iterdir()
+    assert "secret" not in f"{raised.value} {raised.value.hint} {stored.read_text()}"
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("then", "now"),
+    [
+        ({URL: "https://me:old@lab.test/?key=old"}, {URL: "https://me:new@lab.test"}),
+        ({BEDROCK: "1", "ANTHROPIC_API_KEY": "old"}, {BEDROCK: "true", "ANTHROPIC_API_KEY": "new"}),
+        ({URL: "", BEDROCK: "0"}, {}),
+    ],
+)
+def test_the_same_provider_is_accepted_and_not_repeated(client, then, now):
+    ran_with_provider(client, then)
+    client.environ |= now
+    assert Resumable(client, "api", []).restrictions.variables == {}
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("harness", "path", "options"),
+    [
+        ("claude", "~/.claude/settings.json", []),
+        ("claude", ".claude/settings.local.json", []),
+        ("claude", "own.json", [["--settings", "own.json"]]),
+        ("hermes", "~/.hermes/.env", []),
+    ],
+)
+def test_a_provider_in_the_agents_settings_is_no_change(client, tmp_path, harness, path, options):
+    client.environ["HOME"] = str(tmp_path)
+    settings = Path(client.project.root, path.replace("~", str(tmp_path)))
+    settings.parent.mkdir(exist_ok=True)
+    url = "https://lab.test"
+    settings.write_text(json.dumps({"env": {URL: url}}) if harness == "claude" else f"export {URL}='{url}'")
+    ran_with_provider(client, {URL: url}, options, harness)
+    assert Resumable(client, "api", []).id == ONE
+    settings.write_text(settings.read_text().replace("lab", "edited"))
+    assert Resumable(client, "api", []).id == ONE
+    settings.unlink()
+    with pytest.raises(SotbusError, match=URL):
+        Resumable(client, "api", [])
+
+
+@pytest.mark.quick
+def test_restrictions_that_were_stored_without_a_provider_accept_any(client):
+    ran_restricted(client, ["--restricted"])
+    (stored,) = Path(restrictions.restrictions_folder(client)).iterdir()
+    stored.write_text(json.dumps({"options": [["--restricted"]], "variables": {}, "folder": client.project.root}))
+    client.environ[URL] = "https://lab.test"
+    assert "--restricted" in Resumable(client, "api", []).command
 
 
 @pytest.mark.quick

@@ -238,6 +238,17 @@ def test_a_newer_offer_replaces_an_older_one_and_its_proof_waits_for_a_hook_that
     assert hooks.reported("shown") == [("tool", ["new"]), ("blocked", ["new"])]
 
 
+def test_a_greeting_that_comes_with_a_prompt_is_kept_apart_from_mail(launch, tmp_path):
+    agent, hooks = scripted(launch, tmp_path, TEXT="1", BATCH="1")
+    greeting, mail = hooks.offer("prompt", "greeting"), hooks.offer("tool", "mail")
+    for method in ("start", "beginTurn"):
+        agent.call("settle", method)
+    assert agent.call("settle", "takeGreeting") == greeting
+    agent.call("settle", "afterTool")
+    assert agent.call("settle", "takeGreeting") == ""
+    assert agent.call("settle", "takeText") == mail
+
+
 def test_a_failed_turn_is_reported_by_its_kind_alone_and_so_is_the_next_answer(launch, tmp_path):
     agent, hooks = scripted(launch, tmp_path, BATCH="1")
     errors = [

@@ -220,6 +220,22 @@ def test_mail_comes_as_a_synthetic_message_and_is_proved_by_a_tool_call(scripted
 
 
 @pytest.mark.parametrize("scripted", [(0, {}), (-1, {})], indirect=True, ids=["1", "2"])
+def test_mail_follows_a_failed_tool_call(scripted):
+    agent, hooks = scripted
+    agent.replay("prompt")
+    text = hooks.offer("tool", "token")
+    if agent.version == 2:
+        agent.host.call("replay", [{"hook": "tool.execute.after", "values": [{"sessionID": agent.native}]}])
+        assert agent.next_prompt()["text"] == text
+        return
+    part = {"id": "call", "type": "tool", "state": {"status": "error", "error": "not found"}}
+    messages = [{"info": {"sessionID": agent.native}, "parts": [part]}]
+    request = {"hook": "experimental.chat.messages.transform", "values": [{}, {"messages": messages}]}
+    for sent in agent.host.call("replay", [request, request]):
+        assert sent["values"][1]["messages"][0]["parts"][0]["state"]["error"] == f"not found\n\n{text}"
+
+
+@pytest.mark.parametrize("scripted", [(0, {}), (-1, {})], indirect=True, ids=["1", "2"])
 def test_the_end_of_a_turn_reports_its_last_text(scripted):
     agent, hooks = scripted
     agent.replay("prompt")
