@@ -19,12 +19,12 @@ ALL_SOURCES = "user,project,local"
 def configured_variables(environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]) -> dict[str, str]:
     """Return the merged ``env`` tables of a session's settings."""
     variables: dict[str, str] = {}
-    for source in _list_sources(environ, folder, options):
+    for source in _list_sources(environ, options):
         variables |= _read_variables(source, folder)
     return variables
 
 
-def _list_sources(environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]) -> list[str]:
+def _list_sources(environ: Mapping[str, str], options: Sequence[Sequence[str]]) -> list[str]:
     """Return the paths of the settings, or their JSON from the command line. A later one overrides an earlier one."""
     given = {option[0]: option[-1] for option in options}
     profile = config_folder(environ)
