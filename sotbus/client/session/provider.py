@@ -9,8 +9,18 @@ from __future__ import annotations
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from typing import Protocol
 
-    from sotbus.plugin.base_harness import BaseHarness
+    class ProviderReader(Protocol):
+        """The members of a harness that describe its provider."""
+
+        @property
+        def provider_variables(self) -> Sequence[str]: ...
+
+        def configured_variables(
+            self, environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]
+        ) -> Mapping[str, str]: ...
+
 
 SWITCHES = {**dict.fromkeys(("0", "false", "no", "off"), ""), **dict.fromkeys(("true", "yes", "on"), "1")}
 """The other spellings of an unset variable, and of ``1``."""
@@ -44,7 +54,7 @@ class Provider:
 
 
 def find_provider(
-    harness: BaseHarness, environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]
+    harness: ProviderReader, environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]
 ) -> Provider:
     """Return the provider of an agent with this environment, working folder and restricting options."""
     configured = harness.configured_variables(environ, folder, options)
