@@ -472,7 +472,8 @@ class Waker(Protocol):
 
         :param recipient: the result of :meth:`facts`, plus ``handle``, ``address``, ``harness``, ``conversation`` and
             ``pid``. Each of those five is ``""`` if the session has none. The key ``owed`` is ``"1"`` if this call
-            continues a wake that returned OWED, and otherwise ``""``.
+            continues a wake that returned OWED, and otherwise ``""``. Likewise ``asleep`` marks a session that sleeps
+            in a turn, if its harness has ``can_end_sleep``. ``transcript`` is then the path of its transcript.
         :param unread: the number of unread messages.
         """
 

@@ -117,3 +117,5 @@ def _add_words(row: Session, words: SessionWords) -> None:
         row["last_words"] = words.last_words
     if words.request and row.state == "blocked":
         row["request"] = words.request
+    elif words.question and row.state != "parked":
+        row["request"] = words.question

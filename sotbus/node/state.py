@@ -36,6 +36,7 @@ from sotbus.state.sessions.moves import Moves
 from sotbus.state.sessions.person import PersonInbox, is_name_taken
 from sotbus.state.sessions.reconciler import Reconciler
 from sotbus.state.sessions.renames import Renames
+from sotbus.state.sessions.reopened import Reopenings
 from sotbus.state.sessions.services import ServiceTable
 from sotbus.state.sessions.subagents import Children
 from sotbus.state.sessions.successors import Successors
@@ -117,6 +118,7 @@ class State:
     probes: Probes
     reconciler: Reconciler
     renames: Renames
+    reopenings: Reopenings
     endings: Endings
     moves: Moves
     notices: Notices
@@ -216,6 +218,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         probes=Probes(store, instances, index),
         reconciler=reconciler,
         renames=Renames(instances, reconciler, sessions.harnesses, setup.environ),
+        reopenings=Reopenings(client, instances, sessions.harnesses, setup.environ),
         endings=endings,
         moves=Moves(client, instances, successors, sessions.recipients.node),
         notices=notices,

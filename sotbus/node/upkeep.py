@@ -49,6 +49,7 @@ class Upkeep:
     def read_sessions(self) -> None:
         """Make one pass of :meth:`reconcile`. This blocks."""
         self._state.moves.update()
+        self._state.reopenings.update()
         self._state.reconciler.run()
         self._state.endings.update()
         self._state.renames.update()

@@ -272,6 +272,21 @@ class BaseHarness:
         """Return whether the transcript file at this path shows a running turn; None if that is unknown."""
         return None
 
+    def sleeps_until(self, transcript: str) -> float:
+        """Return the Unix time until which the model sleeps in its running turn, or 0 if it does not sleep."""
+        return 0.0
+
+    def can_end_sleep(self, pid: int) -> bool:
+        """Return whether the plugin's waker can end a sleep in this process. Mail then wakes a sleeping session."""
+        return False
+
+    def open_question(self, transcript: str) -> str:
+        """Return a question that the model has asked without a dialog, and that its user has not answered, or ``""``.
+
+        ``sotbus show`` and ``top`` show it. Unlike a dialog, it holds back no wake.
+        """
+        return ""
+
     def was_busy(self, transcript: str, pid: int) -> bool | None:
         """Return whether a turn was running when the process ``pid`` ended; None if the agent's files do not tell."""
         return self.is_busy(transcript)
@@ -289,6 +304,15 @@ class BaseHarness:
     def sessions_of(self, environ: Mapping[str, str], pid: int) -> Sequence[HarnessSession]:
         """Return those of :meth:`sessions` that one process runs. Override this to avoid reading the others' files."""
         return [session for session in self.sessions(environ) if session.pid == pid]
+
+    def lock_folder(self, environ: Mapping[str, str]) -> str:
+        """Return the folder in which a process keeps a file ``ID.*`` open for each conversation that it has, or ``""``.
+
+        This is for an agent that runs no ``start`` hook when its user returns to a parked conversation, but runs
+        ``end`` when they leave it. The node then does the work of ``start``. Its input has ``session_id``, ``cwd``,
+        ``transcript_path``, the ``source`` ``resume``, and the command line in ``arguments``.
+        """
+        return ""
 
     def name_file(self, environ: Mapping[str, str], pid: int) -> str:
         """Return the path of the file that changes when a conversation of this process is renamed, or ``""``.

@@ -102,6 +102,15 @@ class GuardedHarness(Guard["Any"], BaseHarness):
         busy: bool | None = self._call("is_busy", bool, None, transcript)
         return busy
 
+    def sleeps_until(self, transcript: str) -> float:
+        return float(self._call("sleeps_until", int | float, 0.0, transcript))
+
+    def can_end_sleep(self, pid: int) -> bool:
+        return bool(self._call("can_end_sleep", bool, False, pid))
+
+    def open_question(self, transcript: str) -> str:
+        return str(self._call("open_question", str, "", transcript))
+
     def was_busy(self, transcript: str, pid: int) -> bool | None:
         busy: bool | None = self._call("was_busy", bool, None, transcript, pid)
         return busy
@@ -162,6 +171,9 @@ class GuardedHarness(Guard["Any"], BaseHarness):
         if others := [session for session in found if not isinstance(session, HarnessSession)]:
             self.faults.pass_over(self._wrong(name, others[0], "a HarnessSession").fault)
         return [session for session in found if isinstance(session, HarnessSession)]
+
+    def lock_folder(self, environ: Mapping[str, str]) -> str:
+        return str(self._call("lock_folder", str, "", environ))
 
     def name_file(self, environ: Mapping[str, str], pid: int) -> str:
         return str(self._call("name_file", str, "", environ, pid))

@@ -18,6 +18,7 @@ def add_status(result: dict[str, object], status: Status, name: str = "") -> Non
         return
     found = SessionStatus(obstacle=status.obstacle, text=status.sentence())
     times = {"since": status.since, "resets_at": status.resets_at, "retry_at": status.retry_at}
+    times["sleeps_until"] = status.sleeps_until
     found.update({key: at for key, at in times.items() if at})
     if name:
         found["remedy"] = status.remedy(name)
@@ -32,12 +33,15 @@ def read_status(doing: str, found: SessionStatus | None) -> Status:
     """Rebuild a status from a result that may come from another node. Its texts and unknown obstacles are ignored."""
     if found is None or found.obstacle not in OBSTACLES:
         return Status(doing)
-    since, resets_at, retry_at = (
-        at if 0 < at < LATEST_S else 0.0 for at in (found.since, found.resets_at, found.retry_at)
-    )
-    status = Status(doing, found.obstacle, since)
-    status.resets_at, status.retry_at = resets_at, retry_at
+    status = Status(doing, found.obstacle, _valid_time(found.since))
+    status.resets_at = _valid_time(found.resets_at)
+    status.retry_at = _valid_time(found.retry_at)
+    status.sleeps_until = _valid_time(found.sleeps_until)
     status.has_menu = found.menu
     if found.needs_terminal:
         status.person_wakes = False
     return status
+
+
+def _valid_time(at: float) -> float:
+    return at if 0 < at < LATEST_S else 0.0

@@ -9,6 +9,7 @@ import re
 
 from sotbus.client.session.record import BLOCKED
 from sotbus.client.session.status import (
+    ASLEEP,
     BUDGET,
     ENDINGS,
     FAILED,
@@ -40,7 +41,7 @@ BY_MAIL = {
 }
 """The obstacles after which the person's mail starts a turn, and the advice that goes with that command."""
 
-IN_TERMINAL = (BLOCKED, SUSPENDED, SILENT)
+IN_TERMINAL = (BLOCKED, SUSPENDED, SILENT, ASLEEP)
 
 MAX_DISMISSED = 50
 """The most names or job numbers in one command."""

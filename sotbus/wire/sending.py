@@ -18,7 +18,7 @@ class SessionStatus(Result):
 
     ``text`` describes it in words that follow the session's name. ``remedy`` is given only on the session's own box.
     ``menu``: it waits at a menu about its failed turn. ``needs_terminal``: not even the person's mail wakes it from
-    its pause or failed turn.
+    its pause or failed turn. ``sleeps_until``: the end of the sleep that it is in.
     """
 
     obstacle: str
@@ -27,6 +27,7 @@ class SessionStatus(Result):
     since: float = 0.0
     resets_at: float = 0.0
     retry_at: float = 0.0
+    sleeps_until: float = 0.0
     menu: bool = False
     needs_terminal: bool = False
 

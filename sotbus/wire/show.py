@@ -57,11 +57,12 @@ class ShowRequest(Request[Shown], op="sotbus.show"):
 
 
 class SessionWords(Result):
-    """The first line of a session's last words, and the request of its last dialog."""
+    """The first line of a session's last words, the request of its last dialog, and a question without a dialog."""
 
     id: str
     last_words: str = ""
     request: str = ""
+    question: str = ""
 
 
 class Words(Result):

@@ -29,6 +29,10 @@ import json, os, subprocess, sys, threading
 from support import fork_server
 for line in sys.stdin:
     asked = json.loads(line)
+    if "hold" in asked:
+        held = [open(path, "a") for path in asked["hold"]]
+        print(json.dumps([0, "", ""]), flush=True)
+        continue
     if "errors" in asked:
         with open(asked["errors"], "w") as file:
             left = fork_server.Popen(asked["words"], env={**os.environ, **asked["env"]}, cwd=asked["cwd"],
@@ -57,7 +61,9 @@ with Wire(sys.argv[1]) as wire:
 class Agent:
     """A harness under a name of its own, with a folder to work in."""
 
-    def __init__(self, nodes: NodeWorld, harness: str, folder: str, inside: Sequence[str] = ()) -> None:
+    def __init__(
+        self, nodes: NodeWorld, harness: str, folder: str, inside: Sequence[str] = (), arguments: Sequence[str] = ()
+    ) -> None:
         """:param inside: the words that start the harness in a container."""
         self._nodes = nodes
         self.folder = nodes.base / folder
@@ -70,12 +76,21 @@ class Agent:
             script.write_text(HARNESS)
         environ = nodes.environ({"PYTHONPATH": os.pathsep.join(sys.path)})
         self.process = fork_server.Popen(
-            [*inside, str(program), str(script)], env=environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            [*inside, str(program), str(script), *arguments],
+            env=environ,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
         )
 
     def run(self, *words: str, **env: str) -> tuple[int, str, str]:
         """Exit status, output and errors of a ``sotbus`` command."""
         return self.command(sys.executable, str(ENTRY), *words, **env)
+
+    def hold(self, *paths: Path) -> None:
+        """Have the harness keep these files open, instead of those that it held before."""
+        print(json.dumps({"hold": list(map(str, paths))}), file=self.process.stdin, flush=True)
+        self.process.stdout.readline()
 
     def hook(self, event: str, harness: str, given: object, **env: str) -> str:
         """What a hook prints; it must end with 0."""

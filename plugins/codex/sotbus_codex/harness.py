@@ -78,6 +78,22 @@ class Codex(BaseHarness):
         event = last_turn_event(transcript)
         return event == STARTED if event else None
 
+    def sleeps_until(self, transcript: str) -> float:
+        from sotbus_codex.sleep import find_sleep
+
+        sleep = find_sleep(transcript)
+        return sleep.until if sleep else 0.0
+
+    def can_end_sleep(self, pid: int) -> bool:
+        from sotbus_codex.sleep import is_steerable
+
+        return is_steerable(pid)
+
+    def open_question(self, transcript: str) -> str:
+        from sotbus_codex.questions import read_open_question
+
+        return read_open_question(transcript)
+
     def read_input(
         self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
     ) -> Mapping[str, object] | None:
@@ -108,7 +124,8 @@ class Codex(BaseHarness):
 
     def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
         """False for ``codex exec`` and ``codex review``."""
-        words = _command_line()
+        given = hook_input.get("arguments")
+        words = given if isinstance(given, list) else _command_line()
         return next(
             (MODES[word] for at, word in enumerate(words) if word in MODES and words[at - 1] not in NAMING), True
         )
@@ -157,6 +174,11 @@ class Codex(BaseHarness):
             named = hook_input.get(INPUT_KEY)
             return named if isinstance(named, str) and named else None
         return next((named for variable in VARIABLES if (named := environ.get(variable))), None)
+
+    def lock_folder(self, environ: Mapping[str, str]) -> str:
+        from sotbus_codex.home import path_in_home
+
+        return path_in_home(environ, "thread-writer-locks")
 
     def name_file(self, environ: Mapping[str, str], pid: int) -> str:
         from sotbus_codex.names import index_path

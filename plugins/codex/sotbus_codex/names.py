@@ -7,6 +7,7 @@ a name, after its first prompt. So a name is the user's if it is older than that
 from __future__ import annotations
 
 from sotbus.api import decode_json, read_tail
+from sotbus_codex.home import path_in_home
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -15,9 +16,7 @@ if TYPE_CHECKING:
 
 def index_path(environ: Mapping[str, str]) -> str:
     """Return the path of the file; ``""`` if the environment does not determine it."""
-    home = environ.get("HOME")
-    folder = environ.get("CODEX_HOME") or (f"{home}/.codex" if home else "")
-    return f"{folder}/session_index.jsonl" if folder else ""
+    return path_in_home(environ, "session_index.jsonl")
 
 
 def read_names(path: str, conversation: str) -> list[str]:

@@ -2,6 +2,8 @@
 
 Esc or a denied approval pauses the queue until the user's next turn ends. An experimental method of Codex's daemon
 restarts it; ``codex --no-daemon`` has no equivalent. Codex is never typed into.
+
+A model that sleeps in its turn gets the same line as input for that turn, also through the daemon.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ import trio
 
 from sotbus.api import WAKE, SotbusError, WakeOutcome, arguments_of, environ_at_start, executable_of, working_folder_of
 from sotbus_codex.app_server import AppServer, connect
+from sotbus_codex.sleep import find_sleep
 from sotbus_codex.transcript import last_turn_event
 
 LINE = f"{WAKE}: unless it is shown below, read it with the sotbus tool 'inbox'"
@@ -60,6 +63,8 @@ class CodexWaker:
             return WakeOutcome.REFUSED
         thread = recipient["conversation"]
         environ = await trio.to_thread.run_sync(_environ, _pid(recipient), abandon_on_cancel=True)
+        if recipient.get("asleep"):
+            return await _end_sleep(environ or os.environ, thread, recipient["transcript"])
         if environ is None:
             return await _queue(program, None, thread)
         is_queued = await _is_queued(program, environ, thread)
@@ -122,6 +127,20 @@ async def _queue(program: str, environ: Mapping[str, str] | None, thread: str) -
             return WakeOutcome.REFUSED
         return WakeOutcome.WOKEN
     return WakeOutcome.HELD
+
+
+async def _end_sleep(environ: Mapping[str, str], thread: str, transcript: str) -> WakeOutcome:
+    """Add the wake line to a sleeping turn. HELD if that fails, or if the sleep is over and hooks announce the mail."""
+    sleep = await trio.to_thread.run_sync(find_sleep, transcript, abandon_on_cancel=True)
+    if sleep is None:
+        return WakeOutcome.HELD
+    outcome = WakeOutcome.HELD
+    line = [{"type": "text", "text": LINE}]
+    with trio.move_on_after(API_S), suppress(Exception):
+        async with connect(environ) as server:
+            await server.call("turn/steer", threadId=thread, expectedTurnId=sleep.turn_id, input=line)
+            outcome = WakeOutcome.WOKEN
+    return outcome
 
 
 async def _is_queued(program: str, environ: Mapping[str, str], thread: str) -> bool:

@@ -165,7 +165,7 @@ def ensure_node(client: Client, wait_s: float) -> bool:
         then be True for a node that is still starting, and for a unit False although the node runs.
     """
     path, deadline = client.settings.setup_record, time.monotonic() + wait_s
-    if path is None or not system.may_run_node():
+    if path is None or client.acts_for or not system.may_run_node():
         return False
     try:
         if pool := _own_pool(client):

@@ -88,6 +88,11 @@ class Client(Context):
         """
         self.answers_to = ""
         """The person's mailbox on the box where they typed the command, if that is another."""
+        self.acts_for = 0
+        """The pid of the agent for which the node does a hook's work, or 0.
+
+        The session is then identified as if that process had started the caller. Such a client only writes files.
+        """
         self.edited: Record | None = None
         """The session's stored state while it is being edited; otherwise None.
 
@@ -120,9 +125,10 @@ class Client(Context):
         second process that runs the same conversation as another, and a script that an agent runs with a
         ``$SOT_COMM_SELF_FILE`` of the script's own.
         """
-        session = session_here(self.folder, self.box, self.environ, root)
+        session = session_here(self.folder, self.box, self.environ, root, below=self.acts_for)
         if session.conversation and session.shared.pid and (parent := self._parent_of(session)):
-            subagent, session = session.conversation, session_here(self.folder, self.box, self.environ, root, parent)
+            subagent = session.conversation
+            session = session_here(self.folder, self.box, self.environ, root, parent, below=self.acts_for)
             session.subagent = subagent
         elif session.harness:
             session.subagent = find_subagent(session.harness, self.environ, session.shell_pid, self.box.proc)

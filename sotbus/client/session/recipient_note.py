@@ -74,6 +74,8 @@ def describe(
         return start
     if status.pause or status.obstacle:
         return f"{start}. {_outlook(status, by_person=by_person, wakes=wakes)}"
+    if status.sleeps_until and wakes:
+        return f"{name} is asleep, and is being woken to read it"
     is_idle = status.doing in (records.IDLE, DONE)
     if is_idle and is_quiet:
         return f"{start}, and a quiet message does not wake it"

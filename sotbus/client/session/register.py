@@ -64,6 +64,8 @@ MAX_PREDECESSORS = 16
 
 def has_socket(client: Client) -> bool:
     """Check whether a daemon's socket is configured or exists. This is cheaper than importing the node client."""
+    if client.acts_for:  # the node would attest its own process
+        return False
     environ = client.environ
     named = environ.get("SOT_SOCKET") or client.settings.node_socket or client.settings.possible_sockets
     return bool(named) or os.path.exists(socket_path(environ)) or any(find_node_sockets(environ, client.folder.root))

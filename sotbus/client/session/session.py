@@ -28,6 +28,7 @@ from sotbus.machine.processes import (
     ancestry,
     is_alive,
     pid_namespace,
+    read_process,
     start_ticks,
 )
 from sotbus.wire.message import shown, to_valid_unicode
@@ -489,13 +490,16 @@ class Session:
             )
 
 
-def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str, parent: str = "") -> Session:
+def session_here(
+    folder: Folder, box: Box, environ: Mapping[str, str], root: str, parent: str = "", *, below: int = 0
+) -> Session:
     """Identify the calling session from the environment and the process's ancestors.
 
     :param root: the project's root folder. It goes into the name of the file that stores the session's handle, so a
         terminal has a separate handle in each project.
     :param parent: if the caller is a subagent, the ID of its parent conversation. It replaces the subagent's own
         conversation ID, which is the one in the environment.
+    :param below: the pid of an agent that is to count as the caller's parent process, or 0.
 
     *Errors*: :class:`FolderError` if this machine's host name (or ``$SOT_SELF_HOST``) cannot be part of a file name.
     """
@@ -505,7 +509,7 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
             f"FAILED: {problem}, so it cannot be used in the self file's name; nothing was written",
             hint="set SOT_SELF_HOST to a plain host name",
         )
-    caller = _identify_caller(box, environ, parent)
+    caller = _identify_caller(box, environ, parent, below)
     pin, row = _own_pin_and_row(caller, environ)
     path = _pinned_path(folder, box.declared_host, pin, row)
     if pin:
@@ -581,12 +585,14 @@ class _Caller:
         )
 
 
-def _identify_caller(box: Box, environ: Mapping[str, str], parent: str) -> _Caller:
+def _identify_caller(box: Box, environ: Mapping[str, str], parent: str, below: int) -> _Caller:
     """Find the agent, or else the job or terminal, that this process belongs to.
 
-    :param parent: see :func:`session_here`.
+    See :func:`session_here` for ``parent`` and ``below``.
     """
-    ancestors = ancestry(os.getpid(), box.proc)
+    ancestors = ancestry(below or os.getpid(), box.proc)
+    if below and (process := read_process(below, box.proc)):
+        ancestors.chain.insert(0, process)
     caller = _Caller(box, ancestors)
     agents = ancestors.layers()
     if agents:

@@ -30,6 +30,9 @@ DIED, ENDED, CLOSED = ENDINGS = ("died", "ended", "closed")
 
 BUDGET, UNWAKEABLE, UNREAD, SILENT = SPENT, "unwakeable", "unread", "silent"
 
+ASLEEP = "asleep"
+"""The obstacle of an agent that sleeps in its turn, if no wake can end that."""
+
 STARTING, UNJOINED = "starting", "unjoined"
 """The state of a spawned agent that has not joined, and its obstacle once that is overdue."""
 
@@ -185,6 +188,7 @@ OBSTACLES = {
         _MAIL,
         SILENT_S,
     ),
+    ASLEEP: Obstacle("is asleep", "type a prompt into it, since mail cannot end its sleep", 600, _MAIL, 600),
     DOWN: Obstacle("is down", "start the service again; it then handles what waits", DOWN_S, _WORK, SETTLE_S),
     DYING: Obstacle("keeps dying", "read its log", DOWN_S, _REQUEST, NEVER),
     STUCK: Obstacle(
@@ -304,6 +308,10 @@ class Facts:
         self.has_dialog: bool | None = None
         self.own_file = ""
         """The agent program's file that changes when ``is_busy`` does."""
+        self.sleeps_until = 0.0
+        """The end of a sleep that its model has begun in the running turn."""
+        self.can_end_sleep = False
+        """Whether a wake ends that sleep."""
         self.failure: Failure | None = None
         self.retries = False
         """The config's ``wake.retry``."""
@@ -358,6 +366,8 @@ class Status:
         """Whether the agent program shows a menu about its failed turn, which no wake passes."""
         self.is_in_turn = False
         """Whether its hooks or the agent program show a turn. ``doing`` may also be what the session has declared."""
+        self.sleeps_until = 0.0
+        """The end of the sleep that it is in, or 0."""
         self.shows_turns = False
         """Whether they would show one. Otherwise ``idle`` is only the default."""
         self.resets_at = 0.0
@@ -421,6 +431,8 @@ class Status:
         if not self.obstacle:
             return f"is {describe_state(self.doing)}"
         text = OBSTACLES[self.obstacle].sentence
+        if self.obstacle == ASLEEP and self.sleeps_until:
+            text += f" until {local_minute(self.sleeps_until)}"
         if self.resets_at:
             text += f", which resets at {local_minute(self.resets_at)}"
         if self.retry_at:
@@ -471,11 +483,13 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
     status.is_in_turn = _is_in_turn(facts)
     status.shows_turns = facts.is_busy is not None or bool(facts.record and facts.record.activity)
     status.is_confirmed = (facts.has_dialog if status.doing == BLOCKED else facts.is_busy) is not None
+    if status.doing == WORKING and now < facts.sleeps_until:
+        status.sleeps_until = facts.sleeps_until
     status.pause = _find_pause(facts)
     gets_watcher = facts.starts_watcher and (status.is_in_turn or now < facts.watcher_by)
     if not gets_watcher:
         status.unwakeable = facts.unwakeable
-    status.delay, status.recheck_at = _delay(facts, now)
+    status.delay, status.recheck_at = _delay(facts, status, now)
     status.obstacle, status.since = _obstacle(facts, status, now, waits_for_wake=waits_for_wake)
     _explain_obstacle(status, facts)
     if facts.failure is not None and facts.retries:
@@ -626,13 +640,15 @@ def _is_in_turn(facts: Facts) -> bool:
     return facts.record is not None and facts.record.activity in IN_TURN
 
 
-def _delay(facts: Facts, now: float) -> tuple[str, float]:
+def _delay(facts: Facts, status: Status, now: float) -> tuple[str, float]:
     """Return the reason for not waking a running session now, and when that may end by itself."""
     record, entry = facts.record, facts.entry
     if record is not None and not record.interactive:
         return "non-interactive run", NEVER
     if facts.is_stopped:
         return SUSPENDED, 0.0
+    if status.sleeps_until and facts.can_end_sleep:
+        return "", NEVER
     if facts.is_busy is not None:
         # An agent program counts background subagents as work, even though the main agent is at its prompt.
         only_subagents = record is not None and record.activity == IDLE and bool(record.running)
@@ -674,9 +690,11 @@ def _obstacle(facts: Facts, status: Status, now: float, *, waits_for_wake: bool)
         return facts.failure.kind, facts.failure.since
     if not facts.is_agent or facts.is_asking or (record is not None and not record.interactive):
         return "", 0.0
+    if status.sleeps_until and not facts.can_end_sleep:
+        return ASLEEP, active_at
     # A time far in the future is from before the clock was set back.
     quiet_since = max(active_at if active_at < now + READ_S else 0.0, facts.mail_since) + facts.skipped_s
-    if _is_in_turn(facts):
+    if _is_in_turn(facts) and not status.sleeps_until:
         return (SILENT, quiet_since) if facts.mail_since and now - quiet_since >= SILENT_S else ("", 0.0)
     if status.unwakeable:
         return UNWAKEABLE, 0.0

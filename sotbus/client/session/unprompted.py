@@ -101,17 +101,25 @@ def _terminal(pid: int, client: Client) -> Terminal | None:
     process = read_process(pid, box.proc)
     kind = harnesses.named(process.harness) if process and process.terminal and not process.wrapper else None
     start = kind.harness.unprompted_folder(arguments_of(pid, box.proc)) if kind else None
-    if kind is None or start is None or pid_namespace(pid, box.proc) != pid_namespace(os.getpid(), box.proc):
-        return None
-    own = environ_at_start(pid, box.proc)
-    if own.get("HOME") != client.environ.get("HOME") or own.get("SOT_COMM_HOOKS") == "off":
-        return None
-    installer = kind.harness.installer(client.environ)
-    comm_home = client.folder.root
-    if own.get("SOT_COMM_HOME", comm_home) != comm_home or installer is None or not installer.is_installed():
+    if kind is None or start is None or not runs_hooks(client, kind.name, pid):
         return None
     root = find_project(os.path.join(working_folder_of(pid, box.proc), start)).root
-    return Terminal(installer.title, kind.name, pid, root, own.get("SOT_COMM_NAME") or _derive(client, root))
+    name = environ_at_start(pid, box.proc).get("SOT_COMM_NAME") or _derive(client, root)
+    return Terminal(kind.harness.installer(client.environ).title, kind.name, pid, root, name)
+
+
+def runs_hooks(client: Client, harness: str, pid: int) -> bool:
+    """Check whether an agent's process runs sotbus's hooks for the caller's comm folder."""
+    box = client.box
+    kind = harnesses.named(harness)
+    if kind is None or pid_namespace(pid, box.proc) != pid_namespace(os.getpid(), box.proc):
+        return False
+    own = environ_at_start(pid, box.proc)
+    if own.get("HOME") != client.environ.get("HOME") or own.get("SOT_COMM_HOOKS") == "off":
+        return False
+    installer = kind.harness.installer(client.environ)
+    is_same_folder = own.get("SOT_COMM_HOME", client.folder.root) == client.folder.root
+    return is_same_folder and installer is not None and bool(installer.is_installed())
 
 
 def _derive(client: Client, root: str) -> str:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import time
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import service_mark
 from sotbus.client.session.failure import find_failure
+from sotbus.client.session.record import IDLE
 from sotbus.client.session.status import IN_TURN, Facts, Status, judge
 from sotbus.core.wake.mail import holds
 from sotbus.core.wake.wakers import wake_key
@@ -21,6 +23,7 @@ from sotbus.state.standstill import PastTimes, Skips
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
+    from sotbus.client.session.record import Record
     from sotbus.core.wake.attempts import Attempts
     from sotbus.core.wake.history import WakeHistory
     from sotbus.core.wake.mail import SessionMail
@@ -36,6 +39,9 @@ if TYPE_CHECKING:
 
 ANSWER_S = 30.0
 """Seconds for which the wakers' answer about a session is used. Asking a waker may start a process."""
+
+FIRST_HOOK_S = 60.0
+"""Seconds by which a conversation's first turn may precede its first hook, as when it waits for MCP servers."""
 
 ENVIRONS = 128
 """Number of sessions whose environment is kept. Each takes several kilobytes."""
@@ -177,7 +183,7 @@ class TurnFacts:
         self._read_environ = lru_cache(ENVIRONS)(self._environ_at_start)
 
     def add_activity(self, facts: Facts, session: RegisteredSession) -> None:
-        """Add whether an agent is busy or shows a dialog. The files of a session in a container are never opened."""
+        """Add whether an agent is busy, sleeps or shows a dialog. The files of one in a container are never opened."""
         harness = self._harnesses.get(session.harness)
         if harness is None or self._processes.is_contained(session.process):
             return
@@ -189,6 +195,22 @@ class TurnFacts:
         elif facts.record is not None and facts.record.transcript:
             facts.is_busy = harness.is_busy(facts.record.transcript)
             facts.own_file = facts.record.transcript
+            if facts.is_busy and self._is_turn_of_earlier_run(facts.record):
+                facts.is_busy = False
+        if facts.is_busy and facts.record is not None and session.process is not None:
+            facts.sleeps_until = harness.sleeps_until(facts.record.transcript)
+            facts.can_end_sleep = bool(facts.sleeps_until) and harness.can_end_sleep(session.process.pid)
+
+    def _is_turn_of_earlier_run(self, record: Record) -> bool:
+        """Check whether the unfinished turn in a transcript is one that was killed before the session was resumed."""
+        if record.activity != IDLE:
+            return False
+        try:
+            written_at = os.stat(record.transcript).st_mtime
+        except OSError:
+            return False
+        process_started_at = time.time() - system.age_s(record.start)
+        return written_at < max(process_started_at, record.began_at - FIRST_HOOK_S)
 
     def add_failure(self, facts: Facts, session: RegisteredSession) -> None:
         """Add an agent's run of failed turns. After a turn that a hook has seen to end well, this reads no file."""

@@ -80,6 +80,8 @@ class WakeSteps:
             try:
                 recipient = describe(session, waker.facts(facts.environ))
                 recipient["owed"] = "1" if decision.begun_by else ""
+                if facts.status is not None and facts.status.sleeps_until:
+                    recipient.update(asleep="1", transcript=facts.own_file)
                 outcome = await waker.wake(recipient, decision.mail.count)
             except PluginError as error:  # the plugin is faulty, so try the next waker
                 why = str(error)

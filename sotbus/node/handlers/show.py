@@ -21,6 +21,7 @@ from sotbus.client.session.status import DONE, PARKED, PAUSED, STARTING, judge
 from sotbus.errors import BadRequest
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.routing import RunsElsewhere
+from sotbus.machine import harnesses
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.overview import escape_surrogates
 from sotbus.node.handlers.show_places import find_places
@@ -55,7 +56,7 @@ MAX_JOBS = 20
 """Maximum number of jobs that are described. The others are only counted."""
 
 MAX_FIRST_LINE = 200
-"""Maximum length of the last words in a row of ``top``, in characters."""
+"""Maximum length of a question, and of the last words in a row of ``top``, in characters."""
 
 MAX_WORDS_BYTES = 700_000
 
@@ -105,9 +106,10 @@ class ShowService:
         self._reconciler.run()
         found, size = [], 0
         for record in sorted(self._reconciler.all_cached(), key=lambda record: -record.active_at):
-            first_line = read_last_words(self._client, record).strip().partition("\n")[0][:MAX_FIRST_LINE]
+            first_line = _first_line(read_last_words(self._client, record))
             words = SessionWords(id=record.instance, last_words=first_line, request=read_request(self._client, record))
-            if words.last_words or words.request:
+            words["question"] = _read_question(record)
+            if words.last_words or words.request or words.question:
                 size += len(json.dumps(words))
                 if size > MAX_WORDS_BYTES:
                     break
@@ -191,6 +193,8 @@ class ShowService:
                 shown.update(last_words=last_words, said_at=record.words_at)
             if status.doing == BLOCKED and (request := read_request(self._client, record)):
                 shown["request"] = request
+            elif facts.is_alive and facts.record is not None and (question := _read_question(facts.record)):
+                shown["request"] = question
         return shown
 
     def _find_record(self, instance: str, facts: Facts) -> Record | None:
@@ -203,6 +207,19 @@ class ShowService:
         row = local.row
         self._rows.list_jobs().add_to(row, self._recipients.node, MAX_JOBS)
         return Shown(**row, node=self._recipients.node, name=row.label or row.handle, at=time.time())
+
+
+def _read_question(record: Record) -> str:
+    """Return what a session has asked its user without a dialog, in words that follow "asks", or ``""``."""
+    kind = harnesses.named(record.harness)
+    if kind is None or record.ended or not record.transcript:
+        return ""
+    question = kind.harness.open_question(record.transcript)
+    return question and f"a question: {_first_line(question)}"
+
+
+def _first_line(text: str) -> str:
+    return text.strip().partition("\n")[0][:MAX_FIRST_LINE]
 
 
 def _is_at_work(facts: Facts, status: Status) -> bool:

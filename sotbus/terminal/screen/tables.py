@@ -145,7 +145,8 @@ def summary(session: Session) -> str:
 
 def reason(session: Session) -> str:
     """Return the reason why a session has not read its mail, or why it would not; ``""`` if there is none."""
-    if session.request:
+    is_held_up_otherwise = session.state != "blocked" and session.status is not None
+    if session.request and not is_held_up_otherwise:
         return f"asks {session.request}"
     if session.status is not None and (not session.why or session.state == PARKED):
         return f"it {session.status.text}"

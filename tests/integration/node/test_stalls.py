@@ -96,6 +96,7 @@ ROWS = {
     "unread": ("unread", 10, lambda a: (a.facts.update(unwakeable=""), a.mail())),
     "woken again and again": ("unread", 10, lambda a: (a.facts.update(unwakeable="", woken_at=9e9), a.mail())),
     "silent": ("silent", 60, lambda a: (a.hook(WORKING), a.mail())),
+    "asleep": ("asleep", 10, lambda a: (a.hook(WORKING), a.facts.update(sleeps_until=3e9), a.mail())),
     "closed with a reply": ("closed", 10, lambda a: (a.exit(closed=True), answered(a))),
     "closed with the person's mail": ("closed", 10, lambda a: (a.exit(closed=True), a.mail(origin=PERSON))),
     "paused with a reply": ("paused", 10, lambda a: (pause(a, "manual"), answered(a))),

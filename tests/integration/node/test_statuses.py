@@ -24,8 +24,10 @@ __all__ = ["desk"]
 
 pytestmark = pytest.mark.slow
 
-OBSTACLES = [name for name in status.OBSTACLES if name not in (status.UNJOINED, *status.SERVICE_OBSTACLES)]
-"""The obstacles of agents' sessions. See test_spawn_stalls.py and test_service_stalls.py for the others."""
+TESTED_ELSEWHERE = (status.UNJOINED, status.ASLEEP, *status.SERVICE_OBSTACLES)
+"""See test_spawn_stalls.py, test_codex_waits.py and test_service_stalls.py."""
+
+OBSTACLES = [name for name in status.OBSTACLES if name not in TESTED_ELSEWHERE]
 
 WORDS = {
     "blocked": "blocked",

@@ -17,6 +17,7 @@ import trio
 from sotbus_codex import waker
 from sotbus_codex.app_server import SOCKET
 from sotbus_codex.waker import LINE, CodexWaker
+from support import codex_rows
 
 from sotbus.api import SotbusError, WakeOutcome
 
@@ -58,6 +59,7 @@ class Codex:
         self.waker = CodexWaker(str(folder / "fake"))
         self.recipient = recipient
         self.started: list[str] = []
+        self.steered: list[tuple[str, str]] = []
         self.override: dict[str, Any] = {}
         self.queue = []
 
@@ -76,7 +78,9 @@ class Codex:
         queue = self.queue
         if method == "thread/queue/list":
             return {"data": [{"id": str(n), "input": [{"text": text}]} for n, text in enumerate(queue)]}
-        if method != "initialize":
+        if method == "turn/steer":
+            self.steered.append((params["expectedTurnId"], params["input"][0]["text"]))
+        elif method != "initialize":
             text = queue.pop(int(params["queuedSubmissionId"]))
             self.queue = queue
             if method == "thread/queue/start":
@@ -125,6 +129,22 @@ async def test_a_paused_queue_starts_one_wake_line(codex: Codex, left: int) -> N
     codex.queue = [LINE] * left
     assert await codex.wake() is WakeOutcome.WOKEN
     assert (codex.started, codex.queue) == ([LINE], [])
+
+
+async def test_a_sleep_gets_the_line_as_input_and_nothing_is_queued(codex: Codex) -> None:
+    transcript = codex.home / "rollout.jsonl"
+    codex.recipient |= {"asleep": "1", "transcript": str(transcript)}
+    codex_rows.append(transcript, codex_rows.sleep("nap"))
+    assert await codex.wake() is WakeOutcome.WOKEN
+    assert codex.steered == [(codex_rows.TURN, LINE)]
+
+    codex.override = {"error": {}}
+    assert await codex.wake() is WakeOutcome.HELD
+
+    codex.override = {}
+    codex_rows.append(transcript, codex_rows.result("nap"))
+    assert await codex.wake() is WakeOutcome.HELD
+    assert codex.queue == []
 
 
 async def test_a_queue_with_a_user_message_stays_paused(codex: Codex) -> None:
