@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+from bisect import bisect_right
 from contextlib import ExitStack, suppress
 from itertools import zip_longest
 from typing import TYPE_CHECKING, NamedTuple
@@ -25,6 +26,8 @@ from sotbus.machine.text import quoted
 from sotbus.wire.resolve.errors import NotFound
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from sotbus.client.session.client import Client
     from sotbus.client.session.mail import Mailboxes
     from sotbus.client.session.record import Record
@@ -64,6 +67,25 @@ class TextPart(NamedTuple):
     def rest(self) -> str:
         """The reference to the next part."""
         return f"{fingerprint(self.message)}.{self.end}"
+
+
+def cut_part(message: Message, start: int, room: int, measure: Callable[[TextPart], int]) -> TextPart:
+    """Return the longest part that begins at character ``start``, and whose ``measure`` is within ``room`` bytes.
+
+    It ends with a line or a word if it can, since the reader could take half of one for the whole.
+    """
+    text = message.text
+    whole_rest = TextPart(message, start, len(text))
+    if len(text) - start <= room and measure(whole_rest) <= room:
+        return whole_rest
+    ends = range(start + 1, min(len(text), start + room))
+    length = bisect_right(ends, room, key=lambda end: measure(TextPart(message, start, end)))
+    end = start + max(length, 1)
+    for separator in "\n ":
+        boundary = text.rfind(separator, start + length // 2 + 1, end + 1)
+        if boundary > start:
+            return TextPart(message, start, boundary)
+    return TextPart(message, start, end)
 
 
 def fingerprint(message: Message) -> str:

@@ -131,25 +131,12 @@ class Pager:
 
     def cut(self, whole: Message, start: int) -> TextPart:
         """Return as much of a message's text as fits, beginning at character ``start``."""
-        from bisect import bisect_right
+        from sotbus.bus.long_texts import TextPart, cut_part
 
-        from sotbus.bus.long_texts import TextPart
-
-        end = len(whole.text)
         if self._size is None:
-            return TextPart(whole, start, end)
+            return TextPart(whole, start, len(whole.text))
         head = self._head(whole)
-
-        def measure(end: int) -> int:
-            return self._measure(self.render({**head, "msg": whole.text[start:end]}))
-
-        ends = range(start + 1, min(end, start + self._room) + 1)
-        length = bisect_right(ends, self._room, key=measure)
-        if start + length >= end:
-            return TextPart(whole, start, end)
-        # Break at the end of a line, since the reader could take half a line for a whole one.
-        line_end = whole.text.rfind("\n", start + length // 2, start + length + 1)
-        return TextPart(whole, start, line_end if line_end > start else start + max(length, 1))
+        return cut_part(whole, start, self._room, lambda part: self._measure(self.render({**head, "msg": part.text})))
 
     def _head(self, whole: Message) -> dict[str, Any]:
         """Return the fields that each part of a message repeats. Long ones would leave no room for the text."""

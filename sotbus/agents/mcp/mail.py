@@ -6,7 +6,6 @@ Messages are marked as read only after the result has been written to the agent.
 from __future__ import annotations
 
 import json
-from bisect import bisect_right
 from functools import partial
 from itertools import repeat
 from typing import TYPE_CHECKING, Any
@@ -179,18 +178,11 @@ class _Result:
         if start:
             data["continued"] = True
 
-        def convert(end: int) -> dict[str, Any]:
-            part = TextPart(mail, start, end)
+        def convert(part: TextPart) -> dict[str, Any]:
             if not part.left:
                 return {**data, "text": part.text}
             note = f"{part.left} more characters; call inbox with this 'rest' to read them"
             return {**data, "text": part.text, "cut": note, "rest": part.rest}
 
-        def measure(end: int) -> int:
-            return self._measure(convert(end))
-
-        end = len(mail.text)
-        if end - start > self._room or measure(end) > self._room:
-            ends = range(start + 1, min(end, start + self._room))
-            end = start + max(bisect_right(ends, self._room, key=measure), 1)
-        return convert(end), TextPart(mail, start, end)
+        part = long_texts.cut_part(mail, start, self._room, lambda part: self._measure(convert(part)))
+        return convert(part), part

@@ -109,7 +109,7 @@ def poll_into_filters(box, kind):
     run = shell_of(agent)
     for cut in ("head -20", "tail -3"):
         for _ in range(3):
-            backlog.send("A line of the report.\n", 2000, "--quiet")
+            backlog.send("A line of the report.\n", 1200, "--quiet")
         shown = run(f"sotbus poll 2>&1 | {cut}")
         assert "3 new messages" in shown
         assert backlog.check(run(AGAIN.search(shown)[1])) == 0
@@ -124,7 +124,7 @@ def longest_wake(box, kind):
     agent = box.start(kind)
     agent.expect_idle()
     backlog = Backlog(box, agent)
-    backlog.send("\n" * 10, 1700)
+    backlog.send("\n" * 10, 1300)
     if kind not in (Claude, Codex) and agent.thread is None:
         agent.expect_wake(0)
     else:
