@@ -51,7 +51,7 @@ class Backlog:
     def check(self, output):
         """Check that the model has seen all of each message that counts as read. Return how many do not."""
         self.seen |= set(map(int, NUMBER.findall(output)))
-        unread = self.box.overview(self.agent)["unread"]
+        unread = self.box.overview(self.agent).get("unread", 0)
         for numbers in self.messages[: len(self.messages) - unread]:
             assert numbers <= self.seen, f"read, but never seen: {sorted(numbers - self.seen)}"
         return unread
