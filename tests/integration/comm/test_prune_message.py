@@ -53,7 +53,7 @@ def test_only_its_session_prunes_what_a_subagent_has_read(bench, one, two):
     assert json.loads(out)[0]["error"].endswith(f"it is in the mailbox of {V}/a1")
     assert (prune(two, secret)[0], copies(bench)) == (0, [])
     _, out, errors = two.run("inbox", "--for", "a1")
-    assert (out.count("\n"), out.endswith("] still unread\n"), errors) == (1, True, "")
+    assert (out.startswith("1 new message."), "] still unread\n" in out, errors) == (True, True, "")
 
 
 @pytest.mark.slow

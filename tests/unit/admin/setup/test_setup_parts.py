@@ -26,7 +26,7 @@ def rules_of(name):
 def test_the_allowed_commands_have_only_reviewed_options():
     """Before adding one here, check that it neither runs a program nor writes a named file."""
     reviewed = "ack all as broadcast config expires for from grep help id json key n node quiet raw since thread wait"
-    reviewed += " body expect name no-hold rest status to within colleagues topic topics"
+    reviewed += " again body expect name no-hold rest status to within colleagues topic topics"
     parsers = whole_tree()[1]
     words = {word.lstrip("-") for name in Installer.MAIL_COMMANDS for word in parsers[name]._option_string_actions}
     assert words - {"h"} == set(reviewed.split())
