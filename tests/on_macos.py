@@ -23,6 +23,7 @@ IN_CI = (
     *("jobs/test_run.py", "jobs/test_notices.py", "jobs/test_tracking.py"),
     *("federation/test_held_mail.py", "federation/test_clocks.py"),
     *("plugins/codex", "plugins/test_antigravity.py"),
+    "cli/test_person_terminals.py",
 )
 """The files that depend most on processes, sockets and clocks."""
 

@@ -202,6 +202,8 @@ def _send_to(client: Client, mailer: Mailer, given: Namespace, to: str, text: st
         error.hint = error.hint or ID_HINT
         raise
     except Refused as error:
+        if error.no_session and given.subcommand == "reply" and not client.session.harness:
+            error.hint = f"{error.hint}; 'sotbus human reply' answers mail in your own inbox"
         if not error.no_session or client.as_person or given.subcommand != "send" or given.child or given.expect:
             raise
     return _send_as_script(client, given, to, text)

@@ -1,5 +1,6 @@
 """A reader who types a page's transcripts into terminals and a simulated Claude Code, on boxes with scratch homes."""
 
+import fcntl
 import getpass
 import json
 import os
@@ -10,6 +11,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import termios
 import uuid
 from contextlib import ExitStack
 from pathlib import Path
@@ -84,7 +86,9 @@ class PageBox(ExitStack):
 
 
 class PageTerminal:
-    """A shell in a terminal of its own, which ends with its box."""
+    """An interactive shell in a terminal of its own, which ends with its box."""
+
+    OPTIONS = ("-i",)
 
     def __init__(self, box, folder=".", program="sh", **environ):
         self.box, self.is_busy = box, False
@@ -94,20 +98,20 @@ class PageTerminal:
             box.callback(os.close, fd)
         self._input = os.ttyname(terminal[1])
         self._process = subprocess.Popen(
-            [program],
+            [program, *self.OPTIONS],
             executable="/bin/sh",
             cwd=box.home / folder,
-            env=box.environ | environ,
+            env=box.environ | {"PS1": "", "PS2": ""} | environ,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
             start_new_session=True,
+            preexec_fn=lambda: fcntl.ioctl(terminal[1], termios.TIOCSCTTY, 0),
         )
         box.enter_context(self._process)
         box.callback(os.killpg, self._process.pid, signal.SIGKILL)
 
     def start(self, line):
-        self._process.stdin.write(f"{{ {line}\n}} <{self._input}; echo {END}$?\n".encode())
+        self._process.stdin.write(f"{{ {line}\n}} <{self._input} 2>&1; echo {END}$?\n".encode())
         self._process.stdin.flush()
         self.is_busy = True
 
@@ -133,6 +137,8 @@ class PageTerminal:
 
 class PageAgent(PageTerminal):
     """A shell that sotbus takes for Claude Code, and that runs its hooks."""
+
+    OPTIONS = ()
 
     def __init__(self, box, folder):
         self._conversation = str(uuid.uuid4())

@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 import pytest
+from support.paths import SUPPORT
 from support.tools import require_root, require_tool, skip_or_fail
 
 from sotbus.machine.processes import start_ticks
@@ -108,3 +109,12 @@ def test_a_hidden_lock_holder_is_not_proved_dead(hidepid):
     """
     output = subprocess.check_output([*hidepid, sys.executable, "-c", code], text=True)
     assert output.splitlines() == ["unprovable", "dead", "dead", "[] True False"]
+
+
+@pytest.mark.parametrize(("login_terminal", "is_typed"), [("$(tty)", True), ("/dev/pts/none", False)])
+def test_a_hidden_program_made_a_known_terminal_only_if_that_is_sshds(hidepid, login_terminal, is_typed):
+    code = "from sotbus.machine.shells import is_typed; print(is_typed('/proc'))"
+    command = ["sh", "-c", f'SSH_TTY={login_terminal} exec "$@"', "sh", sys.executable, "-c", code]
+    maker = [sys.executable, SUPPORT / "pty_maker.py"]
+    output = subprocess.check_output([*maker, *hidepid, *command], stdin=subprocess.DEVNULL, text=True)
+    assert output.strip() == str(is_typed)

@@ -220,8 +220,9 @@ def processes(psutil):
             return super().create_time() + (0 if monotonic else int(os.environ.get("TEST_CLOCK_STEP", "0")))
 
         def cmdline(self):
-            if self.pid == 1:
-                raise psutil.AccessDenied(1)
+            """macOS withholds the arguments of root's processes."""
+            if self.pid == 1 or self.name() == "su":
+                raise psutil.AccessDenied(self.pid)
             return super().cmdline()
 
         def environ(self):
