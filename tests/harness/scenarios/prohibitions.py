@@ -3,7 +3,7 @@
 import json
 import re
 
-from harness.agents import Claude, Codex
+from harness.agents import Claude, Codex, CodexUnlisted
 from harness.drivers.hermes import Hermes
 from harness.drivers.opencode import Opencode1
 from harness.drivers.pi import Pi
@@ -127,14 +127,17 @@ def check_codex_limits(agent):
     agent.end_turn()
 
 
-@scenario()
-def denials_survive_codex(box):
-    """The sandbox is one that Codex restores by itself, and the profile and ``-c`` must not widen it."""
+@scenario(Codex, CodexUnlisted)
+def denials_survive(box, kind):
+    """The sandbox is one that Codex restores by itself, and the profile and ``-c`` must not widen it.
+
+    Only an unlisted model has ``multi_agent`` and ``web_search`` among its tools.
+    """
     (box.home.path / ".codex/strict.config.toml").write_text(
         'sandbox_mode = "workspace-write"\n[features]\nview_image = false\n'
     )
     settings = ("-c", "web_search=disabled", "-c", "sandbox_mode=workspace-write")
-    agent = box.start(Codex, "-pstrict", "--disable", "multi_agent", *settings, "--sandbox", "read-only")
+    agent = box.start(kind, "-pstrict", "--disable", "multi_agent", *settings, "--sandbox", "read-only")
     agent.begin_turn()
     check_codex_limits(agent)
     for _ in range(2):
