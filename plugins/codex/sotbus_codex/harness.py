@@ -42,6 +42,7 @@ class Codex(BaseHarness):
     needs_waker = True
     identity_variables = ("CODEX_TOOL_CALL_ID",)
     settings_variables = ("CODEX_HOME",)
+    provider_variables = ("CODEX_OSS_BASE_URL", "CODEX_OSS_PORT")
     unrepeatable_options = (
         "--ignore-rules",
         "--ignore-user-config",

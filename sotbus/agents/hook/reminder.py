@@ -19,8 +19,11 @@ if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client
 
-MAX_NAMED = 100
-"""Maximum number of IDs in a reminder, since agent programs cut a hook's long output."""
+WORDS_BYTES = 600
+"""The size of a reminder without its IDs."""
+
+ID_BYTES = 66
+"""Maximum size of an ID in a reminder, with its comma."""
 
 
 def remind(call: HookCall, client: Client) -> str:
@@ -40,21 +43,22 @@ def remind(call: HookCall, client: Client) -> str:
             due = [question for question in due if question.from_person]
         output = ""
         if due:
-            text = _word_reminder([question.id for question in due], is_shell_only=call.is_shell_only())
+            most = max((call.harness.output_limits.hook_page.room - WORDS_BYTES) // ID_BYTES, 1)
+            text = _word_reminder([question.id for question in due], most, is_shell_only=call.is_shell_only())
             output = call.harness.answer("turn-end", text)
         record.reminded = " ".join(record.questions)  # also the answered ones, so that the node is not asked again
         record.is_reminding = bool(output)
     return output
 
 
-def _word_reminder(question_ids: Sequence[str], *, is_shell_only: bool) -> str:
+def _word_reminder(question_ids: Sequence[str], most: int, *, is_shell_only: bool) -> str:
     if len(question_ids) == 1:
         subject = f"question {question_ids[0]}"
         command = f"sotbus reply {question_ids[0]} 'TEXT'"
     else:
-        subject = f"questions {', '.join(question_ids[:MAX_NAMED])}"
-        if len(question_ids) > MAX_NAMED:
-            subject += f" and {len(question_ids) - MAX_NAMED} more"
+        subject = f"questions {', '.join(question_ids[:most])}"
+        if len(question_ids) > most:
+            subject += f" and {len(question_ids) - most} more"
         command = "sotbus reply ID 'TEXT'"
     tool = "" if is_shell_only else "the sotbus tool 'reply', or "
     return (
