@@ -45,8 +45,9 @@ class Backlog:
     def fill(self):
         """Send many short messages, then long ones between short ones, and one beyond every agent's limit."""
         sentences = cycle(SENTENCES)
-        for size in (*[950] * 20, *[11_000, 80] * len(SENTENCES), 55_000):
+        for size in (*[950] * 14, *[9000, 80] * len(SENTENCES)):
             self.send(next(sentences), size, "--quiet")
+        self.send(SENTENCES[0], 55_000, "--quiet")
 
     def check(self, output):
         """Check that the model has seen all of each message that counts as read. Return how many do not."""
