@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.bus.values import Message, parse_message
 from sotbus.client.session import service_mark
+from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.mail import mailboxes, own_mailboxes, read_claim
 from sotbus.client.session.outbox import check_same_handle, touch
 from sotbus.client.session.service_pause import ProgramPause
@@ -55,8 +56,12 @@ def update_presence(client: Client, handle: str, is_serving: Callable[[], bool])
 
 
 def open_mailboxes(client: Client, handle: str) -> Mailboxes:
-    """Return the mailboxes that a bus reads. Its program gets no mail from them while it is paused."""
+    """Return the mailboxes that a bus reads. Its program gets no mail from them while it is paused.
+
+    A program that reads an agent's mail gets none once that agent has gone.
+    """
     boxes = mailboxes(client, handle)
+    Foreground(client).guard(boxes)
     pause = ProgramPause(client, handle)
     for box in boxes:
         box.pauses.append(pause.is_paused)

@@ -28,7 +28,7 @@ T = TypeVar("T")
 R = TypeVar("R", bound="MailboxReader")
 
 IDLE_S = 1.0
-"""Seconds between two calls of the ``idle`` callback of :func:`follow`, while no mail arrives."""
+"""Seconds between two calls of the ``find_more`` callback of :func:`follow`."""
 
 BUSY_PAUSE_S = 0.2
 """Seconds to sleep before retrying an inbox whose lock timed out. Polling is needed: a lock's release has no event."""
@@ -122,18 +122,16 @@ async def follow(
     show: Callable[[bytes], None],
     *,
     unread: bool = False,
-    idle: Callable[[], None] = lambda: None,
     worker: Worker | None = None,
     find_more: Callable[[], Awaitable[Sequence[Mailbox]]] | None = None,
 ) -> None:
     """Call ``show`` with each line that arrives in these mailboxes, until cancelled. Nothing is marked as read.
 
     :param unread: start with the unread lines, rather than with the next one to arrive.
-    :param idle: called about once a second while nothing arrives.
     :param worker: reads the mailboxes; a new one by default.
     :param find_more: called about once a second. The mailboxes that it adds are followed from their unread lines on.
 
-    *Errors*: SotbusError if an inbox cannot be read; whatever ``show`` and ``idle`` raise.
+    *Errors*: SotbusError if an inbox cannot be read; whatever ``show`` raises.
     *Cancellation*: stops watching the mailboxes, which are unchanged.
     """
     worker = worker or await get_worker(boxes[0].client)
@@ -155,7 +153,6 @@ async def follow(
             with trio.move_on_after(IDLE_S) as pause:
                 await watch.wait()
             if pause.cancelled_caught:
-                idle()
                 continue
             new = [
                 await read_when_free(worker, follower.client, follower.handle, follower.lines) for follower in followers

@@ -18,7 +18,7 @@ from sotbus.machine.times import local_stamp
 from sotbus.terminal import layout, output
 from sotbus.terminal.watchdog import watchdog
 from sotbus.wire import message
-from sotbus.wire.listing import ALL, INBOX, LIVE, SERVICE_STATES, UP, recipient_status, service_state
+from sotbus.wire.listing import ALL, LIVE, PERSON, UP, recipient_kind, recipient_status, service_state, with_handles
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 from sotbus.wire.results import Listed
 
@@ -138,17 +138,9 @@ def _rows(found: list[Listed]) -> Iterator[str]:
 
     A listed session's handles are shown in its row, not in their own.
     """
-    sessions = {(_name(item), item.to) for item in found if item.kind == "instance"}
-    handles: dict[tuple[str, str], list[Listed]] = {}
-    items = []
-    for item in found:
-        if (item.instance, item.to) in sessions:
-            handles.setdefault((item.instance, item.to), []).append(item)
-        else:
-            items.append(item)
-    cells = [(_typed(item.to or item.address), item.project or "-", _state(item)) for item in items]
-    for item, row in zip(items, layout.columns(cells, (0, 0, 0)), strict=True):
-        held = handles.get((_name(item), item.to), []) if item.kind == "instance" else []
+    recipients = with_handles(found)
+    cells = [(_typed(item.to or item.address), item.project or "-", _state(item)) for item, _ in recipients]
+    for (item, held), row in zip(recipients, layout.columns(cells, (0, 0, 0)), strict=True):
         yield "  ".join((*row, *filter(None, (_remarks(item, held), item.summary)))).rstrip()
 
 
@@ -184,11 +176,7 @@ def _remarks(item: Listed, held: list[Listed]) -> str:
 
 def _describe_kind(item: Listed) -> str:
     """Name the kind of a recipient, unless it is a session or a plain handle."""
-    if item.state == INBOX:
-        return "a person"
-    if item.state in SERVICE_STATES:
-        return "service"
-    return item.kind if item.kind in ("service", "subagent") else ""
+    return {PERSON: "a person", "service": "service", "subagent": "subagent"}.get(recipient_kind(item), "")
 
 
 def run_resolve(given: Namespace) -> int:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import os
-import threading
 import time
+from contextlib import ExitStack
 
 from sotbus.bus.mailer import Mailer
 from sotbus.cli import poll_page
 from sotbus.cli.context import open_client
 from sotbus.cli.conversations import format_line, print_body
+from sotbus.cli.orphan import exit_if_orphaned
 from sotbus.cli.send import Results, build_request, choose_sender, read_text, send_request
 from sotbus.client import waiting
 from sotbus.client.asking import SentQuestion
@@ -17,7 +17,6 @@ from sotbus.client.questions import FINISHED, UNASKED, describe_fate, has_turn_e
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError
-from sotbus.machine.daemon_thread import start_daemon_thread
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import duration
 from sotbus.machine.times import MAX_WHOLE_S
@@ -31,7 +30,6 @@ from sotbus.wire.results import HELD
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable
 
     from sotbus.client.session.client import Client
     from sotbus.wire.results import Receipt, SendResult
@@ -39,9 +37,6 @@ if TYPE_CHECKING:
 
 NOTE_LINE_BYTES = 200
 """The usual size of a line that says why a recipient's reply is missing."""
-
-READER_S = 0.2
-"""Seconds between two checks that the command's output still has a reader."""
 
 
 class Unanswered(Refused):
@@ -95,14 +90,19 @@ class ReplyRoom:
 
 
 def run_ask(given: Namespace) -> int:
+    with ExitStack() as waiting_for_reply:
+        return _ask(given, waiting_for_reply)
+
+
+def _ask(given: Namespace, waiting_for_reply: ExitStack) -> int:
     notes = Notes(given)
     wait_s = wait_time(given)
     try:
         client = open_client()
         choose_sender(client, given)
         text = read_text(client, given)
-        foreground = Foreground(client)
-        end_watch = exit_with_reader()
+        foreground = find_foreground(client, given)
+        waiting_for_reply.enter_context(exit_if_orphaned(foreground))
         asked_at = time.monotonic()
         sent = _send_or_explain(client, given, text, wait_s, notes)
     except (SotbusError, OSError) as error:
@@ -127,7 +127,7 @@ def run_ask(given: Namespace) -> int:
             more = {"state": error.state} if isinstance(error, Unanswered) else {}
             output.json_error(error, id=question.sent.id, **more)
         return error.exit_status
-    end_watch()
+    waiting_for_reply.close()
     shown = format_reply(client, given, line)
     may_be_shortened = not ReplyRoom(client, given).take(shown)
     if may_be_shortened:  # first, because most agent programs keep the start of long output
@@ -139,29 +139,19 @@ def run_ask(given: Namespace) -> int:
         if shown:
             output.out(shown)
     output.flush()
-    has_mailbox = given.sender is None
-    if has_mailbox and not may_be_shortened and foreground.is_watched():  # otherwise the reply wakes the agent
+    if not may_be_shortened and may_mark_read(given, foreground):
         mark_read(client, given, line, notes)
     return status
 
 
-def exit_with_reader() -> Callable[[], None]:
-    """End this process once nobody reads its output, so that the node withdraws its questions.
+def find_foreground(client: Client, given: Namespace) -> Foreground | None:
+    """Return the state of the asker's session, or None for an anonymous asker, which may outlive that session."""
+    return Foreground(client) if given.sender is None else None
 
-    There is no other sign that Ctrl-C has ended an ssh without a terminal, or that the calling script was killed.
-    Return the function to call when the wait is over.
-    """
-    is_over = threading.Event()
 
-    def watch() -> None:
-        try:
-            while not is_over.wait(READER_S):
-                output.check_reader()
-        except BrokenPipeError:
-            os._exit(EX_FAILED)
-
-    start_daemon_thread(watch, "sotbus reader")
-    return is_over.set
+def may_mark_read(given: Namespace, foreground: Foreground | None) -> bool:
+    """Check that the asker has a mailbox, and is listening. Otherwise a reply stays unread, and wakes the agent."""
+    return given.sender is None and foreground is not None and foreground.is_watched()
 
 
 def wait_time(given: Namespace) -> float:

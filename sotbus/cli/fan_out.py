@@ -8,6 +8,7 @@ from functools import partial
 
 from sotbus.cli import ask
 from sotbus.cli.context import open_client
+from sotbus.cli.orphan import exit_if_orphaned
 from sotbus.cli.send import (
     Results,
     build_request,
@@ -19,7 +20,6 @@ from sotbus.cli.send import (
 )
 from sotbus.client.fan_out import gather_replies, no_recipient, send_copies, send_copies_blocking
 from sotbus.client.session.autostart import make_node_client
-from sotbus.client.session.foreground import Foreground
 from sotbus.client.waiting import no_reply_note
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
@@ -225,18 +225,17 @@ def run_ask(given: Namespace) -> int:
         client = open_client()
         choose_sender(client, given)
         text = read_text(client, given)
-        foreground = Foreground(client)
+        foreground = ask.find_foreground(client, given)
         report = Report(client, given, results, notes.add)
         answers = Answers(client, given, report)
-        end_watch = ask.exit_with_reader()
-        _run_as_caller(client, given, text, partial(_gather, client, given, answers), report, ask.wait_time(given))
+        with exit_if_orphaned(foreground):
+            _run_as_caller(client, given, text, partial(_gather, client, given, answers), report, ask.wait_time(given))
     except BrokenPipeError:
         raise
     except (SotbusError, OSError) as error:
         notes.flush()
         return max(results.fail(error), results.status)
-    end_watch()
-    if given.sender is None and foreground.is_watched():  # otherwise the replies wake the agent
+    if ask.may_mark_read(given, foreground):
         for line in answers.seen:
             ask.mark_read(client, given, line, notes)
     status = max(results.status, answers.status)

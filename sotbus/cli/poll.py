@@ -7,6 +7,7 @@ import json
 
 from sotbus.cli import context, messages, poll_again, poll_page
 from sotbus.cli.context import open_caller, open_client
+from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
 from sotbus.client.session.outbox import touch
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError, UsageError
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from sotbus.folder.mailbox.reader import Snapshot
     from sotbus.machine.output_limits import PageSize
     from sotbus.wire.results import InboxPage
+
+UNWATCHED = "note: this command may be in the background by now, so its mail stays unread until you run it again"
 
 
 def run_poll(given: Namespace) -> int:
@@ -73,6 +76,7 @@ def _show_named(client: Client, given: Namespace) -> int:
         _MailPrinter(pager, given).print_messages(line + b"\n" for line in lines)
         return 0
 
+    foreground = Foreground(client)
     part = pager.cut(*long_texts.find_rest(client, given.again or given.rest))
     first_line, last_line = _frame(client, given, poll_page.Page([], count=1, part=part))
     output.out_lines(first_line)
@@ -81,7 +85,7 @@ def _show_named(client: Client, given: Namespace) -> int:
         output.err(poll_page.INCOMPLETE)
     output.out_lines(last_line)
     output.flush()
-    if given.rest is not None:
+    if given.rest is not None and foreground.is_watched():
         long_texts.note_rest(client, part)
     return 0
 
@@ -97,11 +101,14 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     """Print the new messages in these mailboxes, then mark them as read. Return the exit status."""
     handle = boxes[0].owner
     warnings = _Warnings()
+    foreground = Foreground(client)
     if given.wait is not None:
-        snapshots = _wait_for_mail(client, boxes, given.wait, warnings)
+        snapshots = _wait_for_mail(client, boxes, given.wait, warnings, foreground)
         if snapshots is None:  # an empty result, not an error: --json prints nothing
             output.err(f"No new messages within {given.wait:g}s.")
             return EX_TRY_AGAIN
+        if not foreground.is_watched():
+            warnings.to_stderr(UNWATCHED)
     elif _never_had_mail(boxes):
         if not given.json:
             output.out("No messages.")
@@ -139,6 +146,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     output.out_lines(last_line)
     output.flush()
 
+    if not foreground.is_watched():
+        return 0
     _mark_read(client, boxes, page)  # only after the flush, so that a failure to print loses no mail
     if (remaining or page.is_cut) and given.subcommand == "poll":
         note_unfinished_read(client)
@@ -181,8 +190,11 @@ def _hide_ended_requests(boxes: Mailboxes, snapshots: list[Snapshot]) -> None:
             Withdrawals(box.client.folder, box.key).hide_ended(seen)
 
 
-def _wait_for_mail(client: Client, boxes: Mailboxes, wait_s: float, warnings: _Warnings) -> list[Snapshot] | None:
+def _wait_for_mail(
+    client: Client, boxes: Mailboxes, wait_s: float, warnings: _Warnings, foreground: Foreground
+) -> list[Snapshot] | None:
     """Wait for a new message, and return a snapshot of each mailbox, or None if none arrives in ``wait_s`` seconds."""
+    from sotbus.cli.orphan import exit_if_orphaned
     from sotbus.cli.watch import first_mail
     from sotbus.client.session.autostart import ensure_node
 
@@ -190,7 +202,9 @@ def _wait_for_mail(client: Client, boxes: Mailboxes, wait_s: float, warnings: _W
     ensure_node(client, 0)  # notices and the mail of other boxes need it
     if boxes.missing:
         boxes.read(warnings.to_stderr)  # raises that error now, or only warns if another mailbox has mail
-    return first_mail(boxes, wait_s)
+    foreground.guard(boxes)
+    with exit_if_orphaned(foreground):
+        return first_mail(boxes, wait_s)
 
 
 def _never_had_mail(boxes: Mailboxes) -> bool:

@@ -16,7 +16,9 @@ from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, get_worker, read_when_free
 from sotbus.cli import feed_hints, messages
 from sotbus.cli.context import open_caller
+from sotbus.cli.orphan import exit_if_orphaned
 from sotbus.client.session.client import Client
+from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.mail import Mailbox
 from sotbus.client.watch import MailWatch
 from sotbus.errors import GateRefused, NotJoined
@@ -48,13 +50,15 @@ def run_watch(given: Namespace) -> int:
             feed_hints.add_feed_hint(view.client, error, "--follow")
         raise
     boxes.check(output.err, has_mail=True)
+    foreground = Foreground(view.client, follows=True)
     watchdog.stop()  # this thread makes no more calls into the file system, so Ctrl-C works
     pin_code()
-    trio.run(_print, view, boxes, given)
+    with exit_if_orphaned(foreground):
+        trio.run(_print, view, boxes, given, foreground)
     return 0
 
 
-async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace) -> None:
+async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace, foreground: Foreground) -> None:
     """Print messages as they arrive. *Errors*: those of :func:`follow`; OSError if printing fails."""
     from sotbus.bus.feed.scope import list_followed_mailboxes
 
@@ -66,6 +70,7 @@ async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace) -> 
     if is_own:  # the usual ID mailbox would ask for a restart after a change of ID
         followed = {box.path: box for box in await worker.run(find_followed)}
         boxes = [followed.get(box.path, box) for box in boxes]
+    foreground.guard(boxes)
     shown: deque[object] = deque(maxlen=REMEMBERED)
 
     def show(line: bytes) -> None:
@@ -88,7 +93,7 @@ async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace) -> 
             return []
         return await worker.run(partial(view.list_holders_mailboxes, boxes[0].owner or given.handle))
 
-    await follow(boxes, show, unread=given.unread, idle=output.check_reader, worker=worker, find_more=find_more)
+    await follow(boxes, show, unread=given.unread, worker=worker, find_more=find_more)
 
 
 async def report_silence(client: Client, worker: Worker) -> None:

@@ -227,6 +227,17 @@ def is_alive(pid: object, start: object, proc: str = "/proc") -> bool:
     return fields is not None and len(fields) > 19 and fields[19] == str(start) and fields[0] not in DEAD_STATES
 
 
+def has_exited(pid: int, start: int, proc: str = "/proc") -> bool:
+    """Return whether the local process with this pid and start time has exited; False if that cannot be determined."""
+    try:
+        fields = stat_fields(pid, proc)
+    except OSError:
+        return False
+    if fields is None:
+        return True
+    return len(fields) > 19 and (fields[19] != str(start) or fields[0] in DEAD_STATES)
+
+
 def is_stopped(pid: int, proc: str = "/proc") -> bool:
     """Return whether a process is stopped by a signal, as after Ctrl-Z; False if that is unknown."""
     try:

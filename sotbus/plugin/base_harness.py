@@ -111,7 +111,7 @@ class BaseHarness:
     foreground_s = 0.0
     """Seconds after which the agent, by default, moves a running command to the background; 0 if it never does.
 
-    A reply that ``sotbus ask`` prints later than that also stays unread, because the agent may not see the output.
+    Mail that a command or an MCP tool returns later than that stays unread, because the model may not see it.
     """
 
     output_limits = OutputLimits()

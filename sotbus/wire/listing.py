@@ -20,6 +20,9 @@ turns.
 INBOX = "inbox"
 """The state of a person's inbox, which is listed as a service."""
 
+PERSON = "person"
+"""The kind by which such an inbox is described to people and agents."""
+
 UP, DOWN = SERVICE_STATES = ("up", "down")
 """The states of a service, whether it is registered or a marked handle."""
 
@@ -45,6 +48,28 @@ def recipient_status(row: Listed) -> str:
     if row.state == DOWN:
         return DOWN
     return PARKED if row.parked else IDLE
+
+
+def recipient_kind(row: Listed) -> str:
+    """Return an entry's ``kind``, but ``person`` for a person's inbox, and ``service`` for a handle that is served."""
+    if row.state == INBOX:
+        return PERSON
+    return "service" if row.state in SERVICE_STATES else row.kind
+
+
+def with_handles(rows: list[Listed]) -> list[tuple[Listed, list[Listed]]]:
+    """Return one entry for each recipient. A session's is paired with the entries of its handles."""
+    handles: dict[tuple[str, str], list[Listed]] = {}
+    recipients = []
+    sessions = {(row.address.partition("@")[0], row.to) for row in rows if row.kind == "instance"}
+    for row in rows:
+        if (row.instance, row.to) in sessions:
+            handles.setdefault((row.instance, row.to), []).append(row)
+        elif row.kind == "instance":
+            recipients.append((row, handles.setdefault((row.address.partition("@")[0], row.to), [])))
+        else:
+            recipients.append((row, []))
+    return recipients
 
 
 class Filter:

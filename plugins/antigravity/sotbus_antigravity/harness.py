@@ -33,6 +33,7 @@ class Antigravity(BaseHarness):
 
     name = "antigravity"
     output_limits = OutputLimits(tool_bytes=10 * 1024, shell_bytes=8 * 1024)
+    foreground_s = 10.0
     programs = ("agy", "localharness")
     variables = (VARIABLE,)
     identity_variables = ("ANTIGRAVITY_TRAJECTORY_ID", "ANTIGRAVITY_LS_ADDRESS", "ANTIGRAVITY_CSRF_TOKEN")

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import select
 import signal
 import sys
@@ -47,6 +48,8 @@ MAX_BACKLOG_BYTES = 1 << 20
 
 READ_BYTES = 1 << 16
 
+PARSE_ERROR = -32700
+INVALID_REQUEST = -32600
 INTERNAL_ERROR = -32603
 SUBSCRIPTION_ID = "io.modelcontextprotocol/subscriptionId"
 
@@ -61,10 +64,19 @@ INTERRUPTED = (
     "sotbus's MCP server ended during this call, which may have taken effect and was not repeated. "
     "The next call starts the server again"
 )
+NOT_JSON = (
+    "Parse error: the line is not valid JSON, is nested too deeply, or has too long a number; nothing was done. "
+    "In a string, escape control characters such as a tab"
+)
+NOT_AN_OBJECT = "Invalid request: send one JSON object in each line; nothing was done"
 TOO_LONG = (
     f"sotbus mcp: a request is longer than {MAX_REQUEST_BYTES} bytes\n"
     "hint: for a file, send its location as HOST:PATH, and let the recipient fetch it with scp or rsync"
 )
+
+STRING = rb'"(?:[^"\\]++|\\.)*+"'
+TOKEN = rb'"id"\s*+:\s*+(-?\d{1,18}|%s)(?=\s*+[,}])|%s?|[][{}]' % (STRING, STRING)
+"""The key ``id`` with its value, any other string, or a bracket."""
 
 
 def parse(line: bytes) -> JsonObject:
@@ -73,6 +85,32 @@ def parse(line: bytes) -> JsonObject:
         return as_object(json.loads(line.decode("utf-8", "replace")))
     except (ValueError, RecursionError):
         return {}
+
+
+def refuse(line: bytes) -> bytes:
+    """Return the error response to a line that holds no JSON object, or ``b""`` for any other line or a blank one."""
+    if not line.strip():
+        return b""
+    try:
+        value = json.loads(line.decode("utf-8", "replace"))
+    except (ValueError, RecursionError):
+        return encode(id=find_id(line), error={"code": PARSE_ERROR, "message": NOT_JSON})
+    if isinstance(value, dict):
+        return b""
+    return encode(id=None, error={"code": INVALID_REQUEST, "message": NOT_AN_OBJECT})
+
+
+def find_id(line: bytes) -> object:
+    """Return the ID of a request that cannot be parsed, or None. Without it, the client would go on waiting."""
+    depth = 0
+    for token in re.finditer(TOKEN, line):
+        if token[0] in (b"{", b"["):
+            depth += 1
+        elif token[0] in (b"}", b"]"):
+            depth -= 1
+        elif depth == 1 and token[1]:
+            return parse(b'{"id": %s}' % token[1]).get("id")
+    return None
 
 
 def as_object(value: object) -> JsonObject:
@@ -124,6 +162,8 @@ class ClientMessage:
         self.key = id_key(self.id)
         self.is_message = "method" in fields
         self.is_request = self.is_message and "id" in fields
+        is_cancellation = self.method == "notifications/cancelled"
+        self.cancelled_key = id_key(self.params.get("requestId")) if is_cancellation else None
 
 
 class McpSession:
@@ -156,9 +196,10 @@ class McpSession:
         """Queue a line for the server, unless no server is needed for it."""
         message = ClientMessage(line)
         if not message.is_message:
-            return  # the server would ignore it too
-        if message.method == "notifications/cancelled":
-            self._forget(id_key(message.params.get("requestId")))
+            self.to_client += refuse(line)
+            return
+        if message.cancelled_key is not None:
+            self._forget(message.cancelled_key)
         elif message.method == "initialize":
             self._forget_probes()
         if is_resting and not self.queued:

@@ -9,6 +9,7 @@ import json
 import os
 import signal
 import sys
+from collections import deque
 from contextlib import closing, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -18,13 +19,13 @@ import trio
 from mcp.server.lowlevel.server import NotificationOptions, Server
 from mcp.server.stdio import stdio_server
 
+from sotbus.agents.mcp.handover import Handover
 from sotbus.agents.mcp.mail import escaped
-from sotbus.agents.mcp.relay import EXIT_S, RECEIPTS_FD, RESPONSES_FD
+from sotbus.agents.mcp.relay import EXIT_S, RECEIPTS_FD, RESPONSES_FD, ClientMessage, id_key
 from sotbus.agents.mcp.resource import MailResource
 from sotbus.agents.mcp.tools import TOOLS, Call, Tool, answered, unanswered
 from sotbus.client.ended_waits import WaitEnder
 from sotbus.client.kept import ReplyWaits
-from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.record import load_own_record
 from sotbus.client.session.register import register_session, sync
 from sotbus.errors import BadRequest, NotJoined, SotbusError
@@ -60,43 +61,94 @@ THREADS = 8
 WRITTEN_S = 5.0
 """Maximum seconds that a tool call waits for an earlier call's messages to be written out and marked as read."""
 
+CANCELLATIONS = 64
+"""Number of latest cancellations that are remembered. A call may return before the SDK has acted on its own."""
 
-async def read_requests() -> AsyncIterator[str]:
+
+async def read_requests(out: ResponseOutput) -> AsyncIterator[str]:
     """Yield the lines of standard input. At their end, limit the time that this process may take to exit."""
     # It stays open, because an abandoned thread may still be reading it.
     file = open(0, encoding="utf-8", errors="replace", newline="\n", closefd=False)  # noqa: SIM115
     while line := await trio.to_thread.run_sync(file.readline, abandon_on_cancel=True):
+        if cancelled := ClientMessage(line.encode()).cancelled_key:
+            await out.cancel(cancelled)  # the SDK ignores it for a call that has returned
         yield line
     signal.alarm(EXIT_S)  # the relay cannot enforce this if it was killed
 
 
 class ResponseOutput:
-    """The server's output, which runs callbacks once the relay has written a given response to the client."""
+    """The server's output, which marks a response's mail as read once the relay has written it to the client.
 
-    def __init__(self) -> None:
-        self._waiting: dict[object, list[Callable[[], None]]] = {}
+    :param nursery: runs the requests to the node that follow.
+    """
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        self._handovers: dict[str | None, Handover] = {}  # by the key of the request, until they are final
+        self._unwritten: dict[str | None, trio.Event] = {}
+        self._cancelled: deque[str] = deque(maxlen=CANCELLATIONS)
         self._thread = trio.CapacityLimiter(1)
 
-    def expect(self, request_id: object, work: list[Callable[[], None]]) -> None:
-        """Register callbacks to run once the response to a request has been written."""
-        if work:
-            self._waiting[request_id] = work
+    def expect(self, request_id: object, call: Call) -> None:
+        """Note that the response to a request will have the mail of this call, if it has any."""
+        if id_key(request_id) in self._cancelled or not (call.on_written or call.later):
+            return
+        self._handovers = {key: handover for key, handover in self._handovers.items() if not handover.is_final}
+        self._handovers[id_key(request_id)] = Handover(call)
+        self._unwritten[id_key(request_id)] = trio.Event()
+
+    async def wait_until_marked(self) -> None:
+        """Wait for the mail of earlier calls to be written and marked as read, so that it is not returned twice."""
+        with trio.move_on_after(WRITTEN_S):
+            for written in list(self._unwritten.values()):
+                await written.wait()
+
+    async def cancel(self, key: str) -> None:
+        """Keep the mail of a cancelled call unread."""
+        handover = self._handovers.get(key)
+        if handover is None:
+            self._cancelled.append(key)
+            return
+        try:
+            await trio.to_thread.run_sync(handover.cancel)
+        except (SotbusError, OSError) as error:
+            _warn(str(error))
+        self._note_settled(key)
 
     async def write(self, line: str) -> None:
-        work = self._waiting.pop(json.loads(line).get("id"), []) if self._waiting else []
-        await trio.to_thread.run_sync(self._deliver, line, work, limiter=self._thread)
+        fields = json.loads(line) if self._unwritten else {}
+        key = id_key(fields.get("id"))
+        handover = self._handovers.get(key) if key in self._unwritten and "result" in fields else None
+        is_read = await trio.to_thread.run_sync(_deliver, line, handover, limiter=self._thread)
+        self._note_settled(key)
+        if handover is not None and is_read:
+            for work in handover.call.later:
+                self._nursery.start_soon(_run_later, work)
 
     async def flush(self) -> None:
         """Do nothing, because :meth:`write` keeps nothing back."""
 
-    def _deliver(self, line: str, work: list[Callable[[], None]]) -> None:
-        if not (_write_to_relay(line) and os.read(RECEIPTS_FD, 1)):
-            return  # the relay or the client has gone, and the end of the input follows
-        for callback in work:
-            try:
-                callback()
-            except SotbusError as error:  # the messages stay unread
-                _warn(str(error))
+    def _note_settled(self, key: str | None) -> None:
+        if key in self._unwritten:
+            self._unwritten.pop(key).set()
+
+
+def _deliver(line: str, handover: Handover | None) -> bool:
+    """Write a line to the client, and then mark its mail as read. Return whether that has been done."""
+    if not (_write_to_relay(line) and os.read(RECEIPTS_FD, 1)):
+        return False  # the relay or the client has gone, and the end of the input follows
+    try:
+        return handover is not None and handover.mark_read()
+    except (SotbusError, OSError) as error:  # the messages stay unread
+        _warn(str(error))
+        return False
+
+
+async def _run_later(work: Callable[[], object]) -> None:
+    try:
+        await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+    except SotbusError as error:
+        _warn(f"the messages were not acknowledged: {error}")
 
 
 def _write_to_relay(line: str) -> bool:
@@ -112,23 +164,17 @@ def _write_to_relay(line: str) -> bool:
 class McpServer:
     """The handlers of one agent's MCP tools.
 
-    :param nursery: runs the work that follows a response.
     :param reply_only: omit the tools that start a conversation.
     """
 
-    def __init__(
-        self, open_client: OpenClient, out: ResponseOutput, nursery: trio.Nursery, *, reply_only: bool
-    ) -> None:
+    def __init__(self, open_client: OpenClient, out: ResponseOutput, *, reply_only: bool) -> None:
         self._open_client = open_client
         self._out = out
-        self._nursery = nursery
         omitted = [tool for tool in TOOLS if reply_only and (tool.operation.begins or tool.invites_mail)]
         self._tools = {tool.operation.name: tool for tool in TOOLS if tool not in omitted}
         self._threads = trio.CapacityLimiter(THREADS)
         self._waits = WaitEnder(partial(open_client, os.environ))
         self._reading = trio.Lock()
-        self._shown = trio.Event()  # set once the last mail is written and marked read; prevents duplicates
-        self._shown.set()
 
     async def list_tools(self, _context: ServerRequestContext[Any, Any], _params: object) -> ListToolsResult:
         return types.ListToolsResult(tools=[_describe_tool(tool) for tool in self._tools.values()])
@@ -146,27 +192,24 @@ class McpServer:
             if tool.operation.name == "ask":
                 async with self._waits.waiting() as wait:
                     given["wait_id"] = wait.id
-                    found, call, _ = await self._call(tool, new_call)
+                    found, call = await self._call(tool, new_call, context.request_id)
                     found = await self._await_reply(call, wait)
-                after = self._after(call)
+                self._out.expect(context.request_id, call)
             else:
-                found, call, after = await self._call(tool, new_call)
+                found, call = await self._call(tool, new_call, context.request_id)
         except (SotbusError, OSError) as error:
             return _error_result(error)
-        self._out.expect(context.request_id, after)
         structured = None if tool.has_mail else found
         text = types.TextContent(type="text", text=escaped(found))
         return types.CallToolResult(content=[text], structured_content=structured)
 
-    async def _call(
-        self, tool: Tool, new_call: Callable[[], Call]
-    ) -> tuple[dict[str, Any], Call, list[Callable[[], None]]]:
-        """Run a tool's function. Return its result, its call, and the result of :meth:`_after`."""
+    async def _call(self, tool: Tool, new_call: Callable[[], Call], request_id: object) -> tuple[dict[str, Any], Call]:
+        """Run a tool's function. Return its result and its call."""
         async with self._reading if tool.has_mail and not tool.operation.begins else nullcontext():
-            with trio.move_on_after(WRITTEN_S):
-                await self._shown.wait()
+            await self._out.wait_until_marked()
             found, call = await self._run(partial(_run, tool, new_call))
-            return found, call, self._after(call)
+            self._out.expect(request_id, call)
+            return found, call
 
     async def _await_reply(self, call: Call, wait: Wait) -> dict[str, Any]:
         """Wait for the reply to the message that the ``ask`` tool has sent, and return the tool's result."""
@@ -176,7 +219,6 @@ class McpServer:
         async def send(request: SendRequest) -> SendResult:
             return await self._run(partial(call.submit, request))
 
-        foreground = Foreground(call.client)
         try:
             with closing(ReplyWaits(call.node, self._run)) as replies:
                 answer = await question.wait_for_answer(replies.first, send)
@@ -185,32 +227,10 @@ class McpServer:
         wait.is_settled = answer.is_settled
         if answer.line is None:
             return unanswered(question.sent, question.no_way_back, answer.receipt)
-        return await self._run(partial(answered, call, question.sent, answer.line, foreground))
+        return await self._run(partial(answered, call, question.sent, answer.line))
 
     async def _run(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
-
-    def _after(self, call: Call) -> list[Callable[[], None]]:
-        """Return the callbacks to run after the response to a tool call has been written.
-
-        They first mark the returned messages as read, and then start the call's deferred requests to the node.
-        """
-        if not (call.on_written or call.later):
-            return []
-        shown = self._shown = trio.Event()
-
-        def go_on() -> None:
-            trio.from_thread.run_sync(shown.set)
-            for work in call.later:
-                trio.from_thread.run_sync(self._nursery.start_soon, self._later, work)
-
-        return [*call.on_written, go_on]
-
-    async def _later(self, work: Callable[[], object]) -> None:
-        try:
-            await self._run(work)
-        except SotbusError as error:
-            _warn(f"the messages were not acknowledged: {error}")
 
 
 async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
@@ -218,9 +238,9 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
     _restore_environment()
     os.set_inheritable(RESPONSES_FD, False)
     os.set_inheritable(RECEIPTS_FD, False)
-    out = ResponseOutput()
     async with trio.open_nursery() as nursery, trio.open_nursery() as watching:
-        own = McpServer(open_client, out, nursery, reply_only=reply_only)
+        out = ResponseOutput(nursery)
+        own = McpServer(open_client, out, reply_only=reply_only)
         resource = MailResource(watching, partial(open_client, os.environ))
         server: Server[Any] = Server(
             "sotbus",
@@ -237,7 +257,7 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
         )
         options = server.create_initialization_options(NotificationOptions(tools_changed=True))  # the relay sends it
         _write_to_relay("\n")
-        async with stdio_server(read_requests(), out) as (requests, responses):  # type: ignore[arg-type]  # it only iterates, writes and flushes
+        async with stdio_server(read_requests(out), out) as (requests, responses):  # type: ignore[arg-type]  # it only iterates, writes and flushes
             await server.run(requests, responses, options)
         watching.cancel_scope.cancel()
 

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.agents.mcp import mail
+from sotbus.bus.long_texts import readable_mailboxes
 from sotbus.bus.mailer import Mailer
 from sotbus.client.asking import SentQuestion
 from sotbus.client.fan_out import no_recipient, send_copies_blocking
 from sotbus.client.questions import FINISHED, describe_fate, has_turn_ended
 from sotbus.client.session import advice
 from sotbus.client.session.autostart import make_node_client
+from sotbus.client.session.foreground import Foreground
+from sotbus.client.session.mail import own_mailboxes
 from sotbus.client.session.record import load_own_record
 from sotbus.client.session.subagent_mail import child_mailboxes
 from sotbus.client.session.topics import set_topics
 from sotbus.errors import BadRequest
 from sotbus.wire.fan_out import CopyResult, SendManyRequest
+from sotbus.wire.listing import PERSON, recipient_kind, with_handles
 from sotbus.wire.message import check_text
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest, TrackRequest
 from sotbus.wire.results import SendResult
@@ -27,8 +32,8 @@ from sotbus.wire.surface import FLAG, OPERATIONS, SENT, Argument, json_schema
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
     from sotbus.client.session.client import Client
-    from sotbus.client.session.foreground import Foreground
-    from sotbus.wire.results import Receipt
+    from sotbus.client.session.mail import Mailboxes
+    from sotbus.wire.results import Listed, Receipt
     from sotbus.wire.surface import PublishedOperation
 
 ASK_S = 45
@@ -45,6 +50,8 @@ class Call:
     :param on_written: callbacks that mark messages as read once the result has been written to the agent.
     :param later: requests to the node that are made after those callbacks.
     :param question: the question that the tool has sent, whose answer is then awaited.
+
+    ``foreground`` tells whether the caller still listens.
     """
 
     client: Client
@@ -54,6 +61,10 @@ class Call:
     on_written: list[Callable[[], None]] = field(default_factory=list)
     later: list[Callable[[], object]] = field(default_factory=list)
     question: SentQuestion | None = None
+    foreground: Foreground = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.foreground = Foreground(self.client)
 
     @property
     def node(self) -> NodeClient:
@@ -72,6 +83,13 @@ class Call:
         if named or not load_own_record(self.client).activity:  # without hooks, the node knows no subagents
             return named
         return caller
+
+    def mailboxes(self) -> Mailboxes:
+        """Return the mailboxes that this call reads. *Errors*: SotbusError."""
+        if self.given.get("rest"):
+            return readable_mailboxes(self.client)
+        child = self.child
+        return child_mailboxes(self.client, child) if child else own_mailboxes(self.client)
 
     def send(self) -> SendResult:
         """Send the message in the call's arguments. *Errors*: SotbusError."""
@@ -127,9 +145,21 @@ class Tool:
 
 
 def _list(call: Call) -> dict[str, Any]:
-    """List the recipients, each beginning with the address to send to."""
+    """List each recipient once, beginning with the address to send to."""
     listing = call.node.listing(**call.given)
-    return {**listing, "recipients": [{"to": row.to or row.address, **row} for row in listing.recipients]}
+    rows = [_describe_recipient(row, handles) for row, handles in with_handles(listing.recipients)]
+    return {**listing, "recipients": rows}
+
+
+def _describe_recipient(row: Listed, handles: list[Listed]) -> dict[str, Any]:
+    """Merge the entries of a session's handles into its own."""
+    described = {"to": row.to or row.address, **row, "kind": recipient_kind(row)}
+    if handles:
+        described["handle"] = handles[0].address.partition("@")[0]
+    if waiting := [entry for entry in (row, *handles) if entry.unread]:
+        described["unread"] = sum(entry.unread for entry in waiting)
+        described["unread_since"] = min(entry.unread_since for entry in waiting)
+    return described
 
 
 def _send(call: Call) -> dict[str, Any]:
@@ -171,14 +201,14 @@ def unanswered(sent: dict[str, Any], no_way_back: str, receipt: Receipt | None) 
     return {**sent, "reply": None, "note": note}
 
 
-def answered(call: Call, sent: dict[str, Any], line: str, foreground: Foreground) -> dict[str, Any]:
+def answered(call: Call, sent: dict[str, Any], line: str) -> dict[str, Any]:
     """Build the result of the ``ask`` tool.
 
     :param sent: the result of sending the question.
     :param line: the first reply as a stored line of JSON.
     """
     result, mark_read = mail.with_reply(call.client, sent, line, call.child)
-    is_seen = foreground.is_same_turn() and mail.fits_script(call.client, call.script, result)
+    is_seen = call.foreground.is_watched() and mail.fits_script(call.client, call.script, result)
     if is_seen:  # otherwise the reply stays unread, and wakes the agent
         call.on_written.append(mark_read)
     return result
@@ -191,6 +221,8 @@ def _inbox(call: Call) -> dict[str, Any]:
         found, mark_read = mail.read_rest(call.client, rest)
     else:
         found, mark_read = mail.read(call.client, call.given.get("child", ""))
+    if not call.foreground.is_watched():
+        return found
     if not found["messages"] or mail.fits_script(call.client, call.script, found):
         call.on_written += mark_read
     elif not rest:
@@ -205,6 +237,16 @@ def _ack(call: Call) -> dict[str, Any]:
     request = AckRequest([call.given["id"]], call.given.get("note", ""), call.child)
     return {"acknowledged": call.node.call(request).ids[0]}
 
+
+def _describe_list() -> PublishedOperation:
+    """Return the tool ``list``, which unlike the HTTP route has the kind ``person``."""
+    result = deepcopy(OPERATIONS["list"].result)
+    kind = result["properties"]["recipients"]["items"]["properties"]["kind"]
+    kind["enum"] = [*kind["enum"], PERSON]
+    return replace(OPERATIONS["list"], result=result)
+
+
+LIST = _describe_list()
 
 SEND = replace(
     OPERATIONS["send"],
@@ -223,7 +265,7 @@ SEND = replace(
 """The tool ``send``, which unlike the HTTP route can send to many. It then has an entry in ``results`` for each."""
 
 TOOLS = (
-    Tool(OPERATIONS["list"], _list),
+    Tool(LIST, _list),
     Tool(OPERATIONS["inbox"], _inbox, has_mail=True),
     Tool(SEND, _send),
     Tool(OPERATIONS["ask"], Call.ask, has_mail=True),

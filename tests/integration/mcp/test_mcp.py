@@ -68,6 +68,16 @@ def test_send_reaches_all_agents_or_a_topic_that_an_agent_has_set(one: Parent, t
     assert marks == [("stop", True, None), ("free?", True, "GPU")]
 
 
+def test_list_has_each_recipient_once_by_its_kind(one: Parent, two: Parent) -> None:
+    assert two.run("service", "register", "guard", CLAUDE_CODE_SESSION_ID=V)[0] == 0
+    (listed,) = use(one, ("list",))
+    rows = sorted((row["to"], row["kind"], row.get("handle")) for row in listed["recipients"])
+    agents = [("one", "instance", "one"), ("two", "instance", "two")]
+    assert rows == [("guard", "service", None), ("human", "person", None), *agents]
+    entries = [json.loads(line) for line in one.run("recipients", "--json")[1].splitlines()]
+    assert sorted(entry["kind"] for entry in entries) == sorted(["handle", "instance", "service"] * 2)
+
+
 def test_a_failure_says_what_to_do(one: Parent, two: Parent) -> None:
     unknown, tool, argument, missing, kind, late = use(
         one,

@@ -181,13 +181,28 @@ def test_an_upgrade_during_a_rest(connect, era):
 def test_malformed_lines_and_stray_output_do_no_harm(connect):
     client = connect(0.3, change="print('a plugin prints', flush=True)").begin()
     client.rest()
-    for line in (b"", b"{", b"\xff\0", b"[1]", b"[" * 100_000, b'{"id": 1}', b'{"method": [], "params": 1}'):
+    for line in (b"", b'{"id": 1}', b'{"method": [], "params": 1}'):
         client.process.stdin.write(line + b"\n")
+    for line, code in ((b"{", -32700), (b"\xff\0", -32700), (b"[1]", -32600), (b"[" * 100_000, -32700)):
+        client.process.stdin.write(line + b"\n")
+        response = client.read()
+        assert (response["id"], response["error"]["code"]) == (None, code)
     client.write(id="bad", method=["ping"], params=3)
     assert client.read()["error"]["code"] == -32600
     client.process.stdin.write(b'{"jsonrpc": "2.0",\r"id": "cr", "method": "tools/list"}\n')
     assert client.read()["id"] == "cr"
     client.rest()
+
+
+def test_a_request_that_cannot_be_parsed_gets_a_parse_error(connect):
+    client = connect().begin()
+    for value in ('"a\tb"', "[" * 5000 + "]" * 5000, "9" * 5000, "[" * 300 + "]" * 300, '"\\ud800"'):
+        params = f'{{"name": "send", "arguments": {{"id": 1, "text": {value}}}}}'
+        line = f'{{"jsonrpc": "2.0", "method": "tools/call", "params": {params}, "id": "mine"}}\n'
+        client.process.stdin.write(line.encode())
+        response = client.read()
+        assert (response["id"], response["error"]["code"]) == ("mine", -32700)
+        assert client.request("tools/list")["result"]["tools"]
 
 
 def test_initialize_works_after_a_probe_that_was_answered_too_late(connect):

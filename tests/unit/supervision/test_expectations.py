@@ -1,11 +1,9 @@
 """The rules of expectations: what counts as an answer, when a notice is due, and what it says."""
 
-import time
 from types import SimpleNamespace
 
 import pytest
 
-from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.record import Record
 from sotbus.client.session.status import Facts
 from sotbus.folder.registry.entry import Entry
@@ -195,16 +193,6 @@ def test_the_notice_is_in_our_own_words_unless_it_quotes_a_peer(node, typed, fac
     listed = [Fact(state=state, at="", by=by) for state, by in facts.items()]
     receipt = Receipt(facts=listed, recipient=RecipientState(state=state, handle="obey-me", successor=ID))
     assert isinstance(describe(expected, receipt, "timeout", 1600, "u.vm")[0], OwnWords) == is_own
-
-
-@pytest.mark.parametrize(
-    ("harness", "waited_s", "is_watched"),
-    [("claude", 119, True), ("claude", 121, False), ("codex", 11, False), ("pi", 999, True), ("", 999, True)],
-)
-def test_a_command_is_unwatched_once_its_agent_would_have_moved_it_to_the_background(harness, waited_s, is_watched):
-    clock = iter([now := time.time(), now + waited_s]).__next__
-    client = SimpleNamespace(clock=clock, session=SimpleNamespace(harness=harness), edited=Record())
-    assert Foreground(client).is_watched() == is_watched
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,10 @@ def request(
     try:
         while not answered.wait(POLL_S):
             if is_cancelled():
-                raise McpError("the call was interrupted, but may have taken effect")
+                server.kill()  # first, since the mail in a response that has been written by then counts as read
+                answered.wait(EXIT_S)
+                if not response:
+                    raise McpError("the call was interrupted, but may have taken effect")
             if not started.is_set() and time.monotonic() > deadline:
                 raise McpError(f"sotbus did not start within {START_S:g}s; run 'sotbus doctor'")
         with suppress(TimeoutExpired):

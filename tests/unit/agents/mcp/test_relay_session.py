@@ -56,6 +56,23 @@ def test_only_a_subscription_to_a_resource_needs_the_server(uris):
     assert (b"error" in session.to_client) == bool(uris)
 
 
+@pytest.mark.parametrize(
+    ("line", "request_id"),
+    [
+        (b'{"id": 7, "method": "a\tb"}', 7),
+        (b'{"params": {"id": 1, "text": "\\"id\\": 2, }\t"}, "id" : "x\\"y"}', 'x"y'),
+        (b'{"method": "id", "params": "\t"}', None),
+        (b'{"id": ' + b"9" * 5000 + b"}", None),
+        (b'{"id": 3, "params": "' + b'\\"' * 100_000, 3),
+    ],
+    ids=["first", "last", "none", "too long", "cut off"],
+)
+def test_a_parse_error_names_its_request_and_needs_no_server(session, line, request_id):
+    session.from_client(line + b"\n", is_resting=True)
+    response = json.loads(session.to_client)
+    assert (response["id"], response["error"]["code"], session.queued) == (request_id, -32700, [])
+
+
 def test_a_cancelled_call_is_not_waited_for(session):
     request(session, 1, "tools/call")
     session.hand_over()
