@@ -262,7 +262,7 @@ class Claude(BaseHarness):
             return output
         from sotbus.api import decode_json, encode_json
 
-        adapted = decode_json(output)
+        adapted = decode_json(output.encode())
         adapted["hookSpecificOutput"]["hookEventName"] = own_event
         return encode_json(adapted)
 

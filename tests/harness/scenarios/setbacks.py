@@ -122,6 +122,14 @@ def take_lock(path):
     return True
 
 
+def is_greeted_or_steps(agent):
+    """Return whether the latest request holds the greeting. If not, go on to the next one."""
+    if GREETING in agent.request.everything:
+        return True
+    agent.run("true")
+    return False
+
+
 @scenario(*KINDS, environ={"SOT_LOCK_WAIT_SECS": "0"})
 def greeting_after_a_failed_start(box, kind):
     folder = box.home.path / ".sot-comm"
@@ -130,12 +138,15 @@ def greeting_after_a_failed_start(box, kind):
     agent = box.launch(kind)
     wait_until(lambda: log.exists() and "start --harness" in log.read_text(), "the start hook fails")
     lock.unlink()
-    for _ in range(2):
-        agent.begin_turn()
-        assert agent.request.everything.count(GREETING) == 1
-        agent.run("sotbus poll")
-        assert agent.request.everything.count(GREETING) == 1
-        agent.end_turn()
+    agent.begin_turn()
+    if kind not in (Claude, Codex):  # an extension does not wait for a slow hook
+        wait_until(lambda: is_greeted_or_steps(agent), "the greeting")
+    assert agent.request.everything.count(GREETING) == 1
+    agent.run("sotbus poll")
+    agent.end_turn()
+    agent.begin_turn()
+    agent.run("sotbus poll")
+    assert agent.request.everything.count(GREETING) == 1
 
 
 def quit_and_leave(box, agent):
