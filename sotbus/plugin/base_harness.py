@@ -117,6 +117,9 @@ class BaseHarness:
     output_limits = OutputLimits()
     """The most that the agent passes on to its model of a tool's result, a command's output and a hook's text."""
 
+    cancels_completed_calls = False
+    """Whether its MCP client also cancels the calls whose results it has used. That then leaves their mail read."""
+
     meta_argument = False
     """Whether sotbus's extension for this agent passes an MCP call's ``_meta`` field as a tool argument.
 

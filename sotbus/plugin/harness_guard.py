@@ -66,6 +66,7 @@ class GuardedHarness(Guard["Any"], BaseHarness):
     resume_note = _attribute(str)
     woken_by_sotd = _attribute(bool)
     output_limits = _attribute(_limits)
+    cancels_completed_calls = _attribute(bool)
     events, foreground_s, reports_exit = _attribute(dict), _attribute(float), _attribute(bool)
 
     def _optional(self, name: str) -> Any:

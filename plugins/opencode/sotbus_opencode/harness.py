@@ -16,6 +16,7 @@ META_KEY = "ai.opencode/sessionID"
 
 class Opencode(BaseHarness):
     name = "opencode"
+    cancels_completed_calls = True
     output_limits = OutputLimits(tool_bytes=50 * 1024, shell_bytes=50 * 1024, lines=2000)
     programs = ("opencode", "opencode.exe", "opencode2")
     packages = ("opencode-ai",)

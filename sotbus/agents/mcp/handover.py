@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.mail import note_unfinished_read
 from sotbus.client.session.record import OwnRecordEditor
 from sotbus.folder.mailbox.bookmark import Bookmark
+from sotbus.machine import harnesses
 
 if TYPE_CHECKING:
     from sotbus.agents.mcp.tools import Call
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 CROSSING_S = 2.0
 """Seconds after a response in which a cancellation is taken to have crossed it.
 
-A later one is ignored. Clients also cancel the calls that a turn has completed when that turn is interrupted.
+A later one is ignored. A client may also cancel the calls that a turn has completed when that turn is interrupted.
 """
 
 
@@ -64,10 +65,15 @@ class Handover:
             if self.is_final:
                 return
             self._is_cancelled = True
-            if not self._bookmarks:
+            if not self._bookmarks or self._is_routine():
                 return
             with OwnRecordEditor(self.call.client) as record:
                 record.begun.clear()  # the response may have had a part of a long message
             for bookmark in self._bookmarks:
                 bookmark.restore()
             note_unfinished_read(self.call.client)  # so that the mail wakes the agent again
+
+    def _is_routine(self) -> bool:
+        """Check whether a cancellation after the response says nothing, because this client always sends one."""
+        kind = harnesses.named(self.call.client.session.harness)
+        return kind is not None and bool(kind.harness.cancels_completed_calls)

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from sotbus_hermes.extension import mcp_client as hermes_client
 from support.agent_world import conversation, desk
 from support.agents import OWN
 from support.world import WAIT_S, until
@@ -408,8 +409,11 @@ def test_a_cancelled_part_of_a_long_message_is_not_skipped(desk, connect):
     assert client.inbox()[0].startswith("start ")
 
 
-@pytest.mark.parametrize(("crossing_s", "is_undone"), [(WAIT_S, True), (-1, False)])
-def test_a_cancellation_long_after_the_response_is_ignored(world, monkeypatch, crossing_s, is_undone):
+@pytest.mark.parametrize(
+    ("harness", "crossing_s", "is_undone"),
+    [("claude", WAIT_S, True), ("claude", -1, False), ("opencode", WAIT_S, False)],
+)
+def test_a_late_or_routine_cancellation_is_ignored(world, monkeypatch, harness, crossing_s, is_undone):
     monkeypatch.setattr(handover, "CROSSING_S", crossing_s)
     client = world.client("b")
     join(client, name="b")
@@ -417,6 +421,7 @@ def test_a_cancellation_long_after_the_response_is_ignored(world, monkeypatch, c
     call = Call(client, {}, on_written=[lambda: cursor.write_text("1")])
     handed = handover.Handover(call)
     assert handed.mark_read()
+    client.session.harness = harness
     handed.cancel()
     assert cursor.exists() != is_undone
 
@@ -439,6 +444,29 @@ def test_the_tool_ask_marks_only_a_reply_that_its_caller_gets(desk, connect, rea
     client.close()
     session.clear(FIRST)
     assert session.poll() == ["the answer"] * (reader != "listening")
+
+
+SLOW_SERVER = """\
+import json, pathlib, sys, time
+for line in sys.stdin:
+    if (request_id := json.loads(line).get("id")) == 2:
+        while not pathlib.Path(sys.argv[1]).exists():
+            time.sleep(0.01)
+    if request_id:
+        print(json.dumps({"id": request_id, "result": {"mail": "news"}}), flush=True)
+pathlib.Path(sys.argv[2]).touch()
+"""
+
+
+def test_hermes_gets_a_response_that_crosses_its_interrupt(tmp_path):
+    interrupted, answered = tmp_path / "interrupted", tmp_path / "answered"
+
+    def is_cancelled():
+        interrupted.touch()
+        return until(answered.exists)
+
+    server = [sys.executable, "-c", SLOW_SERVER, str(interrupted), str(answered)]
+    assert hermes_client.request(server, "tools/call", {}, is_cancelled=is_cancelled) == {"mail": "news"}
 
 
 # The Python API below an agent
