@@ -1,12 +1,13 @@
 """Each way of marking mail as read, with a reader that has gone, was cancelled or has moved on.
 
-The sections follow the table in docs/architecture.md.
+The sections follow the table in docs/adr/0031-pages.md. Offers, HTTP and ``top`` are tested with those features.
 """
 
 import json
 import os
 import select
 import shlex
+import subprocess
 import sys
 from contextlib import suppress
 from itertools import count
@@ -490,3 +491,13 @@ def test_a_program_takes_no_mail_of_an_agent_that_has_gone(desk, leave, harness,
     desk.send(f"@{HANDLE}", "for the next")
     assert "NotJoined" in program.finish()
     assert following.poll() == ["for the next"]
+
+
+@pytest.mark.parametrize("redirection", [">/dev/full", ">&-"])
+def test_the_persons_mail_stays_unread_if_it_cannot_be_printed(desk, redirection):
+    assert desk.send("human", "the result") == "delivered"
+    words = ["sh", "-c", f'"$@" {redirection}', "sh", *OWN, "human"]
+    failed = subprocess.run(words, env=desk.nodes.environ(), cwd=desk.nodes.base, capture_output=True, timeout=WAIT_S)
+    assert failed.returncode != 0
+    assert "the result" in desk.nodes.command("human").stdout
+    assert "the result" not in desk.nodes.command("human").stdout
