@@ -117,6 +117,8 @@ def _ask(given: Namespace, waiting_for_reply: ExitStack) -> int:
         line = _wait_for_reply(client, given, question)
     except SotbusError as error:
         notes.flush()
+        if foreground is not None:
+            foreground.check_present()  # the node may be the first to notice, and refuses with misleading advice
         if error.code == TURN_ENDED:
             report_turn_end(client, given, given.targets[0], question.sent)
             if not client.as_person:

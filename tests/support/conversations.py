@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -30,7 +31,12 @@ def send(sender: Agent, to: str, text: str = "question", *options: str) -> str:
 def poll(reader: Parent, *words: str) -> str:
     status, out, errors = reader.run(*(words or ("poll",)), CLAUDE_CODE_SESSION_ID=reader.conversation)
     assert status == 0, errors
-    return out
+    return without_frame(out)
+
+
+def without_frame(shown: str) -> str:
+    """The output of an agent's poll, without its first and last line."""
+    return re.sub(r"(?m)^(End of )?\d+ (new message|part of).*\n", "", shown)
 
 
 def states(asker: Agent, message_id: str) -> list[str]:

@@ -9,6 +9,7 @@ import shlex
 
 from support.agents import Bench
 from support.doc_examples import API, DESIGN, examples
+from support.conversations import without_frame
 from support.node_world import NodeWorld
 from support.paths import ROOT
 
@@ -32,6 +33,7 @@ def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
             status, out, errors = design.run(*shlex.split(command.replace(" ID", f" {asked}"))[1:])
             assert status == 0, command
             assert errors in printed, command
+            out = without_frame(out)
             if printed:
                 assert STAMP.sub("", out + errors) == STAMP.sub("", printed.replace("id ID", f"id {asked}")), command
         assert len(found) >= 4

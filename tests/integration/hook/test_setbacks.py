@@ -41,6 +41,7 @@ def claude(desk):
 
 
 @pytest.mark.parametrize("event", ["prompt", "tool"])
+@pytest.mark.slow_variants
 def test_the_first_hook_that_can_greets_after_a_failed_start(unstarted, event):
     with locked_registry(unstarted):
         assert unstarted.hook("start") + unstarted.hook("prompt") == ""
@@ -51,6 +52,7 @@ def test_the_first_hook_that_can_greets_after_a_failed_start(unstarted, event):
     assert count_greetings(unstarted) == 0
 
 
+@pytest.mark.slow_variants
 def test_a_session_whose_start_hook_never_ran_is_greeted_once(unstarted):
     assert count_greetings(unstarted) == 1
 

@@ -614,7 +614,7 @@ def test_two_mailboxes_are_shown_in_the_order_of_filing(bench: Bench) -> None:
     program = other.folder / "poll.py"
     program.write_text(POLL)
     polled = other.command(sys.executable, str(program))[1].split()
-    shown = [line.split()[-1] for line in other.run("poll")[1].splitlines()]
+    shown = [line.split()[-1] for line in other.run("poll")[1].splitlines()[1:-1]]
     assert logged == polled == shown == expected
 
 

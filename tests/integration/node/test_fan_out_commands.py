@@ -88,7 +88,7 @@ def test_the_person_wakes_a_paused_agent_and_others_are_told_of_the_pause(desk):
     assert not api.take_wake()
     assert len(desk.nodes.command("human", "send", "--all", "two").stdout.splitlines()) == 2
     api.expect_wake()
-    assert [", to all agents, id " in line for line in api.run("poll")[1].splitlines()] == [True, True]
+    assert [", to all agents, id " in line for line in api.run("poll")[1].splitlines()[1:-1]] == [True, True]
 
 
 def test_a_caller_without_a_session_sends_anonymously_and_finding_nobody_fails(desk):

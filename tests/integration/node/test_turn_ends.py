@@ -193,6 +193,7 @@ def test_an_expectation_ends_in_one_early_notice_to_its_asker_alone(desk, rev):
 
 
 def test_only_read_questions_without_a_response_are_owed(desk, rev):
+    rev.begin_turn()  # the node ends the waits for an idle agent
     asker = desk.sender
     send(asker, rev)
     replied, acked, ignored = (expect(asker, rev) for _ in range(3))
