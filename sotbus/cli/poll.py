@@ -83,6 +83,8 @@ def _show_named(client: Client, given: Namespace) -> int:
     output.out(pager.format_part(part))
     if part.left:
         output.err(poll_page.INCOMPLETE)
+    elif first_line and long_texts.has_other_mail(client, part.message):
+        output.out("note: more mail is waiting; run 'sotbus poll' again")
     output.out_lines(last_line)
     output.flush()
     if given.rest is not None and foreground.is_watched():
@@ -145,6 +147,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     printer.print_notes(boxes, remaining)
     output.out_lines(last_line)
     output.flush()
+    if client.session.harness and not (pager.is_limited or given.script) and printer.message_count:
+        _note_piped(poll_page.Page(page.snapshots, printer.message_count))
 
     if not foreground.is_watched():
         return 0
@@ -165,6 +169,14 @@ def _frame(client: Client, given: Namespace, page: poll_page.Page) -> tuple[byte
         return b"", b""
     first_line, last_line = poll_again.describe_page(page)
     return f"{first_line}\n".encode(), f"{last_line}\n".encode()
+
+
+def _note_piped(page: poll_page.Page) -> None:
+    """Tell an agent what a filter such as ``head`` may have cut from its ``--json`` or ``--raw`` output."""
+    from sotbus.machine.standard_output import is_piped_alone
+
+    if is_piped_alone():
+        output.err(f"note: {poll_again.describe_page(page)[0]}")
 
 
 def _mark_read(client: Client, boxes: Mailboxes, page: poll_page.Page) -> None:
@@ -247,7 +259,7 @@ class _MailPrinter:
         self._part = part
         self._ages = pager.ages
         self._expired_texts: list[str] = []
-        self._message_count = 0
+        self.message_count = 0
         self._invalid_count = 0
 
     def print_messages(self, blocks: Iterable[bytes]) -> None:
@@ -269,16 +281,17 @@ class _MailPrinter:
 
         :param remaining: the result of :func:`poll_page.describe_rest`.
         """
-        if self._message_count == 0 and not self._given.json:
+        if self.message_count == 0 and not self._given.json:
             output.out("No new messages.")
-        if remaining:
-            command = "'sotbus poll'" if self._given.subcommand == "poll" else "the same command"
-            print_note = output.err if self._given.json else output.out
-            print_note(f"note: {remaining} waiting; run {command} again")
         is_cut = self._part is not None and self._part.left > 0
-        if is_cut and self._given.json:
-            output.err("note: this message is long; the next poll shows its next part")
-        elif (remaining or is_cut) and not self._given.json:
+        command = "'sotbus poll'" if self._given.subcommand == "poll" else "the same command"
+        if self._given.json:
+            if remaining or is_cut:
+                output.err(f"note: more mail is waiting; run {command} again")
+        elif remaining or is_cut:
+            if remaining:
+                then = " after it" if is_cut else f"; run {command} again"  # a part names its own command
+                output.out(f"note: {remaining} waiting{then}")
             output.err(poll_page.INCOMPLETE)
         if self._invalid_count:
             output.err(_skipped_note(boxes, self._invalid_count))
@@ -292,7 +305,7 @@ class _MailPrinter:
         else:
             text = plain_lines.as_text(lines, mark=self._ages.mark)
         output.out_lines(text)
-        self._message_count += lines.count(b"\n")
+        self.message_count += lines.count(b"\n")
 
     def _parse_and_print(self, lines: bytes) -> None:
         """Print and count the messages in these mailbox lines. Keep expired ones for later, and count invalid lines.
@@ -305,7 +318,7 @@ class _MailPrinter:
                 if message.is_strange(line):  # a pruned line is blank, and not invalid
                     self._invalid_count += 1
                 continue
-            self._message_count += 1
+            self.message_count += 1
             text = self._pager.format(line, value) if self._part is None else self._pager.format_part(self._part)
             self.message_ids += messages.attested_ids(value)
             if message.is_expired(value, self._ages.now):

@@ -34,10 +34,7 @@ NOTE_BYTES = 700
 COUNTED_BYTES = 1 << 19
 """Size of each mailbox's remaining mail after which a poll stops counting it, so that its cost does not grow."""
 
-INCOMPLETE = (
-    "note: the output is incomplete; run the command that its last note names. "
-    "To save all new mail instead, run 'sotbus poll --raw > FILE'"
-)
+INCOMPLETE = "note: the output is incomplete; run the command that its last note names"
 """The note for standard error, which the caller still sees if it has redirected the output."""
 
 

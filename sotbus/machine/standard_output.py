@@ -1,4 +1,4 @@
-"""The check of whether a shell command has redirected this process's standard output."""
+"""The checks of whether a shell command has redirected this process's standard output."""
 
 from __future__ import annotations
 
@@ -15,9 +15,21 @@ def is_output_of(shell_pid: int) -> bool:
 
     :param shell_pid: the shell. It is this process if the shell has executed it, which never happens in a pipeline.
     """
-    if stat.S_ISREG(os.fstat(1).st_mode) and not os.path.sameopenfile(1, 2):
+    if stat.S_ISREG(os.fstat(1).st_mode) and not _has_errors_too():
         return False
     if shell_pid == os.getpid():
         return True
     own = open_files(os.getpid())[1:2]
     return bool(own) and own == open_files(shell_pid)[1:2]
+
+
+def is_piped_alone() -> bool:
+    """Check that standard output is a pipe that standard error does not share, so a note cannot spoil its format."""
+    return stat.S_ISFIFO(os.fstat(1).st_mode) and not _has_errors_too()
+
+
+def _has_errors_too() -> bool:
+    try:
+        return os.path.sameopenfile(1, 2)
+    except OSError:  # standard error is closed
+        return False

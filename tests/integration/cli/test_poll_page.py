@@ -251,6 +251,26 @@ def test_a_model_that_cuts_a_poll_is_told_how_to_see_it_again(desk, agent, cut):
     assert ("earlier" in again, "later" in again, unread(agent)) == (False, False, 1)
 
 
+def test_json_that_a_filter_cuts_is_counted_on_standard_error(desk, agent):
+    for text in ("one", "two", "stop"):
+        send(desk, agent.conversation, text)
+    shown = run_in_shell(agent, f"({SOTBUS} poll --json | cat | sed -n 1p) 2>&1")
+    assert ("3 new messages" in shown, "stop" in shown) == (True, False)
+    assert "] stop\n" in agent.run(*AGAIN.search(shown)[1].split())[1]
+    send(desk, agent.conversation, "four")
+    assert json.loads(run_in_shell(agent, f"{SOTBUS} poll --json 2>&1 | cat"))["msg"] == "four"
+
+
+def test_each_part_names_one_command_until_all_mail_is_read(desk, agent):
+    send(desk, agent.conversation, "word " * 2000)
+    send(desk, agent.conversation, "stop")
+    shown = poll(agent)
+    while commands := re.findall(r"run 'sotbus (poll.*?)'", shown):
+        (command,) = commands
+        shown = poll(agent, *command.split())
+    assert shown.endswith("] stop\n")
+
+
 def test_a_part_can_be_seen_again(desk, agent):
     send(desk, agent.conversation, "".join(f"{number}," for number in range(5000)))
     poll(agent)

@@ -8,8 +8,8 @@ import re
 import shlex
 
 from support.agents import Bench
-from support.doc_examples import API, DESIGN, examples
 from support.conversations import without_frame
+from support.doc_examples import API, DESIGN, examples
 from support.node_world import NodeWorld
 from support.paths import ROOT
 
