@@ -58,15 +58,19 @@ def find_page(client: Client, name: str) -> list[bytes]:
 
 
 def _find_lines(histories: Sequence[History], checksum: int, count: int) -> list[bytes]:
-    """Return the ``count`` read lines that end with the one that has this checksum. *Errors*: NotFound."""
+    """Return the ``count`` lines that end with the one that has this checksum. *Errors*: NotFound."""
     from itertools import islice, zip_longest
 
     from sotbus.wire.resolve.errors import NotFound
 
+    for history in histories:  # a poll whose reader has closed the pipe has marked nothing as read
+        unread = list(islice(history.unread_lines(), count))
+        if unread and zlib.crc32(unread[-1]) == checksum:
+            return unread
     each = [history.backwards_by_part()[1] for history in histories]
     for step in zip_longest(*each, fillvalue=(0, None)):  # all at once, since the page is near the cursor of one
         for earlier, (_, line) in zip(each, step, strict=True):
             if line is not None and zlib.crc32(line) == checksum:
                 before = [other for _, other in islice(earlier, count - 1)]
                 return [*reversed(before), line]
-    raise NotFound("that page is not among your read mail; it may have been pruned", hint="run 'sotbus log'")
+    raise NotFound("that page is not in any of your mailboxes; it may have been pruned", hint="run 'sotbus log'")

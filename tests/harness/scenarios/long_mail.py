@@ -9,6 +9,7 @@ from harness.drivers.hermes import Hermes
 from harness.drivers.opencode import Opencode1, Opencode2
 from harness.drivers.pi import Pi
 from harness.scenario import scenario
+from harness.terminal import wait_until
 
 AGENTS = (Claude, Codex, CodexUnlisted, Pi, Opencode1, Opencode2, Hermes, Program)
 
@@ -113,7 +114,10 @@ def poll_into_filters(box, kind):
             backlog.send("A line of the report.\n", 1200, "--quiet")
         shown = run(f"sotbus poll 2>&1 | {cut}")
         assert "3 new messages" in shown
-        assert backlog.check(run(AGAIN.search(shown)[1])) == 0
+        again = run(AGAIN.search(shown)[1])
+        assert set().union(*backlog.messages[-3:]) == set(map(int, NUMBER.findall(again)))
+        if backlog.check(again):  # head has closed the pipe in time
+            backlog.read_with(lambda: run("sotbus poll"))
     for _ in range(3):
         backlog.send(SENTENCES[0], 20_000, "--quiet")
     assert re.search(r"^ *3$", run("sotbus poll --json | wc -l"), re.MULTILINE)
@@ -133,7 +137,7 @@ def longest_wake(box, kind):
     shown = agent.given_mail()
     agent.end_turn()
     assert set(map(int, NUMBER.findall(shown))) == backlog.messages[0]
-    assert backlog.check(shown) == 0
+    wait_until(lambda: not backlog.check(shown), "the mail counts as read")
 
 
 def reply_to(box, agent, shown, text):

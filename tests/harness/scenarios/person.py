@@ -49,7 +49,7 @@ def agent_is_not_person(box, kind):
 
     def type_in_shell_mode(line):
         agent.terminal.press("!")
-        agent.terminal.enter(line)
+        agent.terminal.enter(f"{line} # {unique('end')}")  # the echo of its own ending would come too early
 
     check(type_in_shell_mode)
     if kind is Claude:  # it passes the output to the model

@@ -251,6 +251,15 @@ def test_a_model_that_cuts_a_poll_is_told_how_to_see_it_again(desk, agent, cut):
     assert ("earlier" in again, "later" in again, unread(agent)) == (False, False, 1)
 
 
+def test_a_page_that_has_stayed_unread_can_be_seen_again(desk, agent):
+    for text in ("one", "two"):
+        send(desk, "@project-vm", text)
+    command = AGAIN.search(agent.run("poll")[1])[1]
+    Path(desk.nodes.folder.cursor("project-vm")).unlink()  # as if the poll had ended at a closed pipe
+    assert re.findall(r"\] (\w+)\n", agent.run(*command.split())[1]) == ["one", "two"]
+    assert unread(agent) == 2
+
+
 def test_json_that_a_filter_cuts_is_counted_on_standard_error(desk, agent):
     for text in ("one", "two", "stop"):
         send(desk, agent.conversation, text)
