@@ -154,7 +154,8 @@ def long_poll_unfinished(box):
     agent = box.start(Claude)
     backlog = Backlog(box, agent)
     backlog.send(SENTENCES[0], 12_000, "--quiet")
-    urgent = box.send(agent.address)
+    urgent = unique("urgent")
+    box.sotbus("send", agent.address, urgent + " now" * 600)  # too long to come with a hook
     agent.expect_wake(0)
     for _ in range(2):
         assert urgent not in agent.read_mail()
