@@ -681,7 +681,7 @@ def session(world: World, monkeypatch: pytest.MonkeyPatch) -> Client:
     monkeypatch.chdir(world.project("a"))
     client = client_of(world, "a")
     client.clock = time.time
-    monkeypatch.setattr("sotbus.client.session.client.session_here", lambda *_: client.session)
+    monkeypatch.setattr("sotbus.client.session.client.session_here", lambda *_, **__: client.session)
     return client
 
 
