@@ -99,17 +99,17 @@ def test_a_failure_says_what_to_do(one: Parent, two: Parent) -> None:
 
 def test_inbox_pages_through_all_mail_regardless_of_timestamps(one: Parent, two: Parent) -> None:
     """Within one second the IDs of messages say nothing of their order."""
-    texts = [f"{number} " + "x" * 12_000 for number in range(5)]
+    texts = [f"{number} " + "x" * 7000 for number in range(5)]
     for number, text in enumerate(texts):
         send(one, V, text, "--id", f"{'zebra' if number % 2 else 'apple'}-{number}")
-    send(one, V, "y" * 40_000)
-    found = use(two, *[("inbox",)] * 5)
+    send(one, V, "y" * 25_000)
+    found = use(two, *[("inbox",)] * 4)
     shown = [message for result in found for message in result["messages"]]
     assert [message["text"] for message in shown[:5]] == texts
-    assert (len(shown), len(shown[5]["text"]) + int(shown[5]["cut"].split()[0])) == (6, 40_000)
+    assert (len(shown), len(shown[5]["text"]) + int(shown[5]["cut"].split()[0])) == (6, 25_000)
     (rest,) = use(two, ("inbox", {"rest": shown[5]["rest"]}))  # from a new server
-    assert shown[5]["text"] + rest["messages"][0]["text"] == "y" * 40_000
-    assert [result["more"] for result in found] == [True, True, True, False, False]
+    assert shown[5]["text"] + rest["messages"][0]["text"] == "y" * 25_000
+    assert [result["more"] for result in (*found, rest)] == [True, True, True, True, False]
 
 
 @pytest.mark.never_rerun
@@ -272,11 +272,11 @@ def test_the_settings_of_a_program_are_printed(one: Parent, program: str, begins
 
 def test_a_message_stays_unread_if_the_result_was_not_written(one: Parent, two: Parent) -> None:
     """The server is killed while its standard output takes nothing."""
-    send(one, V, "語" * 29_000)  # each is three bytes in the result, which no pipe holds then (pipe(7))
+    send(one, V, "語" * 2000)  # each is three bytes in the result, which the pipe below does not hold then
     script = f"""
 import json, subprocess, sys
 words = [sys.executable, {str(ENTRY)!r}, "mcp"]
-own = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+own = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, pipesize=4096)
 def say(**message):
     own.stdin.write(json.dumps({{"jsonrpc": "2.0", **message}}) + "\\n")
     own.stdin.flush()
@@ -291,7 +291,7 @@ own.wait()
 """
     status, _, errors = two.command(sys.executable, "-c", script, CLAUDE_CODE_SESSION_ID=V)
     assert status == 0, errors
-    assert "語" * 29_000 in two.run("poll", "--json")[1]
+    assert "語" * 2000 in two.run("poll", "--json")[1]
 
 
 LISTENER = """\
