@@ -183,8 +183,8 @@ def test_killed_tests_leave_no_node_and_no_folder():
         assert os.path.exists(root)
         os.killpg(tests.pid, signal.SIGKILL)
         tests.wait(WAIT_S)
+    until(lambda: not os.path.exists(root))  # first, since the node is a zombie for a moment while its thread execs
     until(lambda: not is_alive(node.pid, start))
-    assert not os.path.exists(root)
 
 
 @pytest.mark.parametrize(
