@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from sotbus.cli.commands import COMMANDS, GROUPS, whole_tree
-from sotbus.terminal.parser import Parser
+from sotbus.cli.parser import Parser
 
 PAGE = Path(__file__).with_name("commands.md")
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import os
 
+from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.mail import SERVICE_VARIABLE, read_claim
 from sotbus.client.session.record import OwnRecordEditor
@@ -15,8 +17,6 @@ from sotbus.config.key import NAME_CHARACTERS
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
 from sotbus.machine.times import local_stamp
-from sotbus.terminal import layout, output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire import message
 from sotbus.wire.listing import ALL, LIVE, PERSON, UP, recipient_kind, recipient_status, service_state, with_handles
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest

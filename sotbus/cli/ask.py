@@ -6,11 +6,12 @@ import time
 from contextlib import ExitStack
 
 from sotbus.bus.mailer import Mailer
-from sotbus.cli import poll_page
+from sotbus.cli import output, poll_page
 from sotbus.cli.context import open_client
 from sotbus.cli.conversations import format_line, print_body
 from sotbus.cli.orphan import exit_if_orphaned
 from sotbus.cli.send import Results, build_request, choose_sender, read_text, send_request
+from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.client.asking import SentQuestion
 from sotbus.client.questions import FINISHED, UNASKED, describe_fate, has_turn_ended
@@ -20,8 +21,6 @@ from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import duration
 from sotbus.machine.times import MAX_WHOLE_S
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.message import parse, shown_text
 from sotbus.wire.operations import MUTUAL_ASK
 from sotbus.wire.questions import TURN_ENDED
@@ -229,7 +228,7 @@ def report_turn_end(client: Client, given: Namespace, name: str, sent: SendResul
 
     :param fields: more fields for ``--json``.
     """
-    from sotbus.terminal import last_words
+    from sotbus.cli import last_words
 
     words = last_words.fetch(client, sent.to.address)
     last_words.report_finished(name, words)

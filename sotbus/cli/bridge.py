@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from argparse import Namespace
 
+from sotbus.cli import output
 from sotbus.cli.context import open_client, this_box
 from sotbus.client.connection import NoDaemonError, NodeConnection
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient
@@ -16,7 +17,6 @@ from sotbus.folder.folder import Folder
 from sotbus.machine.box import Box
 from sotbus.machine.ssh_command import OTHER_HOST
 from sotbus.machine.terminals import wait_until
-from sotbus.terminal import output
 
 LOOK_S = 1.0
 """Timeout in seconds of the test connection with which ``--print`` finds the node's socket."""

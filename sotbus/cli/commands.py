@@ -12,12 +12,12 @@ from __future__ import annotations
 import time
 from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
 
+from sotbus.cli import output
 from sotbus.cli.message_text import SELECTING, AmbiguousText, defer_name_check, looks_like_option, split_text
+from sotbus.cli.parser import LITERAL, InvalidArguments, Parser, help_width
 from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
 from sotbus.package import __version__
-from sotbus.terminal import output
-from sotbus.terminal.parser import LITERAL, InvalidArguments, Parser, help_width
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class RootParser(Parser):
 
     def format_help(self) -> str:
         """Return what ``sotbus --help`` prints. It must fit on a screen of 80 by 24, with the next prompt."""
-        from sotbus.terminal.layout import wrapped
+        from sotbus.cli.layout import wrapped
 
         text = (
             f"{self.format_usage()}{TAGLINE}\n"

@@ -10,13 +10,12 @@ import os
 import re
 from argparse import Namespace
 
-from sotbus.cli import commands
+from sotbus.cli import commands, output
 from sotbus.cli.context import open_client
 from sotbus.config.document_cache import DocumentCache
 from sotbus.config.loader import cache_folder
 from sotbus.folder.registry.handles import is_handle
 from sotbus.package import __version__
-from sotbus.terminal import output
 
 HANDLES = "sotbus completion handles 2>/dev/null | sed 's/^/@/'"
 

@@ -7,6 +7,7 @@ import os
 import re
 from dataclasses import dataclass
 
+from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
 from sotbus.client.session.autostart import hosts_set_up
 from sotbus.config import loader as configuration
@@ -18,7 +19,6 @@ from sotbus.folder.folder import Folder
 from sotbus.folder.settings import ENDPOINT, WAIT_VARIABLES, Topology, config_pair, seconds
 from sotbus.machine import harnesses, installation, system
 from sotbus.plugin.entry_points import skipped_among
-from sotbus.terminal import layout, output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

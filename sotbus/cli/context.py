@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import os
 
+from sotbus.cli.watchdog import watchdog
 from sotbus.machine.box import Box
-from sotbus.terminal.watchdog import watchdog
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ def open_client(*, new_config: bool = False, lenient: bool = False, environ: Map
 
     *Errors*: ConfigError, FolderError, PluginError.
     """
-    from sotbus.terminal import output
+    from sotbus.cli import output
 
     client = load_client(
         lambda line: output.err(output.shown(line)), new_config=new_config, lenient=lenient, environ=environ

@@ -5,17 +5,16 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import messages, poll_page
+from sotbus.cli import messages, output, poll_page
 from sotbus.cli.context import open_caller
 from sotbus.cli.message_ids import whole_id
+from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, UsageError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import bounded
 from sotbus.machine.times import local_stamp
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire import message
 from sotbus.wire.message import shown_text, stamp
 from sotbus.wire.operations import AckRequest, MessageRequest

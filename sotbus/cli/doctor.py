@@ -14,7 +14,9 @@ from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check
 from sotbus.admin.doctor.checks.box import loadable
 from sotbus.admin.doctor.place import Place
 from sotbus.admin.doctor.prove import peer, probe, round_trip
+from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
+from sotbus.cli.watchdog import watchdog
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, SotbusError, UsageError
 from sotbus.folder.folder import Folder
@@ -23,8 +25,6 @@ from sotbus.machine.box import Box
 from sotbus.machine.text import counted
 from sotbus.plugin.catalog import Catalog
 from sotbus.plugin.faults import PluginFaults
-from sotbus.terminal import layout, output
-from sotbus.terminal.watchdog import watchdog
 
 LEAST_ROOM = 20
 """Minimum number of terminal columns that must remain beside the check names for the checks' texts to be wrapped."""

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 from sotbus.admin.doctor.boxes import ABSENT, THROUGH_HUB, UNCHECKED, WARNING, BoxVerdict, judge
 from sotbus.admin.doctor.check import FAULT, OK, NotChecked
+from sotbus.cli import layout, output
 from sotbus.client.session.autostart import start_hint
 from sotbus.config.loader import setup_record
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.machine.text import counted
-from sotbus.terminal import layout, output
 from sotbus.wire.boxes import BoxesRequest
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ except ImportError as unsupported_system:
     sys.exit(str(unsupported_system))
 
 from sotbus.cli.main import main  # noqa: E402
-from sotbus.terminal.watchdog import interrupts  # noqa: E402
+from sotbus.cli.watchdog import interrupts  # noqa: E402
 
 
 def run() -> int:

@@ -18,7 +18,7 @@ from sotbus.bus.feed.reader import SessionReader
 from sotbus.bus.feed.scope import Scope
 from sotbus.bus.feed.sent import build_sent_filter
 from sotbus.bus.values import parse_message
-from sotbus.cli import messages
+from sotbus.cli import messages, output
 from sotbus.cli.context import open_caller
 from sotbus.cli.reading import MailView
 from sotbus.client.session.node_presence import has_run, is_contained
@@ -26,7 +26,6 @@ from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.folder.folder import remove_quietly, sync_folder, write_whole
 from sotbus.machine import system
 from sotbus.machine.times import local_stamp
-from sotbus.terminal import output
 from sotbus.wire import message, quotations
 
 WITHOUT_NODE = "what you have sent to other boxes or to scripts is left out"

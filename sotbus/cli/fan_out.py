@@ -6,7 +6,7 @@ import json
 from contextlib import closing
 from functools import partial
 
-from sotbus.cli import ask
+from sotbus.cli import ask, output
 from sotbus.cli.context import open_client
 from sotbus.cli.orphan import exit_if_orphaned
 from sotbus.cli.send import (
@@ -18,13 +18,12 @@ from sotbus.cli.send import (
     read_text,
     wants_state,
 )
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.fan_out import gather_replies, no_recipient, send_copies, send_copies_blocking
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.waiting import no_reply_note
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.fan_out import UNASKED, SendManyRequest
 from sotbus.wire.results import HELD, RETURNED
 

@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING
 from sotbus.bus.feed.box_feed import BoxFeed, make_query
 from sotbus.bus.feed.merger import Merger
 from sotbus.bus.feed.search import LOOK_S
+from sotbus.cli import caller, output
 from sotbus.cli.feed_printer import FeedPrinter
 from sotbus.cli.reading import DEFAULT_COUNT, MailView, choose_count, format_since
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.own_boxes import Answer, list_boxes
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED
 from sotbus.machine import system
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import bounded
-from sotbus.terminal import caller, output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.id_endings import choose_id
 from sotbus.wire.oversight import OwnBox, OwnBoxesRequest
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.naming import format_route, format_time, mark_sender
 from sotbus.bus.feed.runs import PAUSE_S, Folded, Run, Runs
+from sotbus.cli import layout, output
 from sotbus.cli.messages import CONTINUATION, as_json
 from sotbus.machine.text import counted
-from sotbus.terminal import layout, output
 from sotbus.wire import message
 from sotbus.wire.id_endings import SHOWN_ENDING
 

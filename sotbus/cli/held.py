@@ -6,13 +6,13 @@ import json
 import time
 from typing import TYPE_CHECKING
 
+from sotbus.cli import output
 from sotbus.cli.context import open_client
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import SotbusError, UsageError
 from sotbus.folder.registry.entry import age_s
 from sotbus.machine.text import SEPARATOR, ago
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.id_endings import choose_id, may_be_ending
 from sotbus.wire.operations import CancelHeldRequest, HeldRequest
 from sotbus.wire.results import HELD

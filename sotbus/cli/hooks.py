@@ -10,15 +10,15 @@ from sotbus.admin.setup import agent_steps, libraries, mcp_steps
 from sotbus.admin.setup.plan import SetupPlan
 from sotbus.admin.setup.record import SetupRecord
 from sotbus.agents.hook.presence import last_event
+from sotbus.cli import output
 from sotbus.cli.context import open_client, this_box
 from sotbus.cli.setup import AGAIN, apply
+from sotbus.cli.watchdog import watchdog
 from sotbus.config import loader
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.text import quoted
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 
 
 def run_hooks(given: Namespace) -> int:

@@ -6,17 +6,16 @@ import json
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from sotbus.cli import other_boxes
+from sotbus.cli import caller, other_boxes, output
 from sotbus.cli.context import open_client
 from sotbus.cli.messages import CONTINUATION, Ages, as_json
+from sotbus.cli.screen.needs import dismissal_line, pasteable_text
 from sotbus.cli.send import choose_sender, format_result, read_text, send_request
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.inbox import InboxClient
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.machine.times import local_stamp
-from sotbus.terminal import caller, output
-from sotbus.terminal.screen.needs import dismissal_line, pasteable_text
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.boxes import command_on
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.message import shown_text

@@ -9,6 +9,7 @@ from argparse import Namespace
 from collections.abc import Mapping
 from contextlib import suppress
 
+from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.client.session import former_hosts
 from sotbus.client.session.client import Client
@@ -32,7 +33,6 @@ from sotbus.machine.text import quoted
 from sotbus.package import FOLDER, __version__
 from sotbus.plugin.assembly import assemble
 from sotbus.plugin.entry_points import require_installed
-from sotbus.terminal import output
 
 WRAPPED = ("join", "leave", "send", "poll", "unread", "list")
 """Commands that get a ``comm-<command>.sh`` in the comm folder's ``bin/``."""

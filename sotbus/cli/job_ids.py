@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.scope import is_agent
 from sotbus.bus.jobs import source
+from sotbus.cli import caller
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import BadRequest, Refused
 from sotbus.machine.text import quoted
 from sotbus.plugin.own_node import own_node_name
-from sotbus.terminal import caller
 
 if TYPE_CHECKING:
     from sotbus.admin.link.own_boxes import OwnBoxes

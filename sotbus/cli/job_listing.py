@@ -6,7 +6,9 @@ import json
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.bus.feed.scope import is_agent
-from sotbus.cli import other_boxes
+from sotbus.cli import caller, layout, other_boxes, output
+from sotbus.cli.screen.needs import point_commands
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.own_boxes import Answer, ask_box, ask_boxes, list_boxes
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.other_hosts import list_other_hosts
@@ -15,9 +17,6 @@ from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import age_s
 from sotbus.machine.text import ago, duration
 from sotbus.plugin.own_node import own_node_name
-from sotbus.terminal import caller, layout, output
-from sotbus.terminal.screen.needs import point_commands
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.operations import JobsRequest
 from sotbus.wire.results import Jobs
 

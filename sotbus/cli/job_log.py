@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from sotbus.bus.feed.scope import is_agent
 from sotbus.bus.jobs.log import JobLog, read_pipe, run_ssh
 from sotbus.bus.jobs.log_text import LogText
+from sotbus.cli import caller, output
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.register import own_handle
-from sotbus.terminal import caller, output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.operations import JobLogRequest
 
 if TYPE_CHECKING:

@@ -7,10 +7,11 @@ import os
 from typing import TYPE_CHECKING
 
 from sotbus.bus.jobs import control, source, submission
-from sotbus.cli import context, sandbox
+from sotbus.cli import caller, context, output, sandbox
 from sotbus.cli.context import open_caller
 from sotbus.cli.job_ids import JobIds
 from sotbus.cli.jobs import run_on
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session import advice
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.job_identity import job_environment
@@ -19,8 +20,6 @@ from sotbus.machine.installation import without_launcher
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import environ_at_start
 from sotbus.machine.text import duration
-from sotbus.terminal import caller, output
-from sotbus.terminal.watchdog import watchdog
 
 if TYPE_CHECKING:
     from argparse import Namespace

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.scope import is_agent
 from sotbus.bus.jobs import source
+from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.cli.job_ids import JobIds
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import Refused, SotbusError, UsageError
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.operations import ForgetJobRequest
 
 if TYPE_CHECKING:

@@ -14,7 +14,9 @@ from functools import partial
 from sotbus.admin.link import oversight
 from sotbus.admin.link.planning import GRANTS
 from sotbus.admin.setup.rights import apply_rights
+from sotbus.cli import output
 from sotbus.cli.context import this_box
+from sotbus.cli.watchdog import watchdog
 from sotbus.config import all_boxes, documents, editing, key_file, peers, peers_edit, roaming
 from sotbus.config import loader as configuration
 from sotbus.config.config_edit import DEFAULT
@@ -29,8 +31,6 @@ from sotbus.machine.mounts import find_mount
 from sotbus.machine.text import suggest
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

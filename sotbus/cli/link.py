@@ -17,14 +17,13 @@ from sotbus.admin.link.inviting import Inviting
 from sotbus.admin.link.pairing import Pairing
 from sotbus.admin.link.planning import Options
 from sotbus.admin.link.pool import open_box
-from sotbus.cli import hints
+from sotbus.cli import hints, output
 from sotbus.cli.context import this_box
+from sotbus.cli.watchdog import watchdog
 from sotbus.config.config_edit import DEFAULT
 from sotbus.config.schema import await_plugins
 from sotbus.errors import SotbusError, UsageError
 from sotbus.machine.installation import installed_plugins
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 
 NOT_FOR = {
     "invite": ("peer", "remote_command", "replace", "nickname", "allow", "view", "inbox", "all_boxes"),

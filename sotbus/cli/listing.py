@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 
+from sotbus.cli import layout, output
 from sotbus.cli.context import open_caller, open_client
 from sotbus.client.session.mail import own_mailboxes
 from sotbus.client.session.record import load_own_record
@@ -12,7 +13,6 @@ from sotbus.client.session.selection import select
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
 from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.machine.text import ago
-from sotbus.terminal import layout, output
 from sotbus.wire.label import HUMAN
 
 TYPE_CHECKING = False

@@ -8,14 +8,13 @@ from contextlib import suppress
 
 from sotbus.bus.feed.reader import SessionReader
 from sotbus.bus.feed.scope import NODE_WAIT_S, ask_for_bearers
-from sotbus.cli import feed_hints, messages
+from sotbus.cli import feed_hints, messages, output
 from sotbus.cli.context import open_caller
 from sotbus.cli.reading import MailView, choose_count, format_since
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.mailboxes import INSTANCE
 from sotbus.client.state_folder import StateMail, find_state_folder
 from sotbus.errors import GateRefused, NotHere, NotJoined, Refused, SotbusError
-from sotbus.terminal import output
 from sotbus.wire.boxes import command_on
 from sotbus.wire.sending import NameRequest
 

@@ -9,9 +9,9 @@ import sys
 from sotbus.cli import commands, context
 from sotbus.cli.message_text import check_first_word
 from sotbus.cli.piped_input import check_no_input
+from sotbus.cli.watchdog import interrupts, watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 from sotbus.machine import system
-from sotbus.terminal.watchdog import interrupts, watchdog
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
         {variable: os.environ.get(variable) for variable in ("SOTBUS_CONFIG", "SOT_SOCKET")},
     )
     if name not in UNBOUNDED:
-        from sotbus.terminal import output
+        from sotbus.cli import output
 
         watchdog.on_timeout = output.json_error if as_json else None
         watchdog.start(LOCK_WAITS.get(name, "lock_wait_s"))
@@ -128,8 +128,7 @@ def _is_served_by_sotd(endpoint: str) -> bool:
 
 def _failed(name: str, error: SotbusError | OSError, *, as_json: bool, is_script: bool) -> int:
     """Print the error that ended a command, and return the exit status. A broken pipe is not reported."""
-    from sotbus.cli import sandbox
-    from sotbus.terminal import output
+    from sotbus.cli import output, sandbox
 
     shown = (
         error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.describe_os_error(error)}")

@@ -9,13 +9,12 @@ import sys
 from argparse import Namespace
 
 from sotbus.agents.mcp import relay
-from sotbus.cli import context
+from sotbus.cli import context, output
 from sotbus.cli.context import open_client
 from sotbus.errors import SotbusError
 from sotbus.machine.installation import install_hint
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import RELAY_OPTIONS
-from sotbus.terminal import output
 
 
 def run_mcp(given: Namespace) -> int:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from argparse import Namespace
 
+from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.client.session import join, register
 from sotbus.client.session.client import NO_HANDLE, Client
 from sotbus.errors import NotJoined, SotbusError
-from sotbus.terminal import output
 
 
 def run_join(given: Namespace) -> int:

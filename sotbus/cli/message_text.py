@@ -5,14 +5,14 @@
 
 from __future__ import annotations
 
+from sotbus.cli.parser import InvalidArguments
 from sotbus.errors import EX_FAILED, SotbusError
-from sotbus.terminal.parser import InvalidArguments
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 
-    from sotbus.terminal.parser import Parser
+    from sotbus.cli.parser import Parser
 
 SELECTING = ("--all", "--topic", "--broadcast")
 """The options that replace the target. They cannot follow the text, since it would then be read as the target."""

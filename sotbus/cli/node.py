@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 
+from sotbus.cli import caller, output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import open_client, this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
@@ -17,7 +18,6 @@ from sotbus.errors import EX_FAILED, NeedsNode, SotbusError, UsageError
 from sotbus.machine import NO_NODE, system
 from sotbus.machine.files import error_reason
 from sotbus.plugin.entry_points import skipped_among
-from sotbus.terminal import caller, output
 from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
@@ -74,7 +74,7 @@ def _revive() -> int:
 def _control(action: str, box: Box) -> int:
     from sotbus.admin.setup import node_steps
     from sotbus.admin.setup.control import NodeControl
-    from sotbus.terminal.watchdog import watchdog
+    from sotbus.cli.watchdog import watchdog
 
     if action == "restart" and not system.may_run_node():
         raise SotbusError(NO_NODE)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 
+from sotbus.cli import output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import this_box
 from sotbus.client.connection import NoDaemonError
@@ -12,7 +13,6 @@ from sotbus.client.served_folder import OtherFolderError
 from sotbus.client.session.autostart import start_hint
 from sotbus.config.loader import setup_record
 from sotbus.errors import EX_FAILED, ConfigError, NeedsNode, SotbusError, UsageError
-from sotbus.terminal import output
 from sotbus.wire.operations import NotifyRequest
 
 TYPE_CHECKING = False

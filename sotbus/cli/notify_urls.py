@@ -13,13 +13,13 @@ from sotbus.admin.link.own_boxes import OwnBoxes
 from sotbus.admin.link.remote_command import Route, ssh_line
 from sotbus.admin.setup.control import NodeControl
 from sotbus.admin.setup.notifier import NotifierSetup
+from sotbus.cli import output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import this_box
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.autostart import uses_host_node
 from sotbus.errors import EX_FAILED, BadRequest, SotbusError
 from sotbus.machine.text import counted, decode_text
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.fields import Result
 
 MAX_INPUT_BYTES = 16 << 10

@@ -10,16 +10,15 @@ from typing import TYPE_CHECKING, NoReturn
 from sotbus.admin.link.own_boxes import OwnBoxes
 from sotbus.admin.link.remote_command import Call, Route, decode, ssh_line
 from sotbus.admin.setup.record import SetupRecord
-from sotbus.cli import commands, context
+from sotbus.cli import caller, commands, context
 from sotbus.cli.bridge import own_node
 from sotbus.cli.main import WITH_TEXT, main
 from sotbus.cli.piped_input import check_no_input
+from sotbus.cli.watchdog import watchdog
 from sotbus.config.loader import load_own, setup_record
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.machine import harnesses, standard_input
 from sotbus.plugin.own_node import own_node_name
-from sotbus.terminal import caller
-from sotbus.terminal.watchdog import watchdog
 
 if TYPE_CHECKING:
     from argparse import Namespace

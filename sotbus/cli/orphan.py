@@ -6,9 +6,9 @@ import os
 import threading
 from contextlib import contextmanager, suppress
 
+from sotbus.cli import output
 from sotbus.errors import EX_FAILED, NotJoined
 from sotbus.machine.daemon_thread import start_daemon_thread
-from sotbus.terminal import output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sotbus.cli import caller, output
+from sotbus.cli.screen.needs import listing
 from sotbus.client.connection import NoResponse
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import SotbusError
-from sotbus.terminal import caller, output
-from sotbus.terminal.screen.needs import listing
 from sotbus.wire.boxes import MAIL, Needs, NeedsRequest, command_on
 
 if TYPE_CHECKING:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from sotbus.cli import caller, output
 from sotbus.cli.context import open_client
 from sotbus.cli.other_boxes import report_missing
 from sotbus.client.pausing import change_all, change_one, changed_names
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED, UsageError
 from sotbus.plugin.own_node import own_node_name
-from sotbus.terminal import caller, output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
+from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.client.session.autostart import make_node_client
 from sotbus.folder.settings import LINK
 from sotbus.machine.text import clock_difference
-from sotbus.terminal import output
 from sotbus.wire.operations import NodeRequest, PeersRequest
 
 if TYPE_CHECKING:

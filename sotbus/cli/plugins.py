@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 
+from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
@@ -13,7 +14,6 @@ from sotbus.plugin import unused_locks
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, entry_points, offers
 from sotbus.plugin.loading import LOCK_MANAGER_HOOK
 from sotbus.plugin.manager import Plugins
-from sotbus.terminal import layout, output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import gc
 import json
 
-from sotbus.cli import context, messages, poll_again, poll_page
+from sotbus.cli import context, messages, output, poll_again, poll_page
 from sotbus.cli.context import open_caller, open_client
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
 from sotbus.client.session.outbox import touch
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError, UsageError
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False

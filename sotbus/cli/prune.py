@@ -16,9 +16,10 @@ from collections import Counter
 from contextlib import ExitStack, suppress
 
 from sotbus.bus.values import parse_message
-from sotbus.cli import messages
+from sotbus.cli import layout, messages, output
 from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.message_ids import whole_id
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session import old_rows
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.mail import Mailbox, own_mailboxes
@@ -40,8 +41,6 @@ from sotbus.folder.registry.entry import Entry
 from sotbus.machine import system
 from sotbus.machine.text import ago, bounded, counted
 from sotbus.state.messages.lines import canonical_id
-from sotbus.terminal import layout, output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.label import HUMAN
 from sotbus.wire.operations import PruneRequest, ThreadRequest
 from sotbus.wire.resolve.local import INSTANCE, SERVICE

@@ -11,7 +11,7 @@ from sotbus.bus.feed.entry import parse_stored
 from sotbus.bus.feed.filters import build_filter
 from sotbus.bus.feed.reader import BoxReader
 from sotbus.bus.feed.sieve import Sieve
-from sotbus.cli import context, messages
+from sotbus.cli import caller, context, messages, output
 from sotbus.client.nicknames import Nicknames
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.mailboxes import HANDLE
@@ -19,7 +19,6 @@ from sotbus.client.session.node_presence import is_contained
 from sotbus.client.state_folder import FOLDERS, StateMail, find_state_folder, is_foreign_state
 from sotbus.errors import Refused, SotbusError
 from sotbus.machine.text import bounded
-from sotbus.terminal import caller, output
 from sotbus.wire import message, quotations
 from sotbus.wire.history import BearersRequest, SessionNameRequest, StoredLine
 
@@ -227,7 +226,7 @@ def _with_pasteable_commands(value: dict[str, Any]) -> dict[str, Any]:
     fields = value.get("sotbus")
     if not (isinstance(fields, dict) and message.is_from_node(fields) and isinstance(value.get("msg"), str)):
         return value
-    from sotbus.terminal.screen.needs import point_commands  # slow to import
+    from sotbus.cli.screen.needs import point_commands  # slow to import
 
     box = str(fields["origin"].get("node")) if "via" in fields else caller.called_as
     return value | {"msg": point_commands(value["msg"], box)}

@@ -11,8 +11,9 @@ import sys
 import time
 
 from sotbus.bus.mailer import Mailer, may_be_plain
-from sotbus.cli import context
+from sotbus.cli import context, output
 from sotbus.cli.context import open_client
+from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.errors import (
     EX_FAILED,
     EX_TRY_AGAIN,
@@ -26,8 +27,6 @@ from sotbus.errors import (
 )
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import UndecodableTextError, decode_text, did_you_mean, quoted, similar_names
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.wire import message
 
 TYPE_CHECKING = False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from sotbus.cli import output
 from sotbus.client.session.autostart import is_stopped, stop_marker
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.folder.folder import remove_quietly
@@ -12,7 +13,6 @@ from sotbus.machine.user_manager import FINAL_STATUS, FINAL_VARIABLE
 from sotbus.node.sockets.node_lock import NodeRunsError
 from sotbus.state.log.log import Sink
 from sotbus.state.process import Notifier
-from sotbus.terminal import output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

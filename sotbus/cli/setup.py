@@ -27,17 +27,17 @@ from sotbus.admin.setup.control import NodeControl
 from sotbus.admin.setup.notifier import running_notifiers
 from sotbus.admin.setup.plan import SetupPlan
 from sotbus.admin.setup.record import SetupRecord
+from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.cli.doctor import place_here
 from sotbus.cli.init import find_scripts, initialise
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.autostart import hosts_set_up, stop_marker, uses_host_node
 from sotbus.config import loader
 from sotbus.config.documents import ManualEditError
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.folder.folder import remove_quietly
 from sotbus.machine import system
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 
 if TYPE_CHECKING:
     from sotbus.plugin.installer import Installer

@@ -8,8 +8,11 @@ import shlex
 import time
 from typing import TYPE_CHECKING, NoReturn
 
+from sotbus.cli import caller, last_words, output
 from sotbus.cli.context import open_client
 from sotbus.cli.other_boxes import report_missing
+from sotbus.cli.screen.tables import age, remedy
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.client.own_boxes import ask_box
 from sotbus.client.session.autostart import ensure_node, make_node_client
@@ -21,9 +24,6 @@ from sotbus.errors import EX_TRY_AGAIN, SotbusError
 from sotbus.machine.terminals import attach_command
 from sotbus.machine.text import counted, duration
 from sotbus.state.status_fields import read_status
-from sotbus.terminal import caller, last_words, output
-from sotbus.terminal.screen.tables import age, remedy
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.boxes import command_on, is_plain_word
 from sotbus.wire.listing import PARKED
 from sotbus.wire.message import shown as escaped

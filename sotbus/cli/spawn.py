@@ -6,7 +6,9 @@ import os
 import shutil
 from argparse import Namespace
 
+from sotbus.cli import output
 from sotbus.cli.context import open_caller, open_client
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session import register
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.client import Client
@@ -17,8 +19,6 @@ from sotbus.client.session.spawn import Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
 from sotbus.machine import harnesses, terminals
 from sotbus.machine.installation import without_launcher
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.operations import StatusRequest
 
 START_S = 1.0

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 
+from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.client.session import work_state
-from sotbus.terminal import output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -8,7 +8,11 @@ import sys
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
+from sotbus.cli import output
 from sotbus.cli.context import open_client
+from sotbus.cli.screen import needs
+from sotbus.cli.screen.tables import report
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.client.session.autostart import ensure_node, make_node_client
 from sotbus.client.show import overview_with_words
@@ -16,10 +20,6 @@ from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.folder.registry import handles
 from sotbus.machine.installation import install_hint
 from sotbus.machine.pinned_code import pin_code
-from sotbus.terminal import output
-from sotbus.terminal.screen import needs
-from sotbus.terminal.screen.tables import report
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.message import as_written
 
 if TYPE_CHECKING:
@@ -67,12 +67,12 @@ def _show(name: str | None, every_s: float) -> int:
     import asyncio
     import signal
 
-    from sotbus.terminal.screen.client import TopClient
-    from sotbus.terminal.screen.inbox import InboxSender
-    from sotbus.terminal.screen.sender import UserSender
+    from sotbus.cli.screen.client import TopClient
+    from sotbus.cli.screen.inbox import InboxSender
+    from sotbus.cli.screen.sender import UserSender
 
     try:
-        from sotbus.terminal.screen.app import Top
+        from sotbus.cli.screen.app import Top
     except ModuleNotFoundError as missing:
         if missing.name is None or missing.name.startswith("sotbus"):
             raise

@@ -14,9 +14,10 @@ import trio
 from sotbus.bus.blocking import MailboxReader, keep_live
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, get_worker, read_when_free
-from sotbus.cli import feed_hints, messages
+from sotbus.cli import feed_hints, messages, output
 from sotbus.cli.context import open_caller
 from sotbus.cli.orphan import exit_if_orphaned
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.client import Client
 from sotbus.client.session.foreground import Foreground
 from sotbus.client.session.mail import Mailbox
@@ -25,8 +26,6 @@ from sotbus.errors import GateRefused, NotJoined
 from sotbus.folder.mailbox.reader import Snapshot
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.threads import DISK_S, Worker, mount_limiter
-from sotbus.terminal import output
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire import message
 
 if TYPE_CHECKING:

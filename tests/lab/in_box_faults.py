@@ -23,6 +23,7 @@ from lab.driver import note
 from sotbus import open_bus
 from sotbus.cli.commands import COMMANDS
 from sotbus.cli.main import main
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.session import join as membership
 from sotbus.client.session.client import Client
 from sotbus.client.session.outbox import Outbox, touch
@@ -33,7 +34,6 @@ from sotbus.folder.mailbox.inbox import Batch, Inbox
 from sotbus.folder.mailbox.reader import look_at
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.message import encode, parse, stamp
 
 LOCKED = "locked"

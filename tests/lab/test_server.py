@@ -32,7 +32,7 @@ WAIT_S = 0.5
 """Every wait for a lock, of the commands that hang."""
 
 WITHIN_S = WAIT_S + TOUCH_WAIT_S + MOUNT_WAIT_S
-"""When such a command ends (sotbus.terminal.watchdog)."""
+"""When such a command ends (sotbus.cli.watchdog)."""
 
 SLACK_S = 15.0
 """How much later than its bound something may end, on a machine that is slow or stands still for seconds."""

@@ -33,7 +33,7 @@ IMPORT_ALL = """
 import importlib, pkgutil, sotbus
 for found in pkgutil.walk_packages(sotbus.__path__, "sotbus."):
     extra = found.name.startswith(("sotbus.testing", "sotbus.agents.mcp.", "sotbus.node.http.", "sotbus.machine.macos"))
-    extra = extra or found.name.removeprefix("sotbus.terminal.screen.") in ("app", "driver", "pages", "widgets")
+    extra = extra or found.name.removeprefix("sotbus.cli.screen.") in ("app", "driver", "pages", "widgets")
     if not found.name.endswith(".__main__") and not extra:
         importlib.import_module(found.name)
 """

@@ -16,8 +16,8 @@ from support.federation import Federation
 from support.world import WAIT_S, until
 
 from sotbus import sync
+from sotbus.cli.screen.sender import UserSender
 from sotbus.errors import NoLiveSession, Refused
-from sotbus.terminal.screen.sender import UserSender
 from sotbus.wire.message import stamp
 
 pytestmark = pytest.mark.slow

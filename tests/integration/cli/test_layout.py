@@ -14,7 +14,7 @@ import pytest
 from support import fork_server
 from support.world import ENTRY, World
 
-from sotbus.terminal.layout import cells, padded, wrapped
+from sotbus.cli.layout import cells, padded, wrapped
 from sotbus.wire import message
 
 pytestmark = pytest.mark.quick

@@ -15,12 +15,11 @@ import pytest
 from support import fork_server
 from support.world import ENTRY, World
 
-from sotbus.cli import main, send
+from sotbus.cli import main, output, send
 from sotbus.client.connection import NoResponse
 from sotbus.client.session.outbox import Outbox
 from sotbus.errors import FilingFailed
 from sotbus.machine.box import Box
-from sotbus.terminal import output
 
 UNKNOWN = "interrupted while waiting for the result; the outcome is unknown"
 NOTHING = "interrupted; nothing was sent"

@@ -14,7 +14,7 @@ import pytest
 from support import fork_server
 from support.world import Clock, until
 
-from sotbus.terminal.watchdog import SAMPLE_S, BlockedCall
+from sotbus.cli.watchdog import SAMPLE_S, BlockedCall
 
 pytestmark = pytest.mark.quick
 
@@ -114,7 +114,7 @@ def test_time_in_which_the_process_did_not_run_is_not_counted(pipe: tuple[int, i
 
 COMMAND = """\
 import os, sys, time
-from sotbus.terminal.watchdog import Watchdog, watchdog
+from sotbus.cli.watchdog import Watchdog, watchdog
 from sotbus.folder.settings import Settings
 
 watchdog.start("lock_wait_s")

@@ -13,13 +13,13 @@ from support.jobs import gated, listed, only_notice, until_notice
 from support.world import until
 
 from sotbus.admin.doctor.checks import jobs as job_checks
+from sotbus.cli.screen import tables
 from sotbus.core.send.counters import Counters
 from sotbus.errors import Refused
 from sotbus.node.handlers.overview import Events
 from sotbus.protocols import JobStatus
 from sotbus.supervision.jobs.job import TrackedJob
 from sotbus.supervision.overview_jobs import JobsBySession
-from sotbus.terminal.screen import tables
 from sotbus.wire.message import stamp
 from sotbus.wire.results import Job, Session
 

@@ -12,6 +12,7 @@ import trio
 from support.stall_night import HOUR, MINUTE, Night
 
 from sotbus.admin.doctor.checks.stalls import summarize
+from sotbus.cli.screen.needs import pasteable_text
 from sotbus.client.session.record import BLOCKED, IDLE, WORKING
 from sotbus.client.session.status import BUDGET
 from sotbus.config.peers import Peer
@@ -23,7 +24,6 @@ from sotbus.supervision.expect.table import Expectation
 from sotbus.supervision.stalls.links import LinkStalls
 from sotbus.supervision.stalls.schedulers import SchedulerStalls
 from sotbus.supervision.stalls.table import StallTable
-from sotbus.terminal.screen.needs import pasteable_text
 
 PERSON = {"kind": "service", "id": "human", "attested": True, "proof": "person"}
 

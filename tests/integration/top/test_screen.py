@@ -15,11 +15,11 @@ from support.world import WAIT_S
 from textual import events
 
 from sotbus.admin.doctor.checks.jobs import judge
+from sotbus.cli.screen.app import KEYS, SESSIONS, Top
+from sotbus.cli.screen.client import TopClient
+from sotbus.cli.screen.inbox import InboxSender
+from sotbus.cli.screen.sender import UserSender
 from sotbus.client.inbox import InboxClient
-from sotbus.terminal.screen.app import KEYS, SESSIONS, Top
-from sotbus.terminal.screen.client import TopClient
-from sotbus.terminal.screen.inbox import InboxSender
-from sotbus.terminal.screen.sender import UserSender
 from sotbus.wire.results import Job
 
 HOSTILE = "[bold red]x[/] [@click=app.quit]y[/] [/oops] \x1b]0;t\x07 \u202e"
@@ -81,7 +81,7 @@ def boxes(linked, monkeypatch):
     """Two linked nodes. This process is on the first one."""
     here, there = linked
     enter(here, monkeypatch)
-    monkeypatch.setattr("sotbus.terminal.screen.app.IDLE_FACTOR", 1)
+    monkeypatch.setattr("sotbus.cli.screen.app.IDLE_FACTOR", 1)
     return here, there
 
 
@@ -357,7 +357,7 @@ async def test_equal_messages_are_told_apart(boxes):
 async def test_a_silent_node_is_reported_and_quitting_does_not_drop_a_message(boxes, monkeypatch):
     here, _ = boxes
     api = here.agent("api")
-    monkeypatch.setattr("sotbus.terminal.screen.app.WAITING_S", 0.1)
+    monkeypatch.setattr("sotbus.cli.screen.app.WAITING_S", 0.1)
     async with top() as screen:
         await screen.shows("> @api")
         await screen.press("s", "a", "enter")

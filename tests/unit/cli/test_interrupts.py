@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sotbus.terminal.watchdog import Interrupts
+from sotbus.cli.watchdog import Interrupts
 
 CALLBACK = """
 def callback():

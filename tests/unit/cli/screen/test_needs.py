@@ -3,12 +3,12 @@
 import pytest
 
 from sotbus.bus.jobs.source import id_prefix
+from sotbus.cli import caller
+from sotbus.cli.screen.needs import listing, pasteable_text, summary
 from sotbus.client.session import budget
 from sotbus.client.session.status import OBSTACLES
 from sotbus.supervision.jobs.wording import left_running
 from sotbus.supervision.remedies import dismissal, job_remedy
-from sotbus.terminal import caller
-from sotbus.terminal.screen.needs import listing, pasteable_text, summary
 from sotbus.wire.boxes import JOB_FAILED, JOB_STUCK
 from sotbus.wire.results import Message, Need, Overview
 

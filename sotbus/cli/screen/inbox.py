@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from sotbus.cli.screen.needs import pasteable_text
 from sotbus.client.inbox import PAGE, InboxClient
-from sotbus.terminal.screen.needs import pasteable_text
 from sotbus.wire.address import without_label
 from sotbus.wire.listing import INBOX
 from sotbus.wire.results import PastMessage
@@ -14,7 +14,7 @@ from sotbus.wire.results import PastMessage
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sotbus.terminal.screen.client import TopClient
+    from sotbus.cli.screen.client import TopClient
     from sotbus.wire.results import SendResult, Session
 
 READ_KEPT = 2 * PAGE
@@ -22,7 +22,7 @@ READ_KEPT = 2 * PAGE
 
 
 class InboxSender:
-    """The person's inbox on this box, in the place of a :class:`sotbus.terminal.screen.sender.UserSender`.
+    """The person's inbox on this box, in the place of a :class:`sotbus.cli.screen.sender.UserSender`.
 
     It needs no join, and its mail waits while no ``sotbus top`` runs. *Errors* of all methods: SotbusError.
     """

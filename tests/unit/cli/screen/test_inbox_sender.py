@@ -2,7 +2,7 @@
 
 import asyncio
 
-from sotbus.terminal.screen.inbox import InboxSender
+from sotbus.cli.screen.inbox import InboxSender
 from sotbus.wire.results import InboxMessage, InboxPage, PastMessage
 
 

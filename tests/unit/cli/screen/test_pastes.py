@@ -1,7 +1,7 @@
 import pytest
 
-from sotbus.terminal.screen import pastes
-from sotbus.terminal.screen.pastes import END, START
+from sotbus.cli.screen import pastes
+from sotbus.cli.screen.pastes import END, START
 
 
 @pytest.mark.parametrize(

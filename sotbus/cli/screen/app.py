@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from textual.app import App
 from textual.binding import Binding
 
+from sotbus.cli import caller
+from sotbus.cli.screen import needs, pages, tables
+from sotbus.cli.screen.driver import Driver
+from sotbus.cli.screen.pages import Entry, error_lines
+from sotbus.cli.screen.prompt import LineEditor
+from sotbus.cli.screen.tables import StyledLine, display_name
+from sotbus.cli.screen.widgets import MARGIN, Items, Lines, wrapped
 from sotbus.client.pausing import changed_names
 from sotbus.errors import SotbusError
-from sotbus.terminal import caller
-from sotbus.terminal.screen import needs, pages, tables
-from sotbus.terminal.screen.driver import Driver
-from sotbus.terminal.screen.pages import Entry, error_lines
-from sotbus.terminal.screen.prompt import LineEditor
-from sotbus.terminal.screen.tables import StyledLine, display_name
-from sotbus.terminal.screen.widgets import MARGIN, Items, Lines, wrapped
 from sotbus.wire.boxes import STALL, is_plain_word
 from sotbus.wire.listing import INBOX, PARKED
 from sotbus.wire.message import shown
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from textual.binding import BindingType
 
     from sotbus.bus.values import Sent
-    from sotbus.terminal.screen.client import TopClient
-    from sotbus.terminal.screen.inbox import InboxSender
-    from sotbus.terminal.screen.sender import UserSender
+    from sotbus.cli.screen.client import TopClient
+    from sotbus.cli.screen.inbox import InboxSender
+    from sotbus.cli.screen.sender import UserSender
     from sotbus.wire.results import Need, Overview, SendResult
 
 SESSIONS, THREADS, FEED, FAILURES, NEEDS = "sessions", "threads", "feed", "failures", "needs"

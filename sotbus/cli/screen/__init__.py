@@ -1,4 +1,4 @@
 """``sotbus top``: every session of the linked boxes on one screen (docs/top.md).
 
-:mod:`sotbus.terminal.screen.tables`, which ``--once`` prints, does not need Textual.
+:mod:`sotbus.cli.screen.tables`, which ``--once`` prints, does not need Textual.
 """

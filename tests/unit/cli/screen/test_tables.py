@@ -3,10 +3,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from rich.cells import cell_len
 
-from sotbus.supervision.overview_remote import with_remote
-from sotbus.terminal.layout import cells
-from sotbus.terminal.screen.prompt import LineEditor
-from sotbus.terminal.screen.tables import (
+from sotbus.cli.layout import cells
+from sotbus.cli.screen.prompt import LineEditor
+from sotbus.cli.screen.tables import (
     StyledLine,
     age,
     clipped,
@@ -16,7 +15,8 @@ from sotbus.terminal.screen.tables import (
     in_threads,
     traffic_line,
 )
-from sotbus.terminal.screen.widgets import wrapped
+from sotbus.cli.screen.widgets import wrapped
+from sotbus.supervision.overview_remote import with_remote
 from sotbus.wire.results import Listed, Overview, PastMessage, Session
 
 TEXTS = st.text("ab 日é", max_size=60)

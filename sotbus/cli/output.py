@@ -6,8 +6,8 @@ import errno
 import os
 import sys
 
+from sotbus.cli.watchdog import watchdog
 from sotbus.errors import SotbusError, UsageError
-from sotbus.terminal.watchdog import watchdog
 from sotbus.wire.message import shown as shown
 
 TYPE_CHECKING = False
@@ -138,7 +138,7 @@ def fitted(text: str, stream: int) -> str:
     width = terminal_width(stream)
     if not width or len(text) * 2 <= width:
         return text
-    from sotbus.terminal.layout import wrapped
+    from sotbus.cli.layout import wrapped
 
     return wrapped(text, width)
 
@@ -153,7 +153,7 @@ def report(error: SotbusError, prefix: str = "") -> int:
     """Print an error and its hint on standard error, and return its exit status."""
     err(prefix + shown(str(error).removeprefix("FAILED: ") if prefix else str(error)))
     if error.hint:
-        from sotbus.terminal.caller import for_caller
+        from sotbus.cli.caller import for_caller
 
         err(f"hint: {shown(for_caller(error.hint))}")
     return error.exit_status

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
+from sotbus.cli import caller, layout
+from sotbus.cli.screen.tables import StyledLine, age
 from sotbus.machine.text import counted
-from sotbus.terminal import caller, layout
-from sotbus.terminal.screen.tables import StyledLine, age
 from sotbus.wire.boxes import MAIL, UNCHECKED, command_on
 from sotbus.wire.message import NOTICE_SENDER, shown
 

@@ -7,10 +7,10 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.bus.feed.naming import format_route
+from sotbus.cli.screen import tables
+from sotbus.cli.screen.tables import StyledLine, remedy
+from sotbus.cli.screen.widgets import wrapped
 from sotbus.folder.registry.entry import age_s
-from sotbus.terminal.screen import tables
-from sotbus.terminal.screen.tables import StyledLine, remedy
-from sotbus.terminal.screen.widgets import wrapped
 from sotbus.wire.address import UUID
 from sotbus.wire.boxes import command_on
 from sotbus.wire.label import SHORT_ID

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 from sotbus import aio
 from sotbus.bus.program import client_maker
 from sotbus.bus.values import Message
+from sotbus.cli.screen import unfinished
 from sotbus.client.session import join
 from sotbus.errors import SlotTaken
-from sotbus.terminal.screen import unfinished
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

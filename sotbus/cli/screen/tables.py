@@ -9,10 +9,10 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
+from sotbus.cli.caller import for_caller
+from sotbus.cli.layout import cells, padded
 from sotbus.machine.text import counted
 from sotbus.machine.times import local_stamp
-from sotbus.terminal.caller import for_caller
-from sotbus.terminal.layout import cells, padded
 from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.label import SHORT_ID, is_reserved, qualify
 from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES, UP

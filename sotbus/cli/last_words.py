@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sotbus.cli import output
 from sotbus.client.own_boxes import ask_about
 from sotbus.client.questions import FINISHED
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import SotbusError
-from sotbus.terminal import output
 from sotbus.wire.message import shown, shown_text
 from sotbus.wire.show import ShowRequest
 

@@ -18,7 +18,7 @@ from textual.scroll_view import ScrollView
 from textual.strip import Strip
 from textual.widget import Widget
 
-from sotbus.terminal.screen.tables import StyledLine
+from sotbus.cli.screen.tables import StyledLine
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable, Sequence

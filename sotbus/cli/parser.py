@@ -6,8 +6,8 @@ import argparse
 import os
 import re
 
+from sotbus.cli import output
 from sotbus.errors import EX_USAGE, UsageError
-from sotbus.terminal import output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
         super().__init__(prog, width=help_width())
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
-        from sotbus.terminal.layout import wrapped
+        from sotbus.cli.layout import wrapped
 
         return wrapped(super()._fill_text(text, width, indent), width)
 

@@ -17,7 +17,7 @@ from textual._xterm_parser import XTermParser
 from textual.drivers.linux_driver import LinuxDriver
 from textual.message import Message
 
-from sotbus.terminal.screen import pastes
+from sotbus.cli.screen import pastes
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
