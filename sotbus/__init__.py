@@ -3,11 +3,12 @@
 ``docs/upgrading.md`` says what stays compatible.
 """
 
+from typing import TYPE_CHECKING
+
 import sotbus.package
 from sotbus.package import __version__ as __version__
 from sotbus.package import export_lazily
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus import aio as aio
     from sotbus import api as api

@@ -6,9 +6,10 @@ a plugin can import :func:`hookimpl`, :class:`FlockManager` and :class:`Mount` w
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.package import export_lazily
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.failure import TurnEvent as TurnEvent
     from sotbus.config.key_file import KeyPair as KeyPair

@@ -10,10 +10,11 @@ Every ``sotbus send`` imports this package in a new process, so its modules avoi
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import sotbus.machine  # noqa: F401  # refuses Windows
 from sotbus.package import export_lazily
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client as Client
     from sotbus.client.session.join import join as join

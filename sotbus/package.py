@@ -6,11 +6,10 @@ Modules import them from here instead of from ``sotbus/__init__.py``, because th
 import os
 import sys
 from importlib import import_module
+from typing import TYPE_CHECKING, Any
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
 
 __version__ = "0.8.0"
 

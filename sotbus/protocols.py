@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 from sotbus.errors import SotbusError
 from sotbus.folder.protocols import LockManager as LockManager
@@ -20,7 +20,6 @@ from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.wire.hook_events import HOOK_EVENTS as HOOK_EVENTS
 from sotbus.wire.wording import READ_MAIL
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
     from sotbus.folder.context import Context

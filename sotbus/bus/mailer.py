@@ -6,11 +6,11 @@ Modules are imported where they are used, because plain mail and a send through 
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.client import NO_HANDLE
 from sotbus.errors import CannotAppend, FilingFailed, NeedsNode, NotHere, NotJoined, Refused
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.client.session.outbox import Outbox

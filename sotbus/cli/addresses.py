@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
@@ -22,7 +23,6 @@ from sotbus.wire.listing import ALL, LIVE, PERSON, UP, recipient_kind, recipient
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 from sotbus.wire.results import Listed
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Iterator, Mapping

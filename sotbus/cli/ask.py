@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import ExitStack
+from typing import TYPE_CHECKING
 
 from sotbus.bus.mailer import Mailer
 from sotbus.cli import output, poll_page
@@ -26,7 +27,6 @@ from sotbus.wire.operations import MUTUAL_ASK
 from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 

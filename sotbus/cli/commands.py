@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import time
 from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
+from typing import TYPE_CHECKING
 
 from sotbus.cli import output
 from sotbus.cli.message_text import SELECTING, AmbiguousText, defer_name_check, looks_like_option, split_text
@@ -19,7 +20,6 @@ from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
 from sotbus.package import __version__
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 

@@ -6,6 +6,7 @@ import json
 import os
 import re
 from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
@@ -20,11 +21,9 @@ from sotbus.folder.settings import ENDPOINT, WAIT_VARIABLES, Topology, config_pa
 from sotbus.machine import harnesses, installation, system
 from sotbus.plugin.entry_points import skipped_among
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Collection, Iterator, Mapping
-    from typing import Any
 
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer

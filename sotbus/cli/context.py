@@ -6,11 +6,11 @@ The ``sotbus comm`` commands stand in for sot-comm's shell scripts, such as ``co
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.cli.watchdog import watchdog
 from sotbus.machine.box import Box
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.cli import messages, output, poll_page
 from sotbus.cli.context import open_caller
@@ -20,7 +21,6 @@ from sotbus.wire.message import shown_text, stamp
 from sotbus.wire.operations import AckRequest, MessageRequest
 from sotbus.wire.results import WILL_NOT_RUN
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import closing
 from functools import partial
+from typing import TYPE_CHECKING
 
 from sotbus.cli import ask, output
 from sotbus.cli.context import open_client
@@ -27,7 +28,6 @@ from sotbus.machine.pinned_code import pin_code
 from sotbus.wire.fan_out import UNASKED, SendManyRequest
 from sotbus.wire.results import HELD, RETURNED
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable

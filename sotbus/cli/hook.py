@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.agents.hook.call import HookCall, HookLog, end_after, read_input
 from sotbus.agents.hook.events import handle
@@ -21,7 +22,6 @@ from sotbus.plugin.catalog import Catalog
 from sotbus.plugin.harnesses import harness_named
 from sotbus.wire.hook_events import BOUNDS_S
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 

@@ -10,6 +10,7 @@ import os
 import shlex
 from dataclasses import asdict, replace
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from sotbus.admin.link import oversight
 from sotbus.admin.link.planning import GRANTS
@@ -32,11 +33,9 @@ from sotbus.machine.text import suggest
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Iterator
-    from typing import Any
 
     from sotbus.machine.box import Box
     from sotbus.plugin.manager import Plugins

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_caller, open_client
@@ -15,10 +16,8 @@ from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.machine.text import ago
 from sotbus.wire.label import HUMAN
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from typing import Any
 
     from sotbus.client.session.client import Client
 

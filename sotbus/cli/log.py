@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.feed.reader import SessionReader
 from sotbus.bus.feed.scope import NODE_WAIT_S, ask_for_bearers
@@ -18,10 +19,8 @@ from sotbus.errors import GateRefused, NotHere, NotJoined, Refused, SotbusError
 from sotbus.wire.boxes import command_on
 from sotbus.wire.sending import NameRequest
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from typing import Any
 
     from sotbus.bus.feed.entry import FeedEntry
     from sotbus.bus.feed.scope import Scope

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import sys
+from typing import TYPE_CHECKING
 
 from sotbus.cli import commands, context
 from sotbus.cli.message_text import check_first_word
@@ -13,7 +14,6 @@ from sotbus.cli.watchdog import interrupts, watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 from sotbus.machine import system
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Sequence

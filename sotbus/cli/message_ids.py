@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import Refused
 from sotbus.wire.id_endings import may_be_ending
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
 

@@ -5,10 +5,11 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.cli.parser import InvalidArguments
 from sotbus.errors import EX_FAILED, SotbusError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 

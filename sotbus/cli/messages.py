@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import context
 from sotbus.client.session.mail import Mailboxes, named_inbox, own_mailboxes
@@ -11,10 +12,8 @@ from sotbus.machine.text import ago
 from sotbus.machine.times import local_stamp
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
 
     from sotbus.client.session.client import Client
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import caller, output
 from sotbus.cli.bridge import own_node
@@ -20,10 +21,8 @@ from sotbus.machine.files import error_reason
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.wire.operations import StatusRequest
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from typing import Any
 
     from sotbus.machine.box import Box
     from sotbus.wire.results import NodeStatus

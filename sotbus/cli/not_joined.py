@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+from typing import TYPE_CHECKING
 
 from sotbus.client.session import self_file
 from sotbus.client.session.former_hosts import former_hosts
@@ -11,7 +12,6 @@ from sotbus.client.session.session import ROOT_SUFFIX
 from sotbus.config.loader import config_folder
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.client.session.self_file import SelfFile

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.cli import output
 from sotbus.cli.bridge import own_node
@@ -15,7 +16,6 @@ from sotbus.config.loader import setup_record
 from sotbus.errors import EX_FAILED, ConfigError, NeedsNode, SotbusError, UsageError
 from sotbus.wire.operations import NotifyRequest
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import threading
 from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
 
 from sotbus.cli import output
 from sotbus.errors import EX_FAILED, NotJoined
 from sotbus.machine.daemon_thread import start_daemon_thread
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
 

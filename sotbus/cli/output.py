@@ -5,15 +5,11 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from typing import TextIO
 
 from sotbus.cli.watchdog import watchdog
 from sotbus.errors import SotbusError, UsageError
 from sotbus.wire.message import shown as shown
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import TextIO
-
 
 GREEN, YELLOW, RED, DIM, BOLD = "32", "33", "31", "2", "1"
 

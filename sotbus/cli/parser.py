@@ -5,14 +5,13 @@ from __future__ import annotations
 import argparse
 import os
 import re
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from sotbus.cli import output
 from sotbus.errors import EX_USAGE, UsageError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any, NoReturn
 
 LITERAL = "\0"
 """Prefix that marks a command-line word as plain text, so that argparse does not read it as an option or as ``--``.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.cli import caller, output
 from sotbus.cli.context import open_client
 from sotbus.cli.other_boxes import report_missing
@@ -10,7 +12,6 @@ from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED, UsageError
 from sotbus.plugin.own_node import own_node_name
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.cli.message_text import FORMS, NOTES, AmbiguousText
 from sotbus.errors import EX_FAILED, EX_USAGE
 from sotbus.machine import standard_input
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
@@ -15,11 +16,9 @@ from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, entry_points, offers
 from sotbus.plugin.loading import LOCK_MANAGER_HOOK
 from sotbus.plugin.manager import Plugins
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Sequence
-    from typing import Any
 
     from sotbus.machine.box import Box
     from sotbus.plugin.loading import Loaded

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
+from typing import TYPE_CHECKING
 
 from sotbus.cli import context, messages, output, poll_again, poll_page
 from sotbus.cli.context import open_caller, open_client
@@ -14,7 +15,6 @@ from sotbus.client.session.outbox import touch
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError, UsageError
 from sotbus.wire import message, plain_lines
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Iterable

@@ -9,12 +9,12 @@ Nothing is stored, so the name stays valid after later polls, and until its mail
 from __future__ import annotations
 
 import zlib
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.mail import merged_lines
 from sotbus.errors import UsageError
 from sotbus.machine.text import quoted
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 

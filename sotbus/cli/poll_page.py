@@ -7,6 +7,7 @@ and a single message that is too long is printed in parts.
 from __future__ import annotations
 
 import json
+from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import messages
 from sotbus.client.nicknames import Nicknames
@@ -14,11 +15,9 @@ from sotbus.client.session.mail import merged
 from sotbus.machine import harnesses
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Iterator, Sequence
-    from typing import Any
 
     from sotbus.bus.long_texts import TextPart
     from sotbus.bus.values import Message

@@ -14,6 +14,7 @@ import sys
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.values import parse_message
 from sotbus.cli import layout, messages, output
@@ -45,11 +46,9 @@ from sotbus.wire.label import HUMAN
 from sotbus.wire.operations import PruneRequest, ThreadRequest
 from sotbus.wire.resolve.local import INSTANCE, SERVICE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable
-    from typing import Any
 
     from sotbus.client.session.client import Client
     from sotbus.client.session.mail import Mailboxes

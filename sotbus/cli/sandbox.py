@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+from typing import TYPE_CHECKING
 
 from sotbus.cli import context
 from sotbus.client.session import record
@@ -18,7 +19,6 @@ from sotbus.machine import harnesses
 from sotbus.plugin.installed import is_shell_only
 from sotbus.wire.wording import TOOLS
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
 

@@ -9,6 +9,7 @@ import json
 import os
 import sys
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.bus.mailer import Mailer, may_be_plain
 from sotbus.cli import context, output
@@ -29,7 +30,6 @@ from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import UndecodableTextError, decode_text, did_you_mean, quoted, similar_names
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Sequence

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.cli import output
 from sotbus.client.session.autostart import is_stopped, stop_marker
@@ -14,7 +15,6 @@ from sotbus.node.sockets.node_lock import NodeRunsError
 from sotbus.state.log.log import Sink
 from sotbus.state.process import Notifier
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 

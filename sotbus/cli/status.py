@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
+from typing import TYPE_CHECKING
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.client.session import work_state
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 

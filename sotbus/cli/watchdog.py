@@ -17,13 +17,13 @@ import signal
 import sys
 import threading
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.errors import EX_FAILED, MountHung, SotbusError
 from sotbus.folder.settings import MOUNT_WAIT_S
 from sotbus.machine import system
 from sotbus.wire.message import shown
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
     from types import FrameType, TracebackType

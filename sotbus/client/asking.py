@@ -8,13 +8,13 @@ learns it from the receipt, and sends again.
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.client.questions import is_paused
 from sotbus.client.waiting import Answer, Awaited, no_reply_note, reply_to, run_blocking
 from sotbus.errors import SotbusError
 from sotbus.machine.times import MAX_WHOLE_S
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 

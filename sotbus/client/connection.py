@@ -10,6 +10,7 @@ import os
 import select
 import socket
 import time
+from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import FILE_HINT, BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
 from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_credentials
@@ -27,10 +28,8 @@ from sotbus.wire.frame_lines import (
 )
 from sotbus.wire.response import FILE_FAILED, read_response
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
     from sotbus.wire.fields import R, Request
     from sotbus.wire.response import Response

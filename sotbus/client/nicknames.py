@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import os
 import stat
+from typing import TYPE_CHECKING
 
 from sotbus.config.loader import config_folder, peers_file
 from sotbus.errors import ConfigError
 from sotbus.machine.files import read_whole
 from sotbus.machine.text import UndecodableTextError, decode_text
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
 

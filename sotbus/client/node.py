@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.client.connection import (
     FIRST_ID,
@@ -26,7 +27,6 @@ from sotbus.machine.runtime_folder import find_node_sockets, peer_credentials, s
 from sotbus.wire.frame_lines import PROTOCOLS
 from sotbus.wire.message import shown, to_valid_unicode
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.wire import message
 from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, SERVICE_PAUSED, WILL_NOT_RUN
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.wire.results import Receipt
 

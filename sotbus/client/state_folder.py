@@ -7,6 +7,7 @@ in one folder.
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Protocol
 
 from sotbus.errors import FolderError
 from sotbus.folder.folder import Folder, make_folders, read_file, replace_file
@@ -14,10 +15,8 @@ from sotbus.folder.lock.managers import FlockManager
 from sotbus.machine import mounts
 from sotbus.machine.files import error_reason
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Protocol
 
     from sotbus.folder.protocols import LockManager
     from sotbus.folder.settings import Settings

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
 from sotbus.client.questions import build_not_run_reply, has_turn_ended
@@ -11,10 +12,8 @@ from sotbus.wire import message
 from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
 from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED, WILL_NOT_RUN
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
-    from typing import Any, TypeVar
 
     from sotbus.client.node import NodeClient
     from sotbus.wire.fields import R, Request

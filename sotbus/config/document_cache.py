@@ -8,14 +8,13 @@ from __future__ import annotations
 import json
 import os
 import stat
+from typing import TYPE_CHECKING, Any
 
 from sotbus.folder.folder import make_folders, replace_file
 from sotbus.machine.files import open_regular, read_to_end
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
 
 class DocumentCache:

@@ -7,11 +7,10 @@ this module, so it avoids slow imports.
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any, TypeVar
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any, TypeVar
 
     Value = TypeVar("Value")
     Default = TypeVar("Default")

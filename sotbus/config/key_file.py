@@ -11,6 +11,7 @@ import hashlib
 import os
 import stat
 import time
+from typing import TYPE_CHECKING, Self
 
 from sotbus.config.peers import KEY_CHARACTERS, is_public_key
 from sotbus.errors import BadRequest
@@ -18,10 +19,8 @@ from sotbus.folder.folder import remove_quietly, sync_folder, write_synced
 from sotbus.machine.files import read_to_end
 from sotbus.machine.text import UndecodableTextError, decode_text
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Self
 
 MAX_FILE_BYTES = 4096
 """Maximum size of a key file. A real one has about 200 bytes."""

@@ -6,6 +6,7 @@ Each key is declared once, in :class:`Config`. :mod:`sotbus.config.schema` valid
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.config import key, migrations
 from sotbus.config.config_file import ConfigFile, merge
@@ -26,7 +27,6 @@ from sotbus.machine.files import read_whole
 from sotbus.wire.label import HUMAN
 from sotbus.wire.message import MAX_TEXT_BYTES
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 

@@ -8,14 +8,12 @@ file.
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.config.config_file import ConfigFile
 from sotbus.folder.settings import COMMON_LEAF
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from sotbus.config.table import Lines
 
 SUPPLEMENT_ENDING = ".supplement.toml"

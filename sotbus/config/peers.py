@@ -20,6 +20,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
+from typing import TYPE_CHECKING, Any
 
 from sotbus.config.key import Key, is_dotted, text
 from sotbus.config.loader import peers_file as peers_file
@@ -32,10 +33,8 @@ from sotbus.machine.times import DAY_S, duration_s, with_plain_units
 from sotbus.wire.address import UUID, Instance, is_service
 from sotbus.wire.address import parse as parse_address
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
 
     from sotbus.config.table import Lines
 

@@ -6,15 +6,14 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import ConfigError
 from sotbus.folder.folder import read_file, refresh_folder
 from sotbus.machine.text import decode_text
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
 VERSION = 1
 

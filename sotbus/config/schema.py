@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from sotbus.config.table import TableReader, nearest, plugin_header, quoted, shown, similar_name
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
-    from typing import Any
 
     from sotbus.config.key import Key
     from sotbus.config.table import Lines, Problem

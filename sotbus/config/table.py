@@ -5,15 +5,15 @@ It serves the config file, its plugin tables and the peers file.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 import tomli
 
 from sotbus.config.key import MAX_SHOWN, NAME_CHARACTERS
 from sotbus.machine.text import UndecodableTextError, decode_text, lookalike_note, similar_names, syntax_error
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
-    from typing import Any
 
     from sotbus.config.key import Key
     from sotbus.config.toml_lines import Path

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import time
 from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
 import sotbus.package as package
 from sotbus.folder.settings import NO_TOPOLOGY
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
     from sotbus.folder.folder import Folder
     from sotbus.folder.lock.gate import ReaderGate, WriterGate

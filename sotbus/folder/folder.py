@@ -8,13 +8,13 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from typing import TYPE_CHECKING
 
 from sotbus.errors import FolderError
 from sotbus.machine import files, mounts, system
 from sotbus.machine.files import error_reason, user_name
 from sotbus.machine.text import quoted
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 

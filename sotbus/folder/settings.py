@@ -7,15 +7,14 @@ and a machine that mounts the folder is a *guest*. See "The lock manager" in the
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.machine import mounts, system
 from sotbus.wire.label import HUMAN
 from sotbus.wire.message import MAX_TEXT_BYTES
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
     from sotbus.machine.box import Box
 

@@ -6,8 +6,8 @@ Everything that differs between operating systems is behind ``system``; see :mod
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.machine import linux, macos
     from sotbus.machine.interface import System

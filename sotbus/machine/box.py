@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.machine import system
 from sotbus.machine.mounts import Mount, declare, find_mount
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from typing import Any
 
 UNKNOWN = "-"
 """The placeholder that a lock file has in place of a value, such as a machine ID, that could not be read.

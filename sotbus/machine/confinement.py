@@ -8,11 +8,11 @@ namespace, or with a setuid program that then sets ``no_new_privs``, as Apptaine
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.machine import PROC
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE, pid_namespace
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
 

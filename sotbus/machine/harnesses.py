@@ -8,13 +8,13 @@ most commands import no plugin.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 import sotbus.package as package
 from sotbus.machine.output_limits import OutputLimits
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
-    from typing import Any
 
 INTERPRETERS = ("node", "python", "bun")
 """Interpreters that may run an agent program as a script."""

@@ -9,15 +9,14 @@ from __future__ import annotations
 import os
 import sys
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from typing import TYPE_CHECKING, Any
 
 import sotbus.package
 from sotbus.package import FOLDER
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from types import CodeType
-    from typing import Any
 
 PACKAGE_FILE = "__init__.py"
 

@@ -8,15 +8,13 @@ import select
 import signal
 import threading
 from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from sotbus.machine import system
 from sotbus.machine.namespaces import outer_pid
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE, ProcessId, is_alive, pid_namespace, start_ticks
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from sotbus.machine.box import Box
     from sotbus.machine.interface import HasOptions
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.machine import system
 from sotbus.machine.harnesses import is_interpreter, is_launcher, is_server, named, recognise_harness
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
 

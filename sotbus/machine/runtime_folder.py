@@ -10,12 +10,12 @@ import fcntl
 import json
 import os
 import stat
+from typing import TYPE_CHECKING
 
 from sotbus.errors import FolderError
 from sotbus.machine import system
 from sotbus.machine.files import open_regular
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 import sys
 from ipaddress import ip_address
+from typing import TYPE_CHECKING
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
 

@@ -5,7 +5,8 @@ Otherwise an error could exceed the frame size limit, or overwrite a terminal wi
 
 from __future__ import annotations
 
-TYPE_CHECKING = False
+from typing import TYPE_CHECKING
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, TypeVar
 
 from sotbus.client.session.client import Client
 from sotbus.config import loader as configuration
@@ -11,10 +12,8 @@ from sotbus.folder.settings import Settings, Topology
 from sotbus.machine import harnesses
 from sotbus.plugin.catalog import Catalog
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import TypeVar
 
     from sotbus.errors import SotbusError
     from sotbus.machine.box import Box

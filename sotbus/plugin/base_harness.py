@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.machine.harnesses import runs_program
 from sotbus.machine.output_limits import OutputLimits
@@ -14,7 +15,6 @@ from sotbus.wire import wording
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.hook_events import HOOK_EVENTS
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from sotbus.config import loader
 from sotbus.config.loader import DEFAULT_PLUGINS, STORAGE_PLUGINS
@@ -17,10 +18,8 @@ from sotbus.machine.harnesses import HarnessKind
 from sotbus.plugin.entry_points import LOCK_GROUP, OWN_DISTRIBUTION, offers, skipped
 from sotbus.plugin.index import read_index
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
-    from typing import Any
 
     from sotbus.config.loader import Config
     from sotbus.folder.context import Context

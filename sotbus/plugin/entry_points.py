@@ -8,11 +8,11 @@ then import only that entry point's module instead of the whole plugin.
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING
 
 from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import PluginError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection
 

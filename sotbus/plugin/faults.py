@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import threading
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.errors import PluginError, SotbusError
 from sotbus.plugin.error_text import error_hint, one_line
 from sotbus.wire.message import to_valid_unicode
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 

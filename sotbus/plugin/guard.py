@@ -9,6 +9,7 @@ This module has the base class, and the guard of a lock manager. ``poll`` import
 from __future__ import annotations
 
 from functools import cached_property
+from typing import TYPE_CHECKING
 
 from sotbus.errors import SotbusError
 from sotbus.folder.lock.flock import LockTimeoutError
@@ -16,7 +17,6 @@ from sotbus.machine.text import bounded
 from sotbus.plugin.error_text import flatten
 from sotbus.plugin.faults import Fault, PluginFaults, kind_of
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractContextManager

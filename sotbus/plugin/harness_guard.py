@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import SotbusError
 from sotbus.machine.output_limits import OutputLimits
@@ -11,11 +12,9 @@ from sotbus.plugin.base_harness import BaseHarness
 from sotbus.plugin.faults import Fault
 from sotbus.plugin.guard import Guard, Misbehaved
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
     from types import UnionType
-    from typing import Any
 
     from sotbus.client.session.failure import TurnEvent
     from sotbus.plugin.installer import Installer

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+from typing import TYPE_CHECKING, Any
 
 from sotbus.config.document_cache import DocumentCache
 from sotbus.config.loader import DEFAULT_PLUGINS
@@ -16,10 +17,8 @@ from sotbus.machine import harnesses
 from sotbus.package import __version__
 from sotbus.plugin.entry_points import GROUP, EntryPoint, entry_points
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
-    from typing import Any
 
     Folders = dict[str, list[str]]
     """For each entry of ``sys.path``, its version and then the names of its distributions' metadata folders."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Set
 from types import CoroutineType, MethodType, ModuleType
+from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import ConfigError, PluginError, SotbusError
 from sotbus.machine import mounts
@@ -16,10 +17,8 @@ from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, described, entry_point
 from sotbus.plugin.error_text import flatten, one_line
 from sotbus.plugin.faults import Fault, PluginFaults, kind_of
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-    from typing import Any
 
     from pluggy import HookimplMarker
 

@@ -6,13 +6,13 @@ Both depend on the node's identity (a name taken from a credential such as a cer
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.config import loader
 from sotbus.config.node_name import check_hub, own_user
 from sotbus.errors import ConfigError, PluginError
 from sotbus.plugin.catalog import Catalog
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 

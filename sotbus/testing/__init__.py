@@ -17,10 +17,10 @@ tutorial. ``__all__`` is public; the modules below are private.
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING
 
 from sotbus.package import export_lazily
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.testing.delivery_contract import DeliveryContract as DeliveryContract
     from sotbus.testing.delivery_contract import Mailbox as Mailbox

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import time
 from functools import cache
+from typing import TYPE_CHECKING, Any
 
 from sotbus.machine import system
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
 
 @cache

@@ -7,10 +7,11 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform

@@ -6,13 +6,13 @@ label contains ``@`` or ``·``, so the text after the last ``·`` is always the 
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from sotbus.errors import BadSender
 from sotbus.machine.text import SEPARATOR, is_control, quoted
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
 MAX_LABEL = 64
 """Maximum length of a sender's label, in characters. The address shown after the label is never truncated."""

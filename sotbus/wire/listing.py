@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
 from sotbus.wire.message import shown, to_valid_unicode
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.wire.results import Listed
 

@@ -9,15 +9,14 @@ from __future__ import annotations
 import json
 import time
 from functools import lru_cache
+from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
 from sotbus.machine.text import UndecodableTextError, quoted
 from sotbus.wire.compact_json import encode_json
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
 MAX_TEXT_BYTES = 256 * 1024
 """Default size limit of a message's text, in bytes of UTF-8."""

@@ -3,6 +3,8 @@
 Payloads are the same on sockets and on links. Error responses are in :mod:`sotbus.wire.response`.
 """
 
+from typing import TYPE_CHECKING, Any
+
 from sotbus.errors import BadRequest, Refused
 from sotbus.machine.text import quoted
 from sotbus.wire import results
@@ -12,10 +14,8 @@ from sotbus.wire.sending import DescribeRequest as DescribeRequest
 from sotbus.wire.sending import NameRequest as NameRequest
 from sotbus.wire.sending import SendRequest as SendRequest
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
 
 NOTICE = "agent.send"

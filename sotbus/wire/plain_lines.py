@@ -6,9 +6,10 @@ left to :func:`sotbus.wire.message.parse`.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from re import Pattern

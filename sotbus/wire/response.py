@@ -6,14 +6,14 @@ payload in the same way (docs/protocol.md).
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from sotbus.errors import Refused
 from sotbus.machine.text import quoted
 from sotbus.wire.message import to_valid_unicode
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
     from sotbus.errors import SotbusError
 

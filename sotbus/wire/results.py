@@ -1,5 +1,7 @@
 """The results of node operations (docs/protocol.md). The MCP and OpenAPI schemas are derived from these classes."""
 
+from typing import Any
+
 from sotbus.machine.text import ago, counted
 from sotbus.wire.fields import Result
 from sotbus.wire.sending import Addressed as Addressed
@@ -7,11 +9,6 @@ from sotbus.wire.sending import NameCheck as NameCheck
 from sotbus.wire.sending import RecipientNote as RecipientNote
 from sotbus.wire.sending import SendResult as SendResult
 from sotbus.wire.sending import SessionStatus as SessionStatus
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
 
 HELD, RETURNED = "held", "returned"
 """The states of a message that waits on its sender's node for another node, and of one that has stopped waiting.

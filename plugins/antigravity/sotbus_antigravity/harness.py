@@ -6,10 +6,10 @@ One process runs several conversations: each subagent is one, and so is each ses
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.api import BaseHarness, OutputLimits, select_options
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.api import hookimpl
 from sotbus_claude import harness
 
-TYPE_CHECKING = False  # every hook of the agent imports this module, and typing is slow
 if TYPE_CHECKING:
     from sotbus.api import BoxFacts, Harness, Waker
 

@@ -7,8 +7,8 @@ Its rules for shell commands still hold. A hook could answer the dialog, but can
 from __future__ import annotations
 
 import json
+from typing import TYPE_CHECKING
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
 

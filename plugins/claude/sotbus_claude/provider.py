@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.api import decode_json, read_whole
 from sotbus_claude.session_files import config_folder
 from sotbus_claude.setting_files import PROJECT_SETTINGS, managed_files
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 

@@ -5,9 +5,10 @@ It restores none of them on a resume, and of its permission modes only ``plan``.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.api import decode_json, read_tail, select_options
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 

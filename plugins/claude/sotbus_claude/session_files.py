@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.api import HarnessSession, ancestry, is_alive, pid_namespace, system
 from sotbus_claude.transcript import is_branch_title
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
 MAX_BYTES = 1 << 16
 """More than such a file has; a longer one is skipped, being no JSON when it is cut."""

@@ -6,10 +6,11 @@ a name, after its first prompt. So a name is the user's if it is older than that
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.api import decode_json, read_tail
 from sotbus_codex.home import path_in_home
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
 

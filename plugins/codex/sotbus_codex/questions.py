@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from sotbus.api import WAKE, decode_json, read_tail
+from typing import Any
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
+from sotbus.api import WAKE, decode_json, read_tail
 
 TOOL_NAME = b'"request_user_input_async"'
 PROMPT_TYPES = (b'"UserMessage"', b'"user_message"')

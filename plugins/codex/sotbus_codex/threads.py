@@ -7,10 +7,10 @@ left. No hook names that one. After ``/side``, ``codex fork`` and a ``/fork`` in
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.api import decode_json
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
 

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import TYPE_CHECKING, Any
 
 from sotbus.api import TurnEvent, decode_json, read_lines_backwards
 from sotbus_codex.transcript import RESPONSES, STARTED
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from typing import Any
 
 ERRORS = {
     "usage_limit_exceeded": "limit",

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Self
+from typing import Self
 
 MAX_PORT = 65535
 

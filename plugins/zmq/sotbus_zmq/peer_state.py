@@ -6,6 +6,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -15,10 +16,7 @@ from sotbus_zmq.link import ANSWERING_PER_REQUEST, Answering, BusyError, ZmqLink
 from sotbus_zmq.monitor import Failure
 from sotbus_zmq.statistics import Counts, PeerStatistics
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from sotbus.api import Peer
 
 log = logging.getLogger("sotbus.zmq")

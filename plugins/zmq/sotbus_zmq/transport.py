@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections import Counter, deque
+from typing import TYPE_CHECKING, Self
 
 import trio
 import zmq
@@ -32,10 +33,8 @@ from sotbus_zmq.settings import Settings
 from sotbus_zmq.statistics import TransportStatistics
 from sotbus_zmq.zap import Zap
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
-    from typing import Self
 
     from sotbus.api import BoxFacts, Peer
 

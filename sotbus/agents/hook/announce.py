@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.agents.hook.ends import AnnouncedEnds
 from sotbus.agents.hook.offer import make_offer, offer_unread
 from sotbus.agents.hook.one_shot import without_earlier_mail
@@ -10,7 +12,6 @@ from sotbus.client.session import budget
 from sotbus.client.session.mail import has_new_batch, line_counts, own_mailboxes
 from sotbus.client.session.record import OwnRecordEditor
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client

@@ -14,16 +14,15 @@ import os
 import sys
 import threading
 import time
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session.self_file import row_leaf
 from sotbus.folder.folder import make_folders, open_regular, write_whole
 from sotbus.machine import harnesses
 from sotbus.wire.message import shown, stamp
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
     from sotbus.folder.folder import Folder
     from sotbus.plugin.base_harness import BaseHarness

@@ -12,6 +12,7 @@ The node passes on the mail, notices and mutes, once it has read ``Record.copy_o
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.agents.hook.predecessor import find_predecessor
 from sotbus.client.session import record as records
@@ -19,7 +20,6 @@ from sotbus.client.session import register, work_state
 from sotbus.client.session.session import Project
 from sotbus.machine.processes import start_ticks
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.agent_text import REQUEST, read_request, store_text
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.agents.hook import session
 from sotbus.agents.hook.presence import Presence, note_event
@@ -21,7 +22,6 @@ from sotbus.machine.processes import SUBAGENT_COMMENT
 from sotbus.plugin.assembly import assemble
 from sotbus.wire.message import shown
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.failure import ERRORS, MAX_TIME, STOPPED, TurnEvent, add_event, catch_up, is_in_attempt
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.record import Record

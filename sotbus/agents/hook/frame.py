@@ -7,15 +7,15 @@ one that the agent program adds, or pose as another message.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from sotbus.machine.text import duration
 from sotbus.machine.times import local_stamp
 from sotbus.wire import message
 from sotbus.wire.label import clean
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from typing import Any
 
 MAX_TEXT_BYTES = 2000
 """Limit on the texts of one offer together. The agent reads more than that with a poll."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.agents.hook import frame
 from sotbus.agents.hook.presence import Presence
@@ -20,7 +21,6 @@ from sotbus.folder.mailbox import reader
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 

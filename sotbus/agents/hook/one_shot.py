@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import os
 from itertools import islice
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.record import Records, paths_in, read
 from sotbus.folder.mailbox import reader
 from sotbus.folder.mailbox.reader import Position, Snapshot, UnlockedMailbox
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.client.session.mail import Mailbox

@@ -7,12 +7,12 @@ terminal leaves it, that end coincides with the opening of the next one.
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.record import Records, paths_in, read
 from sotbus.machine import system
 from sotbus.machine.processes import start_ticks
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client

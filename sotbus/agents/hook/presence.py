@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.record import BLOCKED, IDLE, WORKING
 from sotbus.config.loader import cache_folder
@@ -18,7 +19,6 @@ from sotbus.machine.times import local_stamp
 from sotbus.wire import message
 from sotbus.wire.message import stamp
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.agents.hook.presence import MAIL_TICK, Tick
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.folder.folder import Folder

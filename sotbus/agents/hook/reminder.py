@@ -6,13 +6,14 @@ wait. The text holds nothing that a sender wrote except the IDs, since some agen
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session import budget
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.questions import forget_questions
 from sotbus.client.session.record import OwnRecordEditor
 from sotbus.wire.questions import OpenQuestionsRequest
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.given_name import is_new_name, note_name
 from sotbus.client.session.record import OwnRecordEditor, is_current, load_own_record, own_conversation
 from sotbus.errors import SotbusError
 from sotbus.machine.files import file_version
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client

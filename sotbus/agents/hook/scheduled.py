@@ -7,8 +7,8 @@ the end of each turn lists them.
 from __future__ import annotations
 
 from binascii import crc32
+from typing import TYPE_CHECKING
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.record import Record

@@ -10,6 +10,7 @@ imported only when needed.
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.agents.hook.outcome import forget_turn, note_outcome
 from sotbus.agents.hook.presence import FAULT_TICK, MAIL_TICK, Presence, Tick, gate_path, remove_old
@@ -33,7 +34,6 @@ from sotbus.machine import system
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import wording
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client

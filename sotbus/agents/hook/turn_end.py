@@ -6,6 +6,8 @@ has not answered; see :mod:`.reminder`.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.agents.hook.ends import AnnouncedEnds
 from sotbus.agents.hook.presence import FAULT_TICK, MAIL_TICK, Tick
 from sotbus.client.session import budget
@@ -15,7 +17,6 @@ from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.agents.hook import session
 from sotbus.agents.hook.offer import Offer, offer_unread
@@ -23,7 +24,6 @@ from sotbus.wire.hook_events import BOUNDS_S
 from sotbus.wire.operations import WaitRequest
 from sotbus.wire.wording import WAKE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.budget import MANUAL, REFILL_S, pause_reason
 from sotbus.client.session.recipient_note import will_be_woken
 from sotbus.client.session.record import load_own_record
 from sotbus.machine import harnesses
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
 

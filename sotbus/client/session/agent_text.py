@@ -8,13 +8,13 @@ that time, so an older text never passes for the current one.
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.record import Records
 from sotbus.client.session.self_file import row_leaf
 from sotbus.client.state_folder import find_state_folder
 from sotbus.folder.folder import create_file, make_folders, read_file, remove_quietly
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.record import Record
     from sotbus.client.state_folder import Located

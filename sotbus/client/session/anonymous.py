@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from sotbus.client.session import self_file
 from sotbus.client.session.outbox import Outbox
 from sotbus.client.session.self_file import SelfFile
@@ -9,10 +11,8 @@ from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.wire.label import ANONYMOUS, SCRIPT, USER, clean_script_name, shown
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
     from sotbus.client.session.client import Client
 

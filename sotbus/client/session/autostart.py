@@ -12,6 +12,7 @@ from __future__ import annotations
 import fcntl
 import os
 import time
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session.session import pin_in
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
@@ -28,10 +29,8 @@ from sotbus.machine.runtime_folder import (
 )
 from sotbus.machine.runtime_folder import lock_path as socket_lock_path
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
     from sotbus.client.node import NodeClient
     from sotbus.client.session.client import Client

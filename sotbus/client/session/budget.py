@@ -6,9 +6,10 @@ so the budget is kept in the session's record file, where both the hooks and the
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.wire.message import is_from_node, is_from_person
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import self_file
 from sotbus.client.session.self_file import SelfFile
@@ -18,10 +19,8 @@ from sotbus.folder.settings import NO_TOPOLOGY
 from sotbus.machine.files import is_there
 from sotbus.machine.processes import find_subagent
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
     from sotbus.client.session.record import Record
     from sotbus.folder.folder import Folder

@@ -6,12 +6,13 @@ so a call without that ID is refused.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.self_file import row_leaf
 from sotbus.errors import GateRefused
 from sotbus.machine import PROC, harnesses
 from sotbus.machine.processes import arguments_of, environ_at_start
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.node import NodeClient
 from sotbus.client.session.record import Records, harness_instance, read
 from sotbus.errors import SotbusError
@@ -9,7 +11,6 @@ from sotbus.machine.namespaces import is_alive_inside
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE
 from sotbus.wire.operations import ProcessRequest
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.record import RecordOwner
     from sotbus.client.session.session import Session

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.record import BLOCKED, WORKING
 from sotbus.client.session.resume_prompt import resume_prompt
 from sotbus.client.session.status import CLOSED, DIED, ENDED, Ending
 from sotbus.machine import harnesses
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 

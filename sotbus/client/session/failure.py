@@ -6,10 +6,11 @@ agent program's transcript, and the next hook stores them.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.record import WORKING
 from sotbus.client.session.status import FAILED, FAILURES, LIMIT, LOGIN, OUTAGE, Failure
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.mail import SERVICE_VARIABLE
 from sotbus.client.session.record import IDLE, Record, RecordReader, Records, own_record_path
 from sotbus.errors import NotJoined
 from sotbus.machine import harnesses
 from sotbus.machine.processes import has_exited
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import time
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import node_presence
 from sotbus.client.session.self_file import row_leaf
@@ -23,10 +24,8 @@ from sotbus.machine.processes import pid_namespace
 from sotbus.machine.runtime_folder import NODE_LOCK
 from sotbus.machine.text import decode_text, duration
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from typing import Any
 
     from sotbus.folder.folder import Folder
     from sotbus.folder.registry.registry import Registry

@@ -5,9 +5,10 @@ Hooks and the node both store it in the session's record, from which the node ta
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.wire.label import clean
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.record import Record
 

@@ -12,6 +12,7 @@ effects:
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.mail import SERVICE_VARIABLE
 from sotbus.client.session.record import load_own_record
@@ -21,7 +22,6 @@ from sotbus.folder.registry.handles import is_handle
 from sotbus.machine import harnesses
 from sotbus.machine.processes import JOB_VARIABLE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
 

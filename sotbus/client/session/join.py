@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import self_file, service_mark
 from sotbus.client.session.record import (
@@ -37,10 +38,8 @@ from sotbus.machine.processes import start_ticks
 from sotbus.machine.text import quoted
 from sotbus.wire.message import shown, stamp
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from typing import Any
 
     from sotbus.client.session.client import Client
     from sotbus.client.session.project_inboxes import ProjectInboxes

@@ -15,6 +15,7 @@ idle agent, or keep a working agent from ending its turn.
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from sotbus.client.session.budget import passes_pause
 from sotbus.client.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
@@ -30,11 +31,9 @@ from sotbus.machine.processes import ancestry, is_alive
 from sotbus.machine.text import suggest
 from sotbus.wire import message, plain_lines
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from contextlib import ExitStack
-    from typing import Any, TypeVar
 
     from sotbus.client.session.client import Client
     from sotbus.client.session.session import Session

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.machine.files import read_whole
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.session import Session
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.node_presence import NodePresence
 from sotbus.errors import SotbusError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.wire.sending import RecipientNote

@@ -8,11 +8,11 @@ after the node has stopped.
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import make_folder, open_regular, replace_file
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE, pid_namespace
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.folder.context import Context
     from sotbus.folder.folder import Folder

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from sotbus.errors import (
     CannotAppend,
     NeedsNode,
@@ -16,10 +18,8 @@ from sotbus.folder.registry.entry import Entry
 from sotbus.machine import NO_NODE, system
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
-    from typing import Any
 
     from sotbus.client.session.client import Client
     from sotbus.client.session.self_file import SelfFile

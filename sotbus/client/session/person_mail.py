@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import ConfigError
 from sotbus.wire.operations import InboxRequest
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.wire.results import InboxPage

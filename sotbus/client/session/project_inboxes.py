@@ -11,6 +11,7 @@ the number of a deleted one. It only tells apart two projects that containers ha
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session.node_presence import is_contained
 from sotbus.client.session.record import Records, read
@@ -22,10 +23,7 @@ from sotbus.folder.registry import default_handles, handles
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.files import error_reason, is_there
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from sotbus.folder.context import Context
 
 

@@ -6,10 +6,10 @@ the old server. So only their digests are kept, and those leave out the credenti
 
 from __future__ import annotations
 
-TYPE_CHECKING = False
+from typing import TYPE_CHECKING, Protocol
+
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
-    from typing import Protocol
 
     class ProviderReader(Protocol):
         """The members of a harness that describe its provider."""

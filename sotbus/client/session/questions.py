@@ -6,11 +6,12 @@ It lets the end of a turn without a question do nothing. Only the node knows whi
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.record import OwnRecordEditor
 from sotbus.errors import SotbusError
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session import record as records
 from sotbus.client.session.budget import PAUSE_REASONS
 from sotbus.client.session.node_note import ask_node
@@ -31,7 +33,6 @@ from sotbus.machine.processes import is_stopped
 from sotbus.wire.listing import DOWN, SERVICE_STATES
 from sotbus.wire.message import shown
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.folder.registry.entry import Entry

@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import os
 import time
+from typing import TYPE_CHECKING, Any, Protocol
 
 from sotbus.client.session.conversation import conversation_uuid, format_uuid4, named_in
 from sotbus.client.state_folder import find_state_folder
@@ -21,10 +22,8 @@ from sotbus.folder.lock import flock
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.processes import ProcessId, is_alive, pid_namespace
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from typing import Any, Protocol
 
     from sotbus.client.session.session import Project, Session
     from sotbus.client.state_folder import Located

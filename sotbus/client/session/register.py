@@ -11,6 +11,7 @@ such a session a *row*. The requests about rows work with any sot-comm daemon, n
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import autostart
 from sotbus.client.session import join as membership
@@ -36,10 +37,7 @@ from sotbus.machine.runtime_folder import find_node_sockets, socket_path
 from sotbus.wire import subcodes
 from sotbus.wire.message import shown
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from sotbus.client.session.client import Client
     from sotbus.wire.operations import RegisterRequest
 

@@ -7,6 +7,7 @@ The daemon is chosen before anything is sent, and its answer is final (sot-comm 
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import RELAY_ENDPOINT, SOCKET, NodeClient, is_sotd_socket
@@ -17,10 +18,8 @@ from sotbus.folder.settings import GUEST, HUB, LINK, LINKED
 from sotbus.machine.processes import environ_at_start
 from sotbus.machine.runtime_folder import check_private_folder, peer_credentials, sotd_socket_path
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
-    from typing import Any
 
     from sotbus.client.session.client import Client
     from sotbus.wire.operations import FileRequest

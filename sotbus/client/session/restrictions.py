@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.conversation import conversation_uuid
 from sotbus.client.session.provider import Provider
@@ -16,7 +17,6 @@ from sotbus.client.session.record import Records, paths_in
 from sotbus.client.state_folder import state_path
 from sotbus.folder.folder import make_folders, read_file, remove_quietly, replace_file
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 

@@ -7,6 +7,7 @@ sot-comm program. Without this its mail would be anonymous or plain, and so pass
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.client.session import self_file
 from sotbus.client.session.outbox import touch
@@ -15,7 +16,6 @@ from sotbus.client.session.register import register_as, sync
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.client.session.record import Record

@@ -6,16 +6,16 @@ name keeps it. Any other join replaces the entry, and so removes it.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from sotbus.client.session.status import ServiceRun
 from sotbus.errors import Conflict
 from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.package import __version__
 from sotbus.wire.message import shown, stamp
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Mapping
-    from typing import Any
 
     from sotbus.client.session.client import Client
     from sotbus.folder.registry.entry import Observer

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
+from typing import TYPE_CHECKING
 
 from sotbus.client.session.budget import MANUAL
 from sotbus.client.session.record import RecordReader, own_record_path
@@ -16,7 +17,6 @@ from sotbus.folder.folder import open_regular, sync_folder
 from sotbus.folder.registry.registry import RegistryFile
 from sotbus.machine.files import error_reason, is_there
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.folder.folder import Folder

@@ -16,6 +16,7 @@ conversation ID in the environment counts only if that agent is among the ancest
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session.self_file import NOPANE, TEMP_BYTES, find_row_id, row_leaf
 from sotbus.errors import BadRequest, FolderError, GateRefused
@@ -33,10 +34,8 @@ from sotbus.machine.processes import (
 )
 from sotbus.wire.message import shown, to_valid_unicode
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from typing import Any
 
     from sotbus.folder.folder import Folder
     from sotbus.folder.registry.entry import Entry

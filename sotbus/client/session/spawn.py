@@ -9,6 +9,7 @@ import hashlib
 import json
 import os
 from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import record as records
 from sotbus.client.session import self_file
@@ -29,10 +30,8 @@ from sotbus.wire.label import SPAWN
 from sotbus.wire.message import stamp
 from sotbus.wire.operations import SendRequest
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from typing import Any
 
     from sotbus.client.session.client import Client
     from sotbus.client.session.session import Project

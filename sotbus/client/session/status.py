@@ -6,13 +6,14 @@ A caller with fewer facts gets a status that says less, but never something else
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.budget import MANUAL, PAUSE_REASONS, SPENT, how_to_resume, pause_reason
 from sotbus.client.session.record import BLOCKED, IDLE, WORKING
 from sotbus.machine.times import local_minute
 from sotbus.wire.listing import DOWN, INBOX, UP
 from sotbus.wire.message import stamp
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.record import Record
     from sotbus.folder.registry.entry import Entry

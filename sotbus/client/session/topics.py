@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.client.session.record import OwnRecordEditor, load_own_record
 from sotbus.client.session.work_state import edit_own_entry
 from sotbus.wire.topics import read_topics
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
     from sotbus.folder.registry.entry import Entry

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.errors import BadRequest, NotJoined, TooLarge
 from sotbus.folder.registry.entry import Entry
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 

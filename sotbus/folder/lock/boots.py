@@ -14,12 +14,12 @@ from __future__ import annotations
 
 import os
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import create_file, make_folder, open_regular, remove_quietly, replace_file, touch_folder
 from sotbus.folder.lock.holder import name_in_record, open_record
 from sotbus.machine import mounts, system
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
     from sotbus.machine.box import Box

@@ -6,11 +6,11 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.folder.lock.managers import declaration_obstacle
 from sotbus.machine import mounts
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.machine.box import Box
     from sotbus.machine.mounts import Mount

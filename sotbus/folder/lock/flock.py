@@ -10,12 +10,12 @@ import errno
 import fcntl
 import os
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import close_quietly
 from sotbus.machine import mounts
 from sotbus.machine.files import open_with_status
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import TracebackType
 

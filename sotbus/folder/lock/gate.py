@@ -13,6 +13,7 @@ import os
 import select
 import threading
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.errors import CannotAppend, FilingFailed
 from sotbus.folder.folder import read_start, remove_left_temps, remove_quietly, touch_folder, write_synced
@@ -22,7 +23,6 @@ from sotbus.folder.settings import GUEST, HUB, NO_TOPOLOGY
 from sotbus.machine import mounts, system
 from sotbus.machine.files import error_reason, is_there
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import os
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import close_quietly, create_file, remove_quietly, touch_folder, write_whole
 from sotbus.machine import mounts, system
 from sotbus.machine.box import UNKNOWN
 from sotbus.machine.processes import pid_namespace, start_ticks
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 

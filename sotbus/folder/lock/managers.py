@@ -11,6 +11,7 @@ import fcntl
 import os
 import sys
 import time
+from typing import TYPE_CHECKING
 
 import sotbus.package as package
 from sotbus.folder.lock import flock
@@ -18,7 +19,6 @@ from sotbus.folder.lock.flock import FileLock, LockTimeoutError
 from sotbus.machine import mounts, system
 from sotbus.machine.mounts import find_mount
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 

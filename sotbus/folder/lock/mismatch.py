@@ -6,11 +6,12 @@ is when :func:`explain` returns ``""``.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from sotbus.folder.lock import declared
 from sotbus.folder.lock.managers import declaration_obstacle, identity_of, is_fallback
 from sotbus.machine import mounts
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
     from sotbus.folder.settings import Topology

@@ -12,10 +12,10 @@ import os
 import threading
 import time
 from collections import deque
+from typing import TYPE_CHECKING
 
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError, poll
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 

@@ -10,11 +10,11 @@ import errno
 import os
 import time
 import zlib
+from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import LEFT_S, make_folder, open_regular, read_start, refresh_folder
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
 

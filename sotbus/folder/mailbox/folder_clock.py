@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 import os
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import make_folders, open_regular, write_whole
 from sotbus.machine import system
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
 

@@ -9,6 +9,7 @@ import errno
 import fcntl
 import os
 import time
+from typing import TYPE_CHECKING, Any, Protocol
 
 import sotbus.package as package
 from sotbus.errors import FilingFailed, InboxBusy, InboxLockHeld
@@ -20,11 +21,9 @@ from sotbus.machine import files, mounts, system
 from sotbus.machine.files import error_reason
 from sotbus.machine.text import seconds
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from contextlib import AbstractContextManager
-    from typing import Any, Protocol
 
     from sotbus.folder.folder import Folder
     from sotbus.folder.protocols import LockManager

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import os
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import read_file
 from sotbus.folder.mailbox.owner import InboxOwner
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
 

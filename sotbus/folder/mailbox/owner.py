@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import json
 import os
+from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import make_folders, read_start, refresh_folder, replace_file
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
 

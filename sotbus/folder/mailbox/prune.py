@@ -16,6 +16,7 @@ import json
 import os
 from contextlib import ExitStack, suppress
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 from sotbus.folder.folder import (
@@ -38,7 +39,6 @@ from sotbus.machine import mounts, system
 from sotbus.machine.files import error_reason
 from sotbus.wire import message, plain_lines
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
     from contextlib import AbstractContextManager

@@ -7,6 +7,7 @@ A poll takes a :class:`Snapshot` of the unread lines with :func:`look_at`, shows
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import FolderError, SotbusError
 from sotbus.folder.folder import close_quietly, open_regular, refresh_folder, replace_file
@@ -20,11 +21,9 @@ from sotbus.folder.mailbox.shown_replies import LineSpan, MarksFile
 from sotbus.machine.files import error_reason, is_there
 from sotbus.wire import message, plain_lines
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from contextlib import AbstractContextManager
-    from typing import Any
 
     from sotbus.folder.context import Context
     from sotbus.folder.folder import Folder

@@ -10,6 +10,7 @@ import os
 import re
 import time
 from json.encoder import encode_basestring
+from typing import TYPE_CHECKING
 
 from sotbus.errors import Conflict, FilingFailed
 from sotbus.folder.folder import close_quietly, open_regular
@@ -18,7 +19,6 @@ from sotbus.folder.mailbox.inbox import clear_append_flag
 from sotbus.machine import system
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 

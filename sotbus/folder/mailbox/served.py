@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 import zlib
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import make_folder, open_regular, read_file, replace_file, sync_folder, write_whole
 from sotbus.folder.mailbox.blocks import count_lines, line_before
@@ -23,7 +24,6 @@ from sotbus.folder.mailbox.cursor import cksum
 from sotbus.folder.mailbox.shown_replies import LineSpan
 from sotbus.machine import system
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 

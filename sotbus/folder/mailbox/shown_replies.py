@@ -16,6 +16,7 @@ from __future__ import annotations
 import json
 import os
 import zlib
+from typing import TYPE_CHECKING
 
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import close_quietly, open_regular, remove_quietly
@@ -24,7 +25,6 @@ from sotbus.folder.mailbox.blocks import end_of_last_line, lines_backwards, newl
 from sotbus.machine.files import error_reason
 from sotbus.wire import message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 

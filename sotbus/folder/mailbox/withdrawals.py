@@ -18,6 +18,7 @@ import os
 import time
 from contextlib import suppress
 from datetime import datetime
+from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import (
@@ -36,10 +37,8 @@ from sotbus.machine.files import error_reason
 from sotbus.wire import message
 from sotbus.wire.deadline import is_for_service, read_deadline
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
     from sotbus.folder.folder import Folder
     from sotbus.folder.mailbox.reader import Snapshot

@@ -7,14 +7,13 @@ a rewrite (sot-comm v1, registry.json).
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING, Any, Protocol
 
 from sotbus.machine.processes import ProcessId
 from sotbus.wire.message import is_stamp, shown, stamp
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
-    from typing import Any, Protocol
 
     class Observer(Protocol):
         """An object that can tell whether a local process is running.

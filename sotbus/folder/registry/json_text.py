@@ -7,13 +7,10 @@ from __future__ import annotations
 
 import json
 import marshal
+from typing import Any
 
 from sotbus.machine.text import decode_text
 from sotbus.wire.compact_json import encode_json
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 SKELETON = b'{"protocol_version": 1, "agents": {}}\n'
 """The contents of a new, empty registry."""

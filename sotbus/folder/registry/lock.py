@@ -10,6 +10,7 @@ import errno
 import os
 import threading
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.errors import RegistryLockFailed
 from sotbus.folder.folder import close_quietly, remove_quietly
@@ -20,7 +21,6 @@ from sotbus.folder.lock.managers import acquire
 from sotbus.machine import mounts
 from sotbus.machine.files import error_reason
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import TracebackType
 

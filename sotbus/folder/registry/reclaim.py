@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import time
+from typing import TYPE_CHECKING
 
 from sotbus.errors import RegistryLockFailed
 from sotbus.folder.folder import touch_folder
@@ -24,7 +25,6 @@ from sotbus.folder.lock.holder import (
 from sotbus.machine.files import error_reason
 from sotbus.machine.processes import start_ticks
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
     from sotbus.folder.lock.boots import Boots

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import time
+from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
 from sotbus.folder.folder import (
@@ -32,10 +33,8 @@ from sotbus.machine import mounts
 from sotbus.machine.files import error_reason, is_there
 from sotbus.wire.message import shown
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
     from sotbus.folder.context import Context
     from sotbus.folder.folder import Folder

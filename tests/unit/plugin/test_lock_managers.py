@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from support.distributions import lay_out
@@ -25,7 +25,6 @@ from sotbus.plugin.manager import Plugins
 
 pytestmark = pytest.mark.never_rerun
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.folder.lock.managers import Factory
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+from typing import TYPE_CHECKING
 
 from sotbus.admin.doctor.check import Check, NotChecked, fault, ok, some, warning
 from sotbus.admin.doctor.checks.locks import machine_id_remedy
@@ -20,7 +21,6 @@ from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import may_have_identity
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.config.loader import Config
 
