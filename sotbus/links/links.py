@@ -26,7 +26,7 @@ from sotbus.state.values import FILE_S
 from sotbus.wire.address import parse
 from sotbus.wire.boxes import PeerBox, PeerSpokeBoxes
 from sotbus.wire.history import PeerNameHint, PeerSpokeHints
-from sotbus.wire.message import with_time_left
+from sotbus.wire.message_fields import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
 from sotbus.wire.oversight import OverseeRequest
 from sotbus.wire.peer_operations import (

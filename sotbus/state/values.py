@@ -19,7 +19,8 @@ from sotbus.wire.address import Address, Name, Subagent
 from sotbus.wire.deadline import LONGEST_S, UNTIL, Moment
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.label import USER, clean, shown
-from sotbus.wire.message import ASK, FROM_SERVICE, TO_NAME, expiry_after
+from sotbus.wire.message import ASK, FROM_SERVICE, TO_NAME
+from sotbus.wire.message_fields import expiry_after
 from sotbus.wire.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT, for_parent, subagent_header
 from sotbus.wire.results import HELD, Addressed, RecipientNote, SendResult
 

@@ -36,7 +36,7 @@ from sotbus.state.tasks import Step
 from sotbus.state.values import FILE_S, Dispatch
 from sotbus.supervision.expect.answers import make_awaited_check
 from sotbus.supervision.notices import LATE_S, TURN_FAILED
-from sotbus.wire import message
+from sotbus.wire import message, message_fields
 from sotbus.wire.message import AWAITED, PASSED
 from sotbus.wire.peer_operations import PeerMoved
 from sotbus.wire.resolve.local import INSTANCE
@@ -276,7 +276,7 @@ def _is_inherited(fields: Mapping[str, object]) -> bool:
 
 def _read_filing(session: str, value: Mapping[str, Any]) -> Filing:
     """Check a line that may come from another node, and address it to a session. *Errors*: BadRequest."""
-    more, given = message.check_fields(value.get("sotbus")), value["sotbus"]
+    more, given = message_fields.check_fields(value.get("sotbus")), value["sotbus"]
     texts = [value.get("from"), value.get("repo"), value.get("msg"), given.get("via", ""), given.get(PASSED)]
     sender, repo, text, via, token = map(str, texts)
     if not all(isinstance(each, str) for each in texts) or not message.is_token(token):

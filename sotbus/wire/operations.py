@@ -9,7 +9,8 @@ from sotbus.errors import BadRequest, Refused
 from sotbus.machine.text import quoted
 from sotbus.wire import results
 from sotbus.wire.fields import Request, Result
-from sotbus.wire.message import NO_FIELDS, check_fields, check_sender
+from sotbus.wire.message import NO_FIELDS, check_sender
+from sotbus.wire.message_fields import check_fields
 from sotbus.wire.sending import DescribeRequest as DescribeRequest
 from sotbus.wire.sending import NameRequest as NameRequest
 from sotbus.wire.sending import SendRequest as SendRequest
@@ -46,7 +47,7 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
     :param forwarded: another node has forwarded the message, so it must not be forwarded again.
     :param offer: the forwarding node does not know which machine has the handle, so it sends this request to all of its
         linked machines. Each files the message only if the handle is in its own registry (list of handles).
-    :param more: the message's other fields (:data:`sotbus.wire.message.FIELDS`).
+    :param more: the message's other fields (:data:`sotbus.wire.message_fields.FIELDS`).
     :param others: for an offer, the hosts of the other boxes that get it. Some of them may share a registry, so a box
         leaves the message to the one on which the handle's session runs.
     """

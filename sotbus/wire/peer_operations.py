@@ -1,6 +1,6 @@
 """The requests that one node sends to another for mail to addresses (docs/protocol.md). Unknown fields are ignored.
 
-A request's ``sotbus`` field holds the optional message fields (:data:`sotbus.wire.message.FIELDS`). One of them,
+A request's ``sotbus`` field holds the optional message fields (:data:`sotbus.wire.message_fields.FIELDS`). One of them,
 ``origin``, identifies the session or service on whose behalf the node sends the request.
 """
 

@@ -44,7 +44,7 @@ class Outbox:
         self.sender: SelfFile = sender
         self._repo = message.to_valid_unicode(self.sender.repo)
         self.fields: Mapping[str, object] = message.NO_FIELDS
-        """The optional fields of each message; see :data:`sotbus.wire.message.FIELDS`."""
+        """The optional fields of each message; see :data:`sotbus.wire.message_fields.FIELDS`."""
 
     def _identify(self) -> tuple[dict[str, Any], SelfFile]:
         """Return the registry's entries, and the name and project that the messages are from."""

@@ -30,7 +30,8 @@ from sotbus.wire import results
 from sotbus.wire.address import Name, Subagent, parse
 from sotbus.wire.deadline import UNTIL
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import ASK, FROM_SERVICE, HELD_FOR, MANY, NOTIFIED, TOPIC, check_fields, check_sender, stamp
+from sotbus.wire.message import ASK, FROM_SERVICE, HELD_FOR, MANY, NOTIFIED, TOPIC, check_sender, stamp
+from sotbus.wire.message_fields import check_fields
 from sotbus.wire.resolve.errors import Gone, NotFound
 from sotbus.wire.resolve.local import HANDLE, REMOTE, SERVICE
 

@@ -4,7 +4,8 @@ import pytest
 
 from sotbus.config.peers import Peer
 from sotbus.links.rights import vouched
-from sotbus.wire.message import check_fields, is_from_own_user, is_from_person
+from sotbus.wire.message import is_from_own_user, is_from_person
+from sotbus.wire.message_fields import check_fields
 
 
 @pytest.mark.parametrize(

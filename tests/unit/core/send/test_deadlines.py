@@ -9,7 +9,7 @@ from sotbus.folder.folder import Folder
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.links import clocks
 from sotbus.machine import system
-from sotbus.wire import message
+from sotbus.wire import message, message_fields
 from sotbus.wire.deadline import UNTIL, Moment
 
 
@@ -52,14 +52,14 @@ def test_setting_the_date_does_not_move_a_deadline(monkeypatch):
 @pytest.mark.parametrize("until", [5, {"boot": "b", "up": True, "at": 1}, {"boot": "b", "up": 1, "at": 1e300}, {}])
 def test_an_invalid_deadline_is_refused(until):
     with pytest.raises(BadRequest):
-        message.check_fields({UNTIL: until})
+        message_fields.check_fields({UNTIL: until})
 
 
 @pytest.mark.parametrize("now", [1000.0, 1000.01, 1000.49, 1000.99])
 def test_an_expiry_is_never_early(monkeypatch, now):
     monkeypatch.setattr(time, "time", lambda: now)
-    here = {"exp": message.expiry_after(1)}
-    beyond_a_link = message.check_fields(message.with_time_left(here))
+    here = {"exp": message_fields.expiry_after(1)}
+    beyond_a_link = message_fields.check_fields(message_fields.with_time_left(here))
     for fields in (here, beyond_a_link):
         assert not message.is_expired({"sotbus": fields}, message.stamp(now + 0.999))
         assert message.is_expired({"sotbus": fields}, message.stamp(now + 2))
