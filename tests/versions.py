@@ -30,22 +30,22 @@ OLDEST_PYTHON = (3, 11)
 
 MAIN_TESTS = (
     "integration/test_main_job.py",
-    "integration/top/test_screen.py::test_everything_fits_one_screen_and_is_said_in_words",
+    "integration/cli/screen/test_screen.py::test_everything_fits_one_screen_and_is_said_in_words",
 )
 """The main job, and a test of the extra top."""
 
 TESTS = (
     *MAIN_TESTS,
-    "integration/top/test_in_tmux.py",
+    "integration/cli/screen/test_in_tmux.py",
     "integration/docs/test_plugins_page.py",
     "unit/bus/test_bus.py",
     "integration/bus/test_bus.py",
     "unit/plugin/test_guards.py",
     "unit/config/test_peers.py",
     "unit/admin/setup/test_settings_round_trip.py",
-    "integration/runtime/test_threads.py",
-    "integration/jobs/test_run.py::test_end_of_job_wakes_its_session_with_one_notice",
-    "integration/jobs/test_run.py::test_command_gets_folder_environment_arguments_and_umask_unchanged",
+    "integration/machine/test_threads.py",
+    "integration/bus/jobs/test_run.py::test_end_of_job_wakes_its_session_with_one_notice",
+    "integration/bus/jobs/test_run.py::test_command_gets_folder_environment_arguments_and_umask_unchanged",
     "unit/node/test_unix_stream.py",
     "unit/plugins/zmq/test_zmq_contract.py",
     "unit/plugins/zmq/test_zmq_update.py",

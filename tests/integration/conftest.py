@@ -24,3 +24,12 @@ def pytest_runtest_protocol(item):
             return (yield)
         finally:
             patience.end()
+
+
+@pytest.fixture
+def linked(federation):
+    """Two running nodes of one user."""
+    here, there = federation.site("ann.vm"), federation.site("ann.gpu")
+    federation.star(here, there)
+    federation.start()
+    return here, there

@@ -1,6 +1,6 @@
 """A virtual environment in which every Python process runs on a simulated Mac, whatever its options and environment.
 
-The simulation is ``tests/integration/platforms/site/simulated_macos.py``.
+The simulation is ``tests/integration/machine/site/simulated_macos.py``.
 """
 
 import os
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from support.paths import ROOT, TESTS
 
-SITE = TESTS / "integration/platforms/site"
+SITE = TESTS / "integration/machine/site"
 
 
 class MacPython:

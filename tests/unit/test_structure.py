@@ -75,10 +75,11 @@ def test_the_core_is_the_pipeline_and_the_wake_loop():
     assert {module.split(".")[2] for module in SOURCES if module.startswith("sotbus.core.")} == {"send", "wake"}
 
 
-def test_the_unit_tests_mirror_the_tree():
-    unit = ROOT / "tests/unit"
-    folders = {path.parent.relative_to(unit) for path in unit.glob("*/**/test_*.py")}
-    of_source = {folder for folder in folders if folder.parts[0] not in ("docs", "plugins")}
+@pytest.mark.parametrize("kind", ["unit", "integration"])
+def test_the_tests_mirror_the_tree(kind):
+    top = ROOT / "tests" / kind
+    folders = {path.parent.relative_to(top) for path in top.glob("*/**/test_*.py")}
+    of_source = {folder for folder in folders if folder.parts[0] not in ("docs", "plugins", "tooling")}
     assert {folder for folder in of_source if not (ROOT / "sotbus" / folder / "__init__.py").exists()} == set()
 
 

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from integration.contract.broken import BROKEN, NODES
+from integration.testing.broken import BROKEN, NODES
 from support.paths import ROOT
 
 HERE = Path(__file__).parent
