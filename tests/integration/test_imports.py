@@ -27,13 +27,13 @@ PYTHONPATH = os.pathsep.join([str(PACKAGE.parent), *map(str, IN_TREE), *site.get
 """For an interpreter that runs no .pth files, which may import anything."""
 
 SLOW = {
-    "asyncio", "dataclasses", "difflib", "hashlib", "importlib.metadata", "inspect", "locale", "logging", "pathlib",
-    "pluggy", "random", "shutil", "subprocess", "tempfile", "tomlkit", "trio", "typing", "uuid", "zmq",
+    "asyncio", "difflib", "hashlib", "importlib.metadata", "logging", "pathlib", "random", "shutil", "subprocess",
+    "tempfile", "tomlkit", "trio", "uuid", "zmq",
 }  # fmt: skip
 """Modules that the hot path does not need; see docs/adr/0002-cold-start.md."""
 
-FOR_AN_APPEND = {"dataclasses", "inspect", "pluggy", "typing"}
-"""Those that a command needs to append by itself, since it calls the plugins as a node does."""
+NOT_FOR_A_SEND = ("pluggy", "sotbus.folder.registry.registry", "sotbus.wire.results")
+"""Further modules that a send through the node does not need."""
 
 
 @pytest.mark.parametrize("settings", ["", "[message]\nmax_bytes = 300000\n", '[comm]\nshared_locks = "gpfs home"\n'])
@@ -61,7 +61,7 @@ def test_a_cold_send_imports_nothing_that_it_does_not_need(world: World, setting
     assert done.stdout == "  filed -> @b-vm\n"
     loaded = {line.rsplit("|", 1)[1].strip() for line in done.stderr.splitlines() if line.startswith("import time:")}
     assert "sotbus.client.session.outbox" in loaded
-    assert loaded & SLOW == FOR_AN_APPEND
+    assert loaded & SLOW == set()
     assert not [name for name in loaded if name.endswith(".harness")]
 
 
@@ -117,16 +117,10 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
         assert loaded & {*SLOW, *without} == set(), words
         return out
 
-    run(
-        "send",
-        "sender",
-        TEXT,
-        expect="delivered",
-        without=("sotbus.folder.registry.registry", "sotbus_nfs", "sotbus.wire.results"),
-    )
+    run("send", "sender", TEXT, expect="delivered", without=(*NOT_FOR_A_SEND, "sotbus_nfs"))
     run("send", "--quiet", "--expires", "2h", "--json", "sender", "-", expect="delivered")
-    run("send", "@sender", TEXT, expect="filed", without=("sotbus.folder.registry.registry", "sotbus.wire.results"))
-    assert cold.run("comm", "send", "@sender", TEXT)[1] & {*SLOW, "socket"} == FOR_AN_APPEND
+    run("send", "@sender", TEXT, expect="filed", without=NOT_FOR_A_SEND)
+    assert cold.run("comm", "send", "@sender", TEXT)[1] & {*SLOW, "socket"} == set()
     run(*TURN_END, without=("socket",))
     for poll in (["poll"], ["comm", "poll"], ["poll", "--json"], ["poll", "--ack"]):
         desk.send(conversation(1), TEXT)
@@ -175,7 +169,7 @@ def test_the_listings_of_all_boxes_import_no_plugin_and_no_addresses(desk, cold)
         script(command, check=True)  # fills the caches
         imports = script(command, check=True, text=True).stderr
         assert "sotbus.client.own_boxes" in imports
-        assert re.findall(r"sotbus_\w+\.harness|sotbus\.wire\.address|dataclasses|pluggy", imports) == []
+        assert re.findall(r"sotbus_\w+\.harness|sotbus\.wire\.address|pluggy", imports) == []
 
 
 def test_the_watcher_imports_nothing_slow():

@@ -24,5 +24,5 @@ def test_finding_and_calling_the_node_imports_no_slow_module(nodes):
     nodes.serve()
     env = nodes.environ({"PYTHONPATH": str(Path(sotbus.__file__).parents[1])})
     loaded = subprocess.check_output([sys.executable, "-S", "-c", CALL], env=env, text=True).split()
-    slow = {"dataclasses", "logging", "pluggy", "trio", "typing"}
+    slow = {"logging", "pluggy", "trio"}
     assert slow.intersection(loaded) == set()

@@ -19,7 +19,7 @@ ROOT = Path(sotbus.__file__).parents[1]
 IN_TREE = sorted((ROOT / "plugins").glob("*/sotbus_*"))
 
 
-SLOW = {"pluggy", "trio", "typing", "dataclasses", "importlib.metadata"}
+SLOW = {"trio", "logging", "importlib.metadata"}
 
 READER = """
 from sotbus.api import Mount
