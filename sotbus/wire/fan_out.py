@@ -56,7 +56,7 @@ class SendManyRequest(Request[Copies], op="send_many", is_mail=True):
     :param to: send only the copy for this address again. It and ``retry_to`` are from that copy's result.
     """
 
-    message: dict[str, "Any"]
+    message: dict[str, Any]
     topic: str | None = None
     node: str = ""
     colleagues: bool = False

@@ -77,7 +77,7 @@ class FeedEvent(Result):
 
     row: FeedRow | None = None
     mark: float = 0.0
-    position: dict[str, "Any"] = {}
+    position: dict[str, Any] = {}
     problem: str = ""
     note: str = ""
     error: str = ""

@@ -1,31 +1,22 @@
 """Base classes that build a request or a result from annotated fields.
 
-``dataclasses`` and ``typing`` each take longer to import than the interpreter takes to start
-(docs/adr/0002-cold-start.md). The annotations are read at run time, so a module that declares fields must not use
+The annotations are read at run time, so a module that declares fields must not use
 ``from __future__ import annotations``.
+
+A field's type may be a ``StrEnum``, also in a list, as a dict's value or with ``| None``. Its attribute then gives the
+enum's member. A value that the enum lacks, as from a newer node, is accepted and stays a plain string.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+import dataclasses
+from collections.abc import Callable, Mapping
+from enum import StrEnum
+from functools import reduce
+from operator import or_
+from types import GenericAlias, NoneType, UnionType
+from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform, get_args
 
 from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform
-
-    R = TypeVar("R", bound="Result", covariant=True)
-else:
-    R = None
-
-    def dataclass_transform(**_):
-        return lambda cls: cls
-
-    class Generic:
-        __class_getitem__ = classmethod(type(list[int]))
-
 
 TYPE_NAMES: dict[object, str] = {
     str: "a string",
@@ -34,44 +25,85 @@ TYPE_NAMES: dict[object, str] = {
     float: "a number",
     bool: "true or false",
     list[str]: "a list of strings",
-    dict[str, "Any"]: "an object",
+    dict[str, Any]: "an object",
 }
 """The name of each field type in error messages."""
 
+MemberReader = Callable[[Any], Any]
+"""A function that replaces the strings in a field's JSON value by the members of the field's enum."""
+
 
 def convert(kind: Any, value: Any) -> Any:
-    """Convert a JSON value to the annotated type ``kind``. *Errors*: ValueError."""
+    """Convert a JSON value to the type ``kind``, which has no enum in it. *Errors*: ValueError."""
     if type(value) is kind or (kind is float and type(value) is int):
         return value
-    inner = getattr(kind, "__args__", [])
-    if type(None) in inner:  # X | None
+    inner: tuple[Any, ...] = getattr(kind, "__args__", ())
+    if NoneType in inner:  # X | None
         return None if value is None else convert(inner[0], value)
     if getattr(kind, "__origin__", None) is type(value):
         if isinstance(value, list):
             return [convert(inner[0], item) for item in value]
-        return value if inner[1] == "Any" else {key: convert(inner[1], item) for key, item in value.items()}
+        return value if inner[1] is Any else {key: convert(inner[1], item) for key, item in value.items()}
     if type(value) is dict and hasattr(kind, "fields"):
         return kind.read(value)
     raise ValueError(f"unexpected {quoted(value)}")
 
 
+def _find_members(kind: Any) -> dict[str, StrEnum]:
+    """Return the members of all enums in an annotation, by value."""
+    if isinstance(kind, type):
+        return {member.value: member for member in kind} if issubclass(kind, StrEnum) else {}
+    return {text: member for part in get_args(kind) for text, member in _find_members(part).items()}
+
+
+def _json_type(kind: Any) -> Any:
+    """Return an annotation with ``str`` in place of each enum."""
+    if isinstance(kind, UnionType):
+        return reduce(or_, map(_json_type, kind.__args__))
+    if isinstance(kind, GenericAlias):
+        container: Any = kind.__origin__
+        return container[tuple(map(_json_type, kind.__args__))]
+    return str if isinstance(kind, type) and issubclass(kind, StrEnum) else kind
+
+
+def _member_reader(kind: Any) -> MemberReader | None:
+    """Return the reader for a field with this annotation, or None if it has no enum."""
+    members = _find_members(kind)
+
+    def read(value: Any) -> Any:
+        if isinstance(value, str):
+            return members.get(value, value)
+        if isinstance(value, list):
+            return [read(item) for item in value]
+        if isinstance(value, dict):
+            return {key: read(item) for key, item in value.items()}
+        return value
+
+    return read if members else None
+
+
 @dataclass_transform(kw_only_default=True)
-class Result(dict[str, "Any"]):
+class Result(dict[str, Any]):
     """A successful response, as a dict with typed attributes. It keeps any fields that a newer node has added.
 
     A response may omit a field that has a default. An attribute's trailing underscore is not part of its JSON key:
-    ``from_`` reads the key ``from``.
+    ``from_`` reads the key ``from``. The dict keeps an enum's value as the string that was received.
     """
 
     fields: ClassVar[dict[str, Any]] = {}
+    """The JSON type of each key."""
     defaults: ClassVar[dict[str, Any]] = {}
 
     def __init_subclass__(cls) -> None:
-        own = cls.__annotations__
-        cls.fields = cls.fields | {name.rstrip("_"): kind for name, kind in own.items()}
-        cls.defaults = cls.defaults | {name: vars(cls)[name] for name in own if name in vars(cls)}
-        for name in own:
-            setattr(cls, name, _item(name.rstrip("_"), cls.defaults.get(name)))
+        cls.fields = dict(cls.fields)
+        cls.defaults = dict(cls.defaults)
+        for name, kind in cls.__annotations__.items():
+            key = name.rstrip("_")
+            reader = _member_reader(kind)
+            cls.fields[key] = _json_type(kind) if reader else kind
+            if name in vars(cls):
+                cls.defaults[name] = vars(cls)[name]
+            setattr(cls, name, _item(key, cls.defaults.get(name), reader))
 
     @classmethod
     def read(cls, payload: Mapping[str, Any]) -> Self:
@@ -87,16 +119,22 @@ class Result(dict[str, "Any"]):
         return result
 
 
-def _item(key: str, default: object) -> property:
+def _item(key: str, default: object, reader: MemberReader | None) -> property:
+    if reader:
+        return property(lambda result: reader(result.get(key, default)))
     return property(lambda result: result.get(key, default))
 
 
-@dataclass_transform()
+R = TypeVar("R", bound=Result, covariant=True)
+
+
+@dataclass_transform(eq_default=False, field_specifiers=(dataclasses.field,))
 class Request(Generic[R]):
     """The base class of the requests that a node accepts.
 
     A subclass names its result and operation, as in ``class SendRequest(Request[SendResult], op="send")``, and declares
-    its fields as annotations.
+    its fields as annotations. It becomes a dataclass, without ``==`` and ``repr``: creating those would slow down every
+    command, and a request's text must stay out of logs.
 
     A node has two sockets. The request goes to ``agent.sock`` by default, and to the main socket, which speaks the
     sot-comm protocol, if the subclass passes ``for_agents=False``.
@@ -109,21 +147,36 @@ class Request(Generic[R]):
     for_agents: ClassVar[bool]
     is_mail: ClassVar[bool]
     fields: ClassVar[dict[str, Any]]
+    """The JSON type of each field."""
+    defaults: ClassVar[dict[str, Any]]
     required: ClassVar[frozenset[str]]
+    _member_readers: ClassVar[dict[str, MemberReader]]
     result: type[R]
 
     def __init_subclass__(cls, op: str, for_agents: bool = True, is_mail: bool = False) -> None:
-        cls.op, cls.for_agents, cls.is_mail, cls.fields = op, for_agents, is_mail, cls.__annotations__
-        cls.required = frozenset(cls.fields.keys() - vars(cls).keys())
-        (cls.result,) = vars(cls)["__orig_bases__"][0].__args__
+        super().__init_subclass__()
+        cls.op = op
+        cls.for_agents = for_agents
+        cls.is_mail = is_mail
+        (cls.result,) = get_args(vars(cls)["__orig_bases__"][0])
+        cls.fields = {}
+        cls.defaults = {}
+        cls._member_readers = {}
+        made: Any = dataclasses.dataclass(eq=False, repr=False)(cls)
+        for field in dataclasses.fields(made):
+            cls._declare(field)
+        cls.required = frozenset(cls.fields.keys() - cls.defaults.keys())
 
-    def __init__(self, *values: object, **named: object) -> None:
-        self.__dict__ = given = dict(zip(self.fields, values, strict=False))
-        if not named and len(self.required) <= len(values) == len(given):
-            return  # the required fields come first
-        given.update(named)
-        if len(given) != len(values) + len(named) or not self.required <= given.keys() <= self.fields.keys():
-            raise TypeError(f"{type(self).__name__} takes {', '.join(self.fields) or 'no arguments'}")
+    @classmethod
+    def _declare(cls, field: dataclasses.Field[Any]) -> None:
+        cls.fields[field.name] = field.type
+        if reader := _member_reader(field.type):
+            cls.fields[field.name] = _json_type(field.type)
+            cls._member_readers[field.name] = reader
+        if field.default is not dataclasses.MISSING:
+            cls.defaults[field.name] = field.default
+        elif field.default_factory is not dataclasses.MISSING:
+            cls.defaults[field.name] = field.default_factory()
 
     def may_cross(self) -> bool:
         """Return whether this request may involve other nodes. If so, it gets a longer deadline."""
@@ -151,8 +204,12 @@ class Request(Generic[R]):
                 raise BadRequest(f"{cls.op}: '{name}' must be {expected}, not {quoted(value)}") from None
         if not cls.required <= payload.keys():
             raise BadRequest(f"{cls.op}: '{next(name for name in cls.fields if name not in payload)}' is required")
-        return cls(**payload)
+        request = cls(**payload)
+        for name, reader in cls._member_readers.items():
+            setattr(request, name, reader(getattr(request, name)))
+        return request
 
     def payload(self) -> dict[str, Any]:
         """Return the payload to send. Defaults are omitted, so that a node refuses only what it cannot do."""
-        return {name: value for name, value in vars(self).items() if value != getattr(type(self), name, ...)}
+        defaults = self.defaults
+        return {name: value for name, value in vars(self).items() if name not in defaults or value != defaults[name]}

@@ -3,6 +3,8 @@
 They are served only on ``agent.sock``, except for :class:`PeerNameHint` and :class:`PeerSpokeHints`.
 """
 
+from dataclasses import field
+
 from sotbus.wire.fields import Request, Result
 
 AWAY, KEPT = "away", "kept"
@@ -51,7 +53,7 @@ class StoredMailRequest(Request[StoredPage], op="stored_mail"):
     kind: str
     position: float
     backwards: bool = False
-    words: list[str] = []
+    words: list[str] = field(default_factory=list)
 
 
 class MailboxPart(Result):

@@ -3,21 +3,19 @@
 Payloads are the same on sockets and on links. Error responses are in :mod:`sotbus.wire.response`.
 """
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Mapping
+from dataclasses import field, replace
+from typing import Any
 
 from sotbus.errors import BadRequest, Refused
 from sotbus.machine.text import quoted
 from sotbus.wire import results
 from sotbus.wire.fields import Request, Result
-from sotbus.wire.message import NO_FIELDS, check_sender
+from sotbus.wire.message import check_sender
 from sotbus.wire.message_fields import check_fields
 from sotbus.wire.sending import DescribeRequest as DescribeRequest
 from sotbus.wire.sending import NameRequest as NameRequest
 from sotbus.wire.sending import SendRequest as SendRequest
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
 
 NOTICE = "agent.send"
 """The name of the operation that sends a notification to people. It takes any payload and is never stored as mail."""
@@ -59,11 +57,11 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
     message_id: str | None = None
     forwarded: bool = False
     offer: bool = False
-    more: "Mapping[str, object]" = NO_FIELDS
-    others: "tuple[str, ...]" = ()
+    more: Mapping[str, object] = field(default_factory=dict)
+    others: tuple[str, ...] = ()
 
     @classmethod
-    def read(cls, payload: "Mapping[str, Any]") -> "FileRequest":
+    def read(cls, payload: Mapping[str, Any]) -> "FileRequest":
         """Parse a request's payload. *Errors*: BadRequest; Refused with the code ``bad_handle``."""
         get = payload.get
         to = get("to")
@@ -85,7 +83,7 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
             request.others = tuple(host for host in others if isinstance(host, str))
         return request
 
-    def payload(self) -> "dict[str, Any]":
+    def payload(self) -> dict[str, Any]:
         payload: dict[str, Any] = {"from": self.sender, "to": self.to, "text": self.text, "broadcast": self.broadcast}
         if self.forwarded:
             payload["forwarded"] = True
@@ -97,7 +95,7 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
             payload["sotbus"] = {**self.more} if self.message_id is None else {"id": self.message_id, **self.more}
         return payload
 
-    def attested_by(self, node: str | None, relays: "Callable[[str], bool]" = lambda _: False) -> "FileRequest":
+    def attested_by(self, node: str | None, relays: Callable[[str], bool] = lambda _: False) -> "FileRequest":
         """Return this request, without its ``origin`` (the sender's identity) if that cannot be trusted.
 
         Only a sender's own node knows who the sender is. So ``origin`` is kept only if the request came from the node
@@ -109,7 +107,7 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
         origin = self.more.get("origin")
         if origin is None or (isinstance(origin, dict) and (origin["node"] == node or relays(origin["node"]))):
             return self
-        return self.replace(more={key: value for key, value in self.more.items() if key not in ("origin", "notice")})
+        return replace(self, more={key: value for key, value in self.more.items() if key not in ("origin", "notice")})
 
 
 class JoinRequest(Request[Result], op="agent.join", for_agents=False):
@@ -128,7 +126,7 @@ class JoinRequest(Request[Result], op="agent.join", for_agents=False):
     own_row: str = ""
 
     @classmethod
-    def read(cls, payload: "Mapping[str, Any]") -> "JoinRequest":
+    def read(cls, payload: Mapping[str, Any]) -> "JoinRequest":
         """Parse a request's payload. *Errors*: BadRequest."""
         workspace_id, handle = payload.get("workspace_id"), payload.get("handle")
         if not isinstance(workspace_id, str) or not isinstance(handle, str):
@@ -137,7 +135,7 @@ class JoinRequest(Request[Result], op="agent.join", for_agents=False):
         own_row = more.get("row") if isinstance(more, dict) else None
         return cls(workspace_id, handle, own_row if isinstance(own_row, str) else "")
 
-    def payload(self) -> "dict[str, Any]":
+    def payload(self) -> dict[str, Any]:
         """Return the payload to send.
 
         ``own_row`` is sent under the key ``sotbus``, which other implementations of the sot-comm protocol ignore.

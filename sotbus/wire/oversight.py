@@ -37,7 +37,7 @@ class OverseeRequest(Request[Result], op="oversee"):
 
     node: str
     operation: str
-    arguments: dict[str, "Any"]
+    arguments: dict[str, Any]
 
     def may_cross(self) -> bool:
         return True

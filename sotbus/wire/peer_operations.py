@@ -37,7 +37,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail
 
     to: str
     text: str
-    sotbus: dict[str, "Any"]
+    sotbus: dict[str, Any]
     got: str = ""
     once: bool = False
     live_only: bool = False
@@ -59,7 +59,7 @@ class GuestFile(Request[results.Filed], op="file_for_guest", for_agents=False, i
     name: str
     to: str
     text: str
-    sotbus: dict[str, "Any"]
+    sotbus: dict[str, Any]
     via: str = ""
 
 
@@ -75,7 +75,7 @@ class PeerMoved(Request[Result], op="moved", for_agents=False, is_mail=True):
     node: str
     session: str
     action: str
-    body: dict[str, "Any"]
+    body: dict[str, Any]
 
 
 class PeerHolder(Request[results.RecipientState], op="holder", for_agents=False):
@@ -97,7 +97,7 @@ class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
     ``asker`` is as in :class:`PeerSend`.
     """
 
-    sotbus: dict[str, "Any"]
+    sotbus: dict[str, Any]
     got: str
     note: str = ""
     asker: str = ""
@@ -110,7 +110,7 @@ class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
     requesting node may list recipients. With ``withdraw``, a service must no longer begin the message.
     """
 
-    sotbus: dict[str, "Any"]
+    sotbus: dict[str, Any]
     recipient: bool = False
     withdraw: bool = False
 

@@ -88,7 +88,7 @@ class Hello(Result):
     allow: list[str] | None = None
     time: float | None = None
     all_boxes: bool | None = None
-    clock: dict[str, "Any"] | None = None
+    clock: dict[str, Any] | None = None
 
 
 class PeerStatus(Result):
@@ -253,7 +253,7 @@ class NodeStatus(Result):
     mailbox: dict[str, MailboxStatus]
     links: list[LinkStatus]
     inbound: dict[str, int]
-    deliveries: dict[str, dict[str, "Any"]]
+    deliveries: dict[str, dict[str, Any]]
     unused_deliveries: dict[str, str] = {}
     restarts: dict[str, int]
     reloaded_at: float | None = None
@@ -616,7 +616,7 @@ class InboxMessage(Message):
     number: int
     unread: bool
     from_name: str = ""
-    notice: dict[str, "Any"] | None = None
+    notice: dict[str, Any] | None = None
 
 
 class InboxPage(Result):

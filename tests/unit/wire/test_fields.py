@@ -1,12 +1,14 @@
 """Requests and results, to and from their payloads."""
 
 import json
+from dataclasses import field, replace
+from enum import StrEnum
 
 import pytest
 
 from sotbus.errors import BadRequest
 from sotbus.wire.compact_json import encode_json
-from sotbus.wire.fields import convert
+from sotbus.wire.fields import Request, Result, convert
 from sotbus.wire.operations import AckRequest, RegisterRequest, RepliesRequest, RowRequest, SendRequest
 from sotbus.wire.results import MailboxStatus, Replies, SendResult
 
@@ -15,7 +17,7 @@ SENT = {"outcome": "delivered", "id": "m", "to": {"kind": "service", "address": 
 
 def test_defaults_are_not_sent():
     assert RepliesRequest("m", wait_s=0).payload() == {"id": "m"}
-    assert SendRequest("", "x", None).replace(re="m").payload() == {"to": "", "text": "x", "re": "m"}
+    assert replace(SendRequest("", "x", None), re="m").payload() == {"to": "", "text": "x", "re": "m"}
     assert RegisterRequest(label="", handle=None).payload() == {"label": ""}
 
 
@@ -71,3 +73,46 @@ def test_the_values_of_a_mapping_are_typed():
     assert convert(dict[str, MailboxStatus], {"a": {"depth": 2}})["a"].depth == 2
     with pytest.raises(ValueError):
         convert(dict[str, int], {"a": "2"})
+
+
+class Colour(StrEnum):
+    RED = "red"
+
+
+class Painted(Result):
+    colour: Colour
+    former: Colour | None = None
+    coats: list[Colour] = []  # noqa: RUF012
+    parts: dict[str, Colour] | None = None
+
+
+class PaintRequest(Request[Painted], op="paint"):
+    colour: Colour
+    coats: list[Colour] = field(default_factory=list)
+
+
+def test_a_result_gives_an_enums_members_and_keeps_the_received_strings():
+    payload = {"colour": "red", "former": "red", "coats": ["red"], "parts": {"door": "red"}}
+    painted = Painted.read(payload)
+    assert painted.colour is painted.former is painted.coats[0] is painted.parts["door"] is Colour.RED
+    assert repr(painted) == repr(payload)
+    assert Painted.read({"colour": "red", "former": None}).former is None
+
+
+def test_a_request_gives_an_enums_members():
+    request = PaintRequest.read({"colour": "red", "coats": ["red"]})
+    assert request.colour is request.coats[0] is Colour.RED
+    assert encode_json(PaintRequest(Colour.RED).payload()) == '{"colour":"red"}'
+
+
+@pytest.mark.parametrize("kind", [Painted, PaintRequest])
+def test_a_value_that_an_enum_lacks_is_read_as_a_string(kind):
+    read = kind.read({"colour": "teal", "coats": ["teal", "red"]})
+    assert (read.colour, read.coats) == ("teal", ["teal", Colour.RED])
+
+
+def test_an_enums_value_must_be_a_string():
+    with pytest.raises(ValueError):
+        Painted.read({"colour": 1})
+    with pytest.raises(BadRequest, match="'coats' must be a list of strings"):
+        PaintRequest.read({"colour": "red", "coats": [1]})
