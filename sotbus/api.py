@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from sotbus.folder.lock.managers import identity_of as identity_of
     from sotbus.folder.mailbox.inbox import Inbox as Inbox
     from sotbus.folder.registry.handles import is_handle as is_handle
+    from sotbus.hookspecs import hookimpl as hookimpl
     from sotbus.machine import system as system
     from sotbus.machine.files import read_lines_backwards as read_lines_backwards
     from sotbus.machine.files import read_tail as read_tail
@@ -63,7 +64,6 @@ if TYPE_CHECKING:
     from sotbus.plugin.installer import Installer as Installer
     from sotbus.plugin.installer import Rules as Rules
     from sotbus.plugin.link_delivery import LinkDelivery as LinkDelivery
-    from sotbus.plugin.loading import hookimpl as hookimpl
     from sotbus.plugin.marketplace import MarketplaceInstaller as MarketplaceInstaller
     from sotbus.plugin.options import select_options as select_options
     from sotbus.plugin.stream_settings import StreamSettings as StreamSettings

@@ -10,25 +10,30 @@ Hooks and their arguments are stable across releases. Each is documented with an
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import pluggy
 
-from sotbus.machine.mounts import FileSystem, Mount
-from sotbus.protocols import (
-    Addresses,
-    BoxFacts,
-    Delivery,
-    Harness,
-    Identity,
-    LinkMethod,
-    LockManager,
-    Scheduler,
-    Waker,
-)
+if TYPE_CHECKING:  # 'poll' imports this module, and needs none of these classes
+    from sotbus.machine.mounts import FileSystem, Mount
+    from sotbus.protocols import (
+        Addresses,
+        BoxFacts,
+        Delivery,
+        Harness,
+        Identity,
+        LinkMethod,
+        LockManager,
+        Scheduler,
+        Waker,
+    )
 
 PROJECT = "sotbus"
 
 hookspec = pluggy.HookspecMarker(PROJECT)
+
+hookimpl = pluggy.HookimplMarker(PROJECT)
+"""Marks a function as a plugin's hook."""
 
 
 @hookspec

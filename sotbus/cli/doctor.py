@@ -128,7 +128,7 @@ def place_here(box: Box | None = None) -> Place:
     here.declare_shared(config.shared_locks)
     faults = PluginFaults()
     try:
-        catalog = Catalog.of(config, environ, here.declared_host, faults, uses_pluggy=True)
+        catalog = Catalog.of(config, environ, here.declared_host, faults)
         here.lock_managers = catalog.lock_managers(at_once=True)
     except (SotbusError, ImportError):
         here.lock_managers = ()  # use the default rules; the plugins check reports the error

@@ -13,15 +13,14 @@ from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, Sotb
 from sotbus.folder.folder import Folder
 from sotbus.plugin import unused_locks
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, entry_points, offers
-from sotbus.plugin.loading import LOCK_MANAGER_HOOK
-from sotbus.plugin.manager import Plugins
+from sotbus.plugin.manager import LOCK_MANAGER_HOOK, Plugins
 
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Sequence
 
     from sotbus.machine.box import Box
-    from sotbus.plugin.loading import Loaded
+    from sotbus.plugin.loading import LoadedPlugin
 
 
 def _row(name: str, distribution: str = "", version: str = "", module: str = "") -> dict[str, Any]:
@@ -99,7 +98,7 @@ def _load_configured(config: configuration.Config) -> tuple[list[dict[str, Any]]
     return list(rows.values()), errors
 
 
-def _hooks(plugin: Loaded) -> list[str]:
+def _hooks(plugin: LoadedPlugin) -> list[str]:
     """Return the sorted names of the hooks that a plugin implements.
 
     The lock manager hook is declared by a separate entry point, so it is looked up separately.

@@ -51,12 +51,6 @@ class Context:
         self.plugins: Any = None
         """The :class:`sotbus.plugin.catalog.Catalog` of the config's plugins, or None to use the default ones."""
 
-    def with_box(self, box: Box) -> Context:
-        """Return a context with the same folder and settings, for another description of this machine."""
-        return Context(
-            self.folder, box, self.environ, self.settings, notify=self.notify, topology=self.topology, clock=self.clock
-        )
-
     @cached_property
     def writer_gate(self) -> WriterGate:
         """The check of whether this machine may append to inboxes. It returns the lock manager to use for an append."""
@@ -73,11 +67,11 @@ class Context:
 
     @cached_property
     def delivery(self) -> Any:
-        """The :class:`sotbus.plugin.own_delivery.OwnDelivery` by which this process files mail. It imports pluggy."""
+        """The :class:`sotbus.plugin.own_delivery.OwnDelivery` by which this process files mail."""
         return (self.plugins or package.default_plugins()).open_delivery(self)
 
     def close(self) -> None:
         """Close the files that appends and reads have left open, instead of leaving them to the garbage collector."""
-        for name in ("writer_gate", "reader_gate", "delivery"):
+        for name in ("writer_gate", "reader_gate"):
             if name in vars(self):
                 getattr(self, name).close()

@@ -28,8 +28,6 @@ def assemble(
     notify: Callable[[str], None],
     kind: Callable[..., AnyClient],
     report: Callable[[SotbusError], None] | None = None,
-    *,
-    uses_pluggy: bool = False,
 ) -> AnyClient:
     """Build the client that sends and reads mail in the comm folder (``~/.sot-comm``), from config and environment.
 
@@ -40,7 +38,6 @@ def assemble(
     :param notify: receives messages for the user, including the errors of plugins.
     :param kind: the client's class, or a factory that takes the arguments of :class:`Client`.
     :param report: receives the errors of plugins instead of ``notify``.
-    :param uses_pluggy: have pluggy call the hooks from the start, as in a node, and not only for an append.
 
     *Errors*: ConfigError, FolderError, PluginError.
     """
@@ -48,7 +45,7 @@ def assemble(
         box.machine_id = config.machine_id
     box.declare_shared(config.shared_locks)
     report = report or _report_once(notify)
-    plugins = Catalog.of(config, environ, box.declared_host, report, uses_pluggy=uses_pluggy)
+    plugins = Catalog.of(config, environ, box.declared_host, report)
     plugins.report_missing()
     box.lock_managers = plugins.lock_managers()
     harnesses.register(plugins.harnesses())
@@ -70,7 +67,7 @@ def assemble(
     def reread() -> None:
         own = configuration.load_own(environ, box.declared_host, lenient=True)
         if own.path != config.path:
-            new = assemble(box, environ, own, notify, Client, report, uses_pluggy=uses_pluggy)
+            new = assemble(box, environ, own, notify, Client, report)
             vars(settings).update(vars(new.settings), reread=lambda: None)
             for name in Topology.__slots__:
                 setattr(topology, name, getattr(new.topology, name))

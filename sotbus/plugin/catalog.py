@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.config import loader
 from sotbus.config.loader import DEFAULT_PLUGINS, STORAGE_PLUGINS
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.base_harness import BaseHarness
     from sotbus.plugin.faults import Report
     from sotbus.plugin.index import Index
-    from sotbus.plugin.loading import LoadedPlugins
+    from sotbus.plugin.manager import Plugins
     from sotbus.plugin.own_delivery import OwnDelivery
     from sotbus.protocols import LockManager
 
@@ -41,34 +41,22 @@ class Catalog:
 
     :param report: receives the error of a plugin that is passed over.
     :param config: has the plugins' tables; without it, their hooks get no settings.
-    :param uses_pluggy: whether pluggy calls the hooks, as it must in a process that appends.
     """
 
-    def __init__(
-        self,
-        names: Sequence[str],
-        index: Index,
-        report: Report,
-        config: Config | None = None,
-        *,
-        uses_pluggy: bool = False,
-    ) -> None:
+    def __init__(self, names: Sequence[str], index: Index, report: Report, config: Config | None = None) -> None:
         self.names = names
         self.index = index
         self.report = report
         self.config = config
-        self._uses_pluggy = uses_pluggy
-        self._lock_modules: dict[str, LoadedPlugins] = {}
+        self._lock_modules: dict[str, Plugins] = {}
 
     @classmethod
-    def of(
-        cls, config: Config, environ: Mapping[str, str], host: str, report: Report, *, uses_pluggy: bool = False
-    ) -> Catalog:
+    def of(cls, config: Config, environ: Mapping[str, str], host: str, report: Report) -> Catalog:
         """Find the plugins of a config, from the cache if that is current. Never raises."""
         global _defaults
         index = read_index(config.plugins, loader.cache_folder(environ), host)
         _defaults = _defaults or DefaultPlugins(index)
-        return cls(config.plugins, index, report, config, uses_pluggy=uses_pluggy)
+        return cls(config.plugins, index, report, config)
 
     def having(self, hook: str) -> list[str]:
         """Return the names of the installed plugins that may have a hook, in order."""
@@ -103,7 +91,7 @@ class Catalog:
                 self.load_lock_module(name)
         return tuple(map(self._lock_manager_factory, names))
 
-    def load(self, name: str) -> LoadedPlugins:
+    def load(self, name: str) -> Plugins:
         """Load a plugin's main module. If that fails, report it, and return no plugin."""
         plugins = self._empty()
         try:
@@ -112,7 +100,7 @@ class Catalog:
             self.report(error)
         return plugins
 
-    def load_lock_module(self, name: str) -> LoadedPlugins:
+    def load_lock_module(self, name: str) -> Plugins:
         """Load the module of a plugin that may have a lock manager, with its settings. See :meth:`lock_managers`.
 
         A broken plugin that declares no lock manager is reported and skipped. That cannot lead to a write with the
@@ -135,17 +123,10 @@ class Catalog:
         return [self._harness_kind(name) for name in names if name in self.index.harnesses]
 
     def open_delivery(self, context: Context) -> OwnDelivery:
-        """Return the means by which this process files mail in a comm folder itself. This imports pluggy."""
-        from copy import copy
-
+        """Return the means by which this process files mail in a comm folder itself."""
         from sotbus.plugin.own_delivery import OwnDelivery
 
-        catalog = Catalog(self.names, self.index, self.report, self.config, uses_pluggy=True)
-        box = copy(context.box)
-        if self.config is not None or box.lock_managers is None:  # a program without a config may have set its own
-            box.lock_managers = catalog.lock_managers()
-        loaders: list[Any] = [partial(catalog.load, name) for name in self.having("sotbus_delivery")]
-        return OwnDelivery(context.with_box(box), self.config, loaders)
+        return OwnDelivery(context, self.config, [partial(self.load, name) for name in self.having("sotbus_delivery")])
 
     def _is_installed(self, name: str) -> bool:
         return any(point.name == name for point in self.index.points)
@@ -167,14 +148,10 @@ class Catalog:
 
         return HarnessKind(row, load)
 
-    def _empty(self) -> LoadedPlugins:
-        if self._uses_pluggy:
-            from sotbus.plugin.manager import Plugins
+    def _empty(self) -> Plugins:
+        from sotbus.plugin.manager import Plugins  # a send through the node needs no pluggy
 
-            return Plugins(self.report)
-        from sotbus.plugin.loading import LoadedPlugins
-
-        return LoadedPlugins(self.report)
+        return Plugins(self.report)
 
 
 class DefaultPlugins(Catalog):
@@ -204,7 +181,7 @@ class DefaultPlugins(Catalog):
         return None
 
     def find_appender(self, inbox: Inbox) -> Appender:
-        """Return the delivery that appends to a mailbox. This imports pluggy."""
+        """Return the delivery that appends to a mailbox."""
         if not self._appenders:
             from sotbus.plugin.own_delivery import load_appenders
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from sotbus.errors import PluginError, SotbusError
@@ -18,12 +19,10 @@ from sotbus.plugin.error_text import error_hint, one_line
 from sotbus.wire.message import to_valid_unicode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from sotbus.wire.results import PluginFault
 
-    Report = Callable[[SotbusError], object]
-    """A callback that shows an error to the user: a plugin's own SotbusError, or a PluginError that names it."""
+Report = Callable[[SotbusError], object]
+"""A callback that shows an error to the user: a plugin's own SotbusError, or a PluginError that names it."""
 
 NEVER = float("inf")
 

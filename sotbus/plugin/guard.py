@@ -8,30 +8,20 @@ This module has the base class, and the guard of a lock manager. ``poll`` import
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import Any, Generic, TypeVar
 
 from sotbus.errors import SotbusError
 from sotbus.folder.lock.flock import LockTimeoutError
+from sotbus.folder.protocols import LockManager
 from sotbus.machine.text import bounded
 from sotbus.plugin.error_text import flatten
-from sotbus.plugin.faults import Fault, PluginFaults, kind_of
+from sotbus.plugin.faults import Fault, PluginFaults, Report, kind_of
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import AbstractContextManager
-    from typing import Any, Generic, TypeVar
-
-    from sotbus.plugin.faults import Report
-    from sotbus.protocols import LockManager  # noqa: F401
-
-    Inner = TypeVar("Inner")
-    Answer = TypeVar("Answer")
-else:
-    Inner = None
-
-    class Generic:
-        __class_getitem__ = classmethod(type(list[int]))
+Inner = TypeVar("Inner")
+Answer = TypeVar("Answer")
 
 
 class Misbehaved(Exception):
@@ -94,7 +84,7 @@ class Guard(Generic[Inner]):
 
 
 class _Naming:
-    """The context manager of :meth:`Guard._naming`. It is a class because ``contextlib`` is slow to import."""
+    """The context manager of :meth:`Guard._naming`. Each append uses several, and a generator would cost more."""
 
     __slots__ = ("_acts", "_guard", "_method", "_own", "_quote", "_subject")
 
@@ -125,7 +115,7 @@ class _Naming:
             raise guard._failed(fault, self._subject, self._acts) from error if self._quote else None
 
 
-class GuardedLockManager(Guard["LockManager"]):
+class GuardedLockManager(Guard[LockManager]):
     """A wrapper of a plugin's :class:`LockManager` that turns its unexpected exceptions into PluginError."""
 
     @cached_property

@@ -84,7 +84,7 @@ def read_index(names: Iterable[str], cache_folder: str, host: str) -> Index:
 
 def _scan(names: Iterable[str]) -> dict[str, Any]:
     """Read the entry points, and import the named plugins."""
-    from sotbus.plugin.loading import LoadedPlugins
+    from sotbus.plugin.manager import Plugins
 
     # Before the scan, so that an installation during the scan invalidates its result.
     folders = _list_folders({})
@@ -94,7 +94,7 @@ def _scan(names: Iterable[str]) -> dict[str, Any]:
     modules = {harnesses.__name__}
     for name in names:
         errors: list[object] = []
-        plugins = LoadedPlugins(errors.append)
+        plugins = Plugins(errors.append)
         try:
             plugins.add_installed(name, points)
         except PluginError:

@@ -1,68 +1,74 @@
-"""The configured plugins in pluggy, with one typed method per hook. The node and every append call hooks through it.
+"""The class that wraps pluggy's plugin manager, with one typed method for each hook. Nothing else calls a hook.
 
 Each plugin is called separately, in the config's order. An error names the plugin and its distribution, and the other
-plugins are still called. The base class, in :mod:`sotbus.plugin.loading`, has the hooks that readers of mail need too.
+plugins are still called.
+
+``poll`` and the hooks of agents import this module, so each guard is imported by the method that needs it.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 import pluggy
 
 from sotbus import hookspecs
-from sotbus.config.table import Problem
-from sotbus.errors import PluginError
-from sotbus.plugin import locations
-from sotbus.plugin.entry_points import entry_points
-from sotbus.plugin.error_text import one_line
-from sotbus.plugin.faults import Fault, kind_of
-from sotbus.plugin.folder_delivery import StorageDelivery
-from sotbus.plugin.guards import (
-    GuardedDelivery,
-    GuardedLinkDelivery,
-    GuardedScheduler,
-    GuardedTransport,
-    GuardedWaker,
-    with_guarded_functions,
-)
-from sotbus.plugin.loading import (
-    LOCK_MANAGER_HOOK,
-    OPTIONS,
-    Loaded,
-    LoadedPlugins,
-    describe_cause,
-    lacks,
-    protocol_mistake,
-)
-from sotbus.protocols import Addresses, BoxFacts, Delivery, Identity, LinkMethod
+from sotbus.errors import ConfigError, PluginError, SotbusError
+from sotbus.machine import mounts
+from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, described, entry_points, find_entry_point, offers
+from sotbus.plugin.error_text import flatten, one_line
+from sotbus.plugin.faults import Fault, PluginFaults
+from sotbus.plugin.hook_results import as_link, checked_file_systems, describe_mistake
+from sotbus.plugin.loading import LoadedPlugin, describe_cause, import_plugin, register
 
 if TYPE_CHECKING:
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
+    from sotbus.config.table import Problem
+    from sotbus.machine.mounts import FileSystem, Mount
+    from sotbus.plugin.entry_points import EntryPoint
     from sotbus.plugin.faults import Report
+    from sotbus.plugin.folder_delivery import StorageDelivery
+    from sotbus.plugin.guard import GuardedLockManager
+    from sotbus.plugin.guards import GuardedScheduler, GuardedWaker
+    from sotbus.plugin.harness_guard import GuardedHarness
     from sotbus.plugin.link_delivery import LinkDelivery
+    from sotbus.protocols import Addresses, BoxFacts, Delivery, Identity, LinkMethod
 
 DELIVERY_HOOK = "sotbus_delivery"
+FILE_SYSTEMS_HOOK = "sotbus_file_systems"
+LOCK_MANAGER_HOOK = "sotbus_lock_manager"
+SETTINGS_HOOK = "sotbus_settings"
 
 LINK = "its link"
 """The name of the fault of a plugin that should carry a peer's mail, and has no delivery."""
 
-VALUES = {"sotbus_addresses": Addresses, "sotbus_pairing": LinkMethod, "sotbus_identity": Identity}
-"""The hooks that return a value, each with its class."""
 
+class Plugins:
+    """The loaded plugins of one process, in the config's order.
 
-class Plugins(LoadedPlugins):
-    """Loaded plugins whose hooks pluggy validates and calls. See the base class for the parameters."""
+    :param report: called with the error if a plugin raises; the other plugins are still called. If it is a
+        :class:`PluginFaults`, it records the faults of the plugins and of their objects.
+    :param settings: each plugin's parsed section of the config, by plugin name. A plugin's hooks receive its own
+        section as ``box.settings``.
+    """
 
     def __init__(self, report: Report, settings: Mapping[str, object] | None = None) -> None:
-        super().__init__(report, settings)
+        self.faults = PluginFaults.behind(report)
+        self.settings = dict(settings or {})
+        self.loaded: list[LoadedPlugin] = []
+        self.ignored: list[Problem] = []
+        self._borrowed_types: dict[str, type] = {}
         self._manager = pluggy.PluginManager(hookspecs.PROJECT)
         self._manager.add_hookspecs(hookspecs)
         self._callers: dict[tuple[str, str], pluggy.HookCaller] = {}
+
+    def __repr__(self) -> str:
+        return f"<Plugins {', '.join(plugin.name for plugin in self.loaded) or 'none'}>"
 
     @classmethod
     def load(cls, names: Iterable[str], report: Report, *, if_installed: bool = False) -> Plugins:
@@ -93,6 +99,8 @@ class Plugins(LoadedPlugins):
     @classmethod
     def find_ignored(cls, config: Config) -> list[Problem]:
         """Return the unknown keys that a config tolerates, also those in the tables of the plugins that load."""
+        from sotbus.config.table import Problem
+
         plugins = cls(lambda _: None)
         for name in config.plugin_tables.keys() & config.plugins:
             with suppress(PluginError):  # whoever needs the plugin reports it
@@ -100,11 +108,203 @@ class Plugins(LoadedPlugins):
         plugins.read_settings(config)
         return sorted([*config.ignored, *plugins.ignored], key=Problem.position)
 
+    def add_installed(self, name: str, installed: list[EntryPoint] | None = None) -> None:
+        """Load one plugin from its entry point.
+
+        *Errors*: :class:`PluginError`, naming the plugin, its distribution and the cause, if no distribution or more
+        than one provides the plugin, or if it cannot be imported or registered.
+        """
+        installed = installed or entry_points()
+        declared = offers(name, LOCK_GROUP, installed)
+        has_main_module = bool(offers(name, GROUP, installed))
+        point = find_entry_point(name, GROUP if has_main_module or not declared else LOCK_GROUP, installed)
+        self.add(name, import_plugin(name, point), described(point))
+        if FILE_SYSTEMS_HOOK in self.loaded[-1].hooks:
+            try:
+                self._require_file_systems_in(declared)
+            except PluginError:
+                self._manager.unregister(name=self.loaded.pop().name)
+                raise
+        self._borrow_settings_type(name, declared)
+
+    def _require_file_systems_in(self, lock_points: Iterable[EntryPoint]) -> None:
+        """Check that commands find the file systems of the plugin just added too. *Errors*: PluginError."""
+        plugin = self.loaded[-1]
+        for point in lock_points:
+            is_same = import_plugin(plugin.name, point) is plugin.namespace
+            if is_same or FILE_SYSTEMS_HOOK in self._load_apart(plugin.name, point).loaded[0].hooks:
+                return
+        raise PluginError(
+            f"{plugin.described}: commands would not call its {FILE_SYSTEMS_HOOK}",
+            hint=f"list the module with that hook in the entry-point group {LOCK_GROUP}",
+        )
+
+    def add_lock_module(self, name: str, installed: list[EntryPoint]) -> None:
+        """Load only the module that a plugin names in the entry-point group ``sotbus.lock_managers``.
+
+        *Errors*: :class:`PluginError`, as for :meth:`add_installed`. It is also raised if the module provides neither a
+        lock manager nor file system descriptions, because writing to inboxes without them could be unsafe.
+        """
+        point = find_entry_point(name, LOCK_GROUP, installed)
+        self.add(name, import_plugin(name, point), described(point))
+        if {LOCK_MANAGER_HOOK, FILE_SYSTEMS_HOOK}.isdisjoint(self.loaded[-1].hooks):
+            raise PluginError(
+                f"plugin {name!r} ({described(point)}) declares a lock manager in the entry-point group "
+                f"{LOCK_GROUP}, but {point.value} has no hook {LOCK_MANAGER_HOOK}"
+            )
+        if self._locks_need_settings():
+            self._borrow_settings_type(name, offers(name, GROUP, installed))
+
+    def add(self, name: str, plugin: object, distribution: str = "no distribution") -> None:
+        """Register a plugin object under a name. *Errors*: :class:`PluginError`, as for :meth:`add_installed`."""
+        if any(other.name == name for other in self.loaded):
+            raise PluginError(f"plugin {name!r} ({distribution}): the name is already used by another loaded plugin")
+        self._callers.clear()
+        loaded = register(self._manager, name, distribution, plugin)
+        self.loaded.append(loaded)
+        module = getattr(plugin, "__module__", loaded.module)
+        self.faults.register(loaded.described, name, package=module.partition(".")[0])
+
+    def _borrow_settings_type(self, name: str, points: Iterable[EntryPoint]) -> None:
+        """If the module just added declares no settings, take their type from the plugin's other module.
+
+        *Errors*: PluginError if that cannot be loaded.
+        """
+        for point in points:
+            if SETTINGS_HOOK not in self.loaded[-1].hooks and point.module != self.loaded[-1].module:
+                self._borrowed_types |= self._load_apart(name, point).settings_types()
+
+    def _load_apart(self, name: str, point: EntryPoint) -> Plugins:
+        """Load a plugin's other module, in a manager of its own. *Errors*: PluginError."""
+        other = Plugins(self.faults)
+        other.add(name, import_plugin(name, point), described(point))
+        return other
+
+    def settings_types(self) -> dict[str, type]:
+        """Return the dataclass for each plugin's table in the config, by plugin name."""
+        own = {plugin.name: kind for plugin, kind in self._call_each(SETTINGS_HOOK, lambda _: {})}
+        return self._borrowed_types | own
+
+    def read_lock_settings(self, config: Config) -> None:
+        """Parse the plugins' tables if a lock manager's hook takes settings. *Errors*: as :meth:`require_settings`."""
+        if self._locks_need_settings():
+            self.require_settings(config)
+
+    def _locks_need_settings(self) -> bool:
+        hooks = (plugin.implementations.get(LOCK_MANAGER_HOOK) for plugin in self.loaded)
+        return any("settings" in hook.argnames for hook in hooks if hook)
+
+    def require_settings(self, config: Config) -> None:
+        """Call :meth:`read_settings`. *Errors*: ConfigError for the first problem."""
+        for problems in self.read_settings(config).values():
+            raise ConfigError(str(problems[0]))
+
+    def read_settings(self, config: Config) -> dict[str, list[Problem]]:
+        """Parse each loaded plugin's table in the config into ``settings``. Return the problems found.
+
+        Unknown keys that the config tolerates are no problems, and are described in ``ignored``.
+        """
+        types = self.settings_types()
+        problems = {}
+        for plugin in self.loaded:
+            table = config.plugin_tables.get(plugin.name)
+            found = self._read_table(config, plugin, table, types.get(plugin.name))
+            if ignored := [problem for problem in found if config.tolerates(problem)]:
+                self.ignored += ignored
+                unknown = [problem.keys[2:] for problem in ignored]
+                rest = {key: value for key, value in (table or {}).items() if (key,) not in unknown}
+                found = [] if () in unknown else self._read_table(config, plugin, rest, types.get(plugin.name))
+            if found:
+                problems[plugin.name] = found
+        return problems
+
+    def _read_table(
+        self, config: Config, plugin: LoadedPlugin, table: Mapping[str, object] | None, kind: type | None
+    ) -> list[Problem]:
+        """Parse a plugin's table into ``settings``, and return its problems, each in the file that has its key."""
+        from sotbus.config.schema import PLUGIN
+        from sotbus.config.table import TableReader
+        from sotbus.config.typed_table import typed_table
+
+        name, reader = plugin.name, TableReader("", dict)
+        if kind is not None:
+            try:
+                self.settings[name] = typed_table(reader, name, table or {}, kind)
+            except Exception as error:
+                reader.wrong((PLUGIN, name), f"{plugin.described}: its settings type raised {describe_cause(error)}")
+        elif table is not None and (failed := self._failure(plugin, SETTINGS_HOOK)):
+            reader.wrong((PLUGIN, name), f"[plugin.{name}] cannot be read: {failed.text}")
+        elif table is not None:
+            reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings", is_unknown=True)
+        for problem in reader.problems:
+            problem.file, problem.line = config.locate_plugin(name) if table is None else config.locate(problem.keys)
+            problem.text = one_line(problem.text)
+        return reader.by_line()
+
+    def file_systems(self) -> list[FileSystem]:
+        """Return the plugins' descriptions of file systems. *Errors*: PluginError, since locking depends on them."""
+        found: list[FileSystem] = []
+        for plugin in self.loaded:
+            if FILE_SYSTEMS_HOOK in plugin.hooks:
+                try:
+                    found += checked_file_systems(self._invoke(plugin, FILE_SYSTEMS_HOOK, {}))
+                except Exception as error:
+                    raise PluginError(f"{plugin.described}: {FILE_SYSTEMS_HOOK}: {describe_cause(error)}") from error
+        return found
+
+    def lock_manager(self, mount: Mount | None, machine_id: str | None) -> GuardedLockManager | None:
+        """Return the first acceptable lock manager (which locks inbox files) that a plugin has for the mount, or None.
+
+        Each manager has an ``identity`` string that names its way of locking. If the sot-comm specification defines an
+        identity for this kind of mount, only a manager with that identity is acceptable.
+
+        On any other mount, a manager may have the fallback identity ``none@...``, or one that its plugin invented. It
+        may not have an identity that the specification defines for a different kind of mount.
+        """
+        from sotbus.folder.lock.managers import identity_of, is_fallback
+
+        for offered in self.offered_lock_managers(mount, machine_id):
+            identity, specified = offered.identity, identity_of(mount, machine_id)
+            if identity == specified:
+                return offered
+            if machine_id and is_fallback(specified):
+                is_reserved = is_fallback(identity) or mounts.of_lock(identity) in (*mounts.defaults(), mounts.DECLARED)
+                if not is_reserved:
+                    return offered
+                problem = f"returned a lock manager that claims {identity!r}, but the mount's identity is {specified!r}"
+                self.faults.pass_over(Fault.of(offered.plugin, LOCK_MANAGER_HOOK, problem, offered.inner))
+        return None
+
+    def offered_lock_managers(self, mount: Mount | None, machine_id: str | None) -> Iterator[GuardedLockManager]:
+        """Yield each lock manager with a valid identity that a plugin returns for the mount, acceptable or not."""
+        from sotbus.plugin.guard import GuardedLockManager
+
+        def arguments(name: str) -> dict[str, Any]:
+            return {"mount": mount, "machine_id": machine_id, "settings": self.settings.get(name)}
+
+        for plugin, manager in self._call_each(LOCK_MANAGER_HOOK, arguments):
+            guarded = GuardedLockManager(plugin.described, manager, self.faults)
+            try:
+                _ = guarded.identity
+            except PluginError as error:
+                self.faults(error)
+            else:
+                yield guarded
+
+    def harnesses(self) -> list[tuple[str, GuardedHarness]]:
+        """Return each plugin's name and :class:`Harness`, wrapped to catch its errors, in the config's order."""
+        from sotbus.plugin.harness_guard import GuardedHarness
+
+        found = self._call_each("sotbus_harness", lambda _: {})
+        return [(plugin.name, GuardedHarness(plugin.described, made, self.faults)) for plugin, made in found]
+
     def addresses(self, host: str) -> dict[str, Addresses]:
         """Return the peer addresses that each plugin supports, by plugin name, in the config's order.
 
         :param host: this box's host name.
         """
+        from sotbus.plugin.guards import with_guarded_functions
+
         asked = {"host": host}
         found = self._call_each("sotbus_addresses", lambda name: {**asked, "settings": self.settings.get(name)})
         return {
@@ -128,6 +328,8 @@ class Plugins(LoadedPlugins):
 
     def link_methods(self) -> dict[str, LinkMethod]:
         """Return the way in which each plugin's transport pairs nodes, by plugin name."""
+        from sotbus.plugin.guards import with_guarded_functions
+
         found = self._call_each("sotbus_pairing", lambda name: {"settings": self.settings.get(name)})
         return {
             plugin.name: with_guarded_functions(plugin.described, method, self.faults, dial=[ValueError])
@@ -188,6 +390,8 @@ class Plugins(LoadedPlugins):
 
         *Errors*: the plugin's own SotbusError; PluginError.
         """
+        from sotbus.plugin.guards import with_guarded_functions
+
         for plugin, found in self._call_each(
             "sotbus_identity", lambda name: {"settings": self.settings.get(name)}, is_fatal=True
         ):
@@ -208,9 +412,12 @@ class Plugins(LoadedPlugins):
 
     def deliveries(self, box: BoxFacts) -> list[tuple[str, Delivery]]:
         """Return each plugin's name and :class:`Delivery`, wrapped to catch its errors, in the config's order."""
+        from sotbus.plugin.folder_delivery import StorageDelivery
+        from sotbus.plugin.guards import GuardedDelivery
+
         found: list[tuple[str, Delivery]] = []
         for plugin, made in self._call_delivery_hooks(box):
-            if link := _as_link(made):
+            if link := as_link(made):
                 found.append((plugin.name, self._guard_link(plugin, link, box)))
             elif not isinstance(made, StorageDelivery) or made.is_for_comm_folder:
                 found.append((plugin.name, GuardedDelivery(plugin.described, made, self.faults)))
@@ -219,12 +426,15 @@ class Plugins(LoadedPlugins):
 
     def appenders(self, box: BoxFacts) -> list[StorageDelivery]:
         """Return the deliveries that can append to a mailbox file, whichever mount the comm folder is on."""
+        from sotbus.plugin.folder_delivery import StorageDelivery
+
         return [made for _, made in self._call_delivery_hooks(box) if isinstance(made, StorageDelivery)]
 
-    def _call_delivery_hooks(self, box: BoxFacts) -> Iterator[tuple[Loaded, Any]]:
+    def _call_delivery_hooks(self, box: BoxFacts) -> Iterator[tuple[LoadedPlugin, Any]]:
         return self._call_each(DELIVERY_HOOK, lambda name: {"box": self.facts_for(box, name)})
 
-    def _guard_link(self, plugin: Loaded, link: LinkDelivery, box: BoxFacts) -> Delivery:
+    def _guard_link(self, plugin: LoadedPlugin, link: LinkDelivery, box: BoxFacts) -> Delivery:
+        from sotbus.plugin.guards import GuardedLinkDelivery, GuardedTransport
         from sotbus.plugin.link_delivery import LinkDelivery
 
         link.transport = GuardedTransport(plugin.described, link.transport, self.faults, box.peers)
@@ -237,6 +447,8 @@ class Plugins(LoadedPlugins):
 
         :param delivering: the names of the plugins that have one.
         """
+        from sotbus.plugin import locations
+
         for plugin in self.loaded:
             if plugin.name in delivering:
                 continue
@@ -244,18 +456,22 @@ class Plugins(LoadedPlugins):
             if stranded and not self._failure(plugin, DELIVERY_HOOK):
                 why = "returned None" if DELIVERY_HOOK in plugin.hooks else "is not marked with @hookimpl, or missing"
                 problem = f"to {', '.join(stranded)} is missing: {DELIVERY_HOOK} {why}"
-                where = locations.definition(plugin.object, DELIVERY_HOOK)
+                where = locations.definition(plugin.namespace, DELIVERY_HOOK)
                 self.faults.add(Fault(plugin.described, LINK, problem, where))
             else:
                 self.faults.end(plugin.described, LINK)
 
     def wakers(self, box: BoxFacts) -> list[tuple[str, GuardedWaker]]:
         """Return each plugin's name and :class:`Waker`, wrapped to catch its errors, in the config's order."""
+        from sotbus.plugin.guards import GuardedWaker
+
         found = self._call_each("sotbus_wake", lambda name: {"box": self.facts_for(box, name)})
         return [(plugin.name, GuardedWaker(plugin.described, made, self.faults)) for plugin, made in found]
 
     def schedulers(self) -> list[tuple[str, GuardedScheduler]]:
         """Return each plugin's name and :class:`Scheduler`, wrapped to catch its errors, in the config's order."""
+        from sotbus.plugin.guards import GuardedScheduler
+
         found = self._call_each("sotbus_scheduler", lambda name: {"settings": self.settings.get(name)})
         return [(plugin.name, GuardedScheduler(plugin.described, made, self.faults)) for plugin, made in found]
 
@@ -278,38 +494,56 @@ class Plugins(LoadedPlugins):
 
         return dataclasses.replace(box, settings=self.settings.get(name), peers=tuple(filter(is_for_it, box.peers)))
 
-    def _register(self, plugin: Loaded) -> None:
-        self._callers.clear()
-        try:
-            for function in plugin.functions.values():
-                _mark_for_pluggy(function)
-            hash(plugin.object)
-            self._manager.register(plugin.object, plugin.name)
-            self._manager.check_pending()
-        except (TypeError, ValueError, pluggy.PluginValidationError) as error:
-            if self._manager.get_plugin(plugin.name) is plugin.object:
-                self._manager.unregister(name=plugin.name)
-            raise PluginError(f"{plugin.described} cannot be registered: {describe_cause(error)}") from error
+    def _failure(self, plugin: LoadedPlugin, hook: str) -> Fault | None:
+        """Return the fault of a plugin's hook, if its last call failed."""
+        return next((fault for fault in self.faults.current(hook) if fault.plugin == plugin.described), None)
 
-    def _invoke(self, plugin: Loaded, hook: str, arguments: dict[str, Any]) -> object:
+    def _call_each(
+        self, hook: str, arguments: Callable[[str], dict[str, Any]], *, is_fatal: bool = False
+    ) -> Iterator[tuple[LoadedPlugin, Any]]:
+        """Call a hook on each plugin in order, and yield the plugin with its result.
+
+        A plugin that returns None is skipped. One that raises or returns the wrong kind of thing is skipped too, and
+        its fault is recorded and reported.
+
+        :param arguments: takes a plugin's name, and returns the hook's arguments for that plugin.
+        :param is_fatal: raise the error of a plugin instead.
+        """
+        for plugin in self.loaded:
+            if hook not in plugin.implementations:
+                continue
+            answer = self._call(plugin, hook, arguments(plugin.name))
+            if not isinstance(answer, Fault):
+                self.faults.end(plugin.described, hook)
+                if answer is not None:
+                    yield plugin, answer
+            elif is_fatal:
+                raise answer.error()
+            else:
+                self.faults.pass_over(answer)
+
+    def _call(self, plugin: LoadedPlugin, hook: str, arguments: dict[str, Any]) -> object:
+        """Call one plugin's hook, and return its result or a :class:`Fault`."""
+        try:
+            answer = self._invoke(plugin, hook, arguments)
+        except SotbusError as error:  # no bug: it names the user's setting or file that is at fault
+            flatten(error)
+            return Fault(plugin.described, hook, f"refused to run: {error}", hint=error.hint, original=error)
+        except Exception as error:
+            return Fault.raised(plugin.described, hook, error, plugin.namespace)
+        if isinstance(answer, CoroutineType):
+            answer.close()
+            return Fault.of(plugin.described, hook, "is async; hooks must be synchronous", plugin.namespace)
+        if answer is not None and (mistake := describe_mistake(hook, answer)):
+            return Fault.of(plugin.described, hook, f"returned {mistake}", plugin.namespace)
+        return answer
+
+    def _invoke(self, plugin: LoadedPlugin, hook: str, arguments: dict[str, Any]) -> object:
+        """Have pluggy call one plugin's hook, and return its result."""
         answer = self._caller(hook, plugin.name)(**arguments)
         if hook == LOCK_MANAGER_HOOK:  # it has firstresult, so pluggy returns no list
             return answer
         return answer[0] if answer else None
-
-    def _mistake(self, hook: str, answer: object) -> str:
-        if hook == DELIVERY_HOOK:
-            return _delivery_mistake(answer)
-        if hook == "sotbus_wake":
-            only_notifies = lacks(answer, "wake") and not lacks(answer, "notify")
-            return "" if only_notifies else protocol_mistake(answer, "Waker")
-        if hook == "sotbus_scheduler":
-            return protocol_mistake(answer, "Scheduler")
-        if hook == "sotbus_environment" and not _are_variables(answer):
-            return f"{kind_of(answer)}, not a list of names of variables"
-        if hook in VALUES and not isinstance(answer, VALUES[hook]):
-            return f"{kind_of(answer)}, not an instance of {VALUES[hook].__name__}"
-        return super()._mistake(hook, answer)
 
     def _caller(self, hook: str, name: str) -> pluggy.HookCaller:
         """Return a hook caller that calls only this plugin's implementation."""
@@ -318,40 +552,3 @@ class Plugins(LoadedPlugins):
             others = [plugin for other, plugin in self._manager.list_name_plugin() if other != name]
             caller = self._callers[hook, name] = self._manager.subset_hook_caller(hook, others)
         return caller
-
-
-def _mark_for_pluggy(hook: Any) -> None:
-    """Give pluggy's own mark to a function that has that of :func:`sotbus.plugin.loading.hookimpl`."""
-    function = getattr(hook, "__func__", hook)
-    if (options := getattr(function, OPTIONS, None)) is not None:
-        pluggy.HookimplMarker(hookspecs.PROJECT)(**options)(function)
-
-
-def _are_variables(names: object) -> bool:
-    return isinstance(names, list | tuple) and all(isinstance(name, str) and name.isidentifier() for name in names)
-
-
-def _as_link(delivery: object) -> LinkDelivery | None:
-    """Return a delivery if it is a ``LinkDelivery``. That class needs trio, which an append does without."""
-    if lacks(delivery, "ask"):
-        return None
-    from sotbus.plugin.link_delivery import LinkDelivery
-
-    return delivery if isinstance(delivery, LinkDelivery) else None
-
-
-def _delivery_mistake(answer: object) -> str:
-    if link := _as_link(answer):
-        return _link_mistake(link)
-    if lacks(answer, "deliver") and not lacks(answer, "request"):
-        return f"a Transport ({kind_of(answer)}), not a Delivery; return LinkDelivery(transport) instead"
-    return protocol_mistake(answer, "Delivery")
-
-
-def _link_mistake(link: LinkDelivery) -> str:
-    from sotbus.plugin.link_delivery import LinkDelivery
-
-    mistake = protocol_mistake(getattr(link, "transport", None), "Transport")
-    if mistake and type(link).ask is not LinkDelivery.ask and hasattr(link, "transport"):
-        return ""  # this subclass may not use its transport
-    return mistake and f"a LinkDelivery around {mistake}"

@@ -31,7 +31,7 @@ WRITE_S = 8.0
 class OwnDelivery:
     """The deliveries of one process. A plugin is loaded only if no earlier one in the config takes the message.
 
-    :param context: the comm folder, with lock managers that come through pluggy.
+    :param context: the comm folder.
     :param config: has the plugins' tables; without it, their hooks get no settings.
     :param loaders: a function that loads it, for each plugin that may have a delivery, in the config's order.
     """
@@ -64,10 +64,6 @@ class OwnDelivery:
     def inbox(self, handle: str) -> Inbox:
         """Return a handle's inbox, for lines that are no new mail. *Errors*: CannotAppend, FilingFailed."""
         return Inbox(self._context.folder, handle, self._context.writer_gate.manager())
-
-    def close(self) -> None:
-        """Close the file that watches the mounts."""
-        self._context.writer_gate.close()
 
     def _open(self, plugins: Plugins) -> GuardedDelivery | None:
         """Return a plugin's delivery, unless that is a link. A plugin that fails is reported and passed over."""

@@ -195,7 +195,7 @@ def listening_path(environ: Mapping[str, str], config: Config, host: str) -> str
 
 
 def _client(environ: Mapping[str, str], config: Config, faults: PluginFaults) -> Client:
-    return assemble(Box.here(environ), environ, config, lambda _: None, Client, faults, uses_pluggy=True)
+    return assemble(Box.here(environ), environ, config, lambda _: None, Client, faults)
 
 
 def own_lock(folder: Folder, box: Box) -> str | None:

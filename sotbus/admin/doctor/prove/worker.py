@@ -47,7 +47,7 @@ def main(
     place.config = loader.load(*config)
     if plugins is not None:
         index = read_index(plugins, loader.cache_folder(os.environ), config[1])
-        box.lock_managers = Catalog(plugins, index, _fail, place.config, uses_pluggy=True).lock_managers()
+        box.lock_managers = Catalog(plugins, index, _fail, place.config).lock_managers()
     pair = Pair(place, root)
     if work == "prove":
         from sotbus.admin.doctor.prove.probe import PROOFS, prove_all
