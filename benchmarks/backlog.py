@@ -14,7 +14,7 @@ from benchmarks.node_place import NodePlace
 from benchmarks.round_trip import Contender
 from sotbus.client.state_folder import StateMail
 from sotbus.wire import message
-from sotbus.wire.resolve.local import SERVICE
+from sotbus.wire.kinds import RecipientKind
 
 READERS = {"serve": "bus.serve", "messages": "bus.messages", "poll": "bus.poll", "pages": "GET /v1/inbox"}
 
@@ -41,7 +41,7 @@ class Drain:
         self._mailbox = place.comm / "inbox" / f"{NAME}.jsonl"
         if reader == "pages":
             environ["TOKEN"] = place.sotbus("service", "register", NAME, "--token").split()[-1]
-            self._mailbox = Path(StateMail(str(place.base / "state" / "sotbus"), SERVICE).inbox(NAME))
+            self._mailbox = Path(StateMail(str(place.base / "state" / "sotbus"), RecipientKind.SERVICE).inbox(NAME))
         self._programs = Contender(stack, node, place.base / "log", environ, PROGRAMS)
         self._programs.start("client", sys.executable, reader)
 

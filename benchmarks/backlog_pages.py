@@ -30,7 +30,7 @@ from sotbus.client.state_folder import StateMail
 from sotbus.core.wake.backlog import read_backlog
 from sotbus.folder.mailbox import reader
 from sotbus.wire import message
-from sotbus.wire.resolve.local import SERVICE
+from sotbus.wire.kinds import RecipientKind
 
 FEW, MANY = 300, sized(10_000, 301)
 ROUNDS = sized(9, 1)
@@ -82,7 +82,7 @@ def _node(stack: ExitStack, base: Path) -> tuple[NodePlace, int]:
 
 
 def _service_mailbox(place: NodePlace, name: str) -> Path:
-    return Path(StateMail(str(place.base / "state" / "sotbus"), SERVICE).inbox(name))
+    return Path(StateMail(str(place.base / "state" / "sotbus"), RecipientKind.SERVICE).inbox(name))
 
 
 def mcp_inbox(stack: ExitStack, base: Path, size: int) -> Step:

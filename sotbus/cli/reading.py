@@ -14,13 +14,13 @@ from sotbus.bus.feed.sieve import Sieve
 from sotbus.cli import caller, context, messages, output
 from sotbus.client.nicknames import Nicknames
 from sotbus.client.session.autostart import make_node_client
-from sotbus.client.session.mailboxes import HANDLE
 from sotbus.client.session.node_presence import is_contained
 from sotbus.client.state_folder import FOLDERS, StateMail, find_state_folder, is_foreign_state
 from sotbus.errors import Refused, SotbusError
 from sotbus.machine.text import bounded
 from sotbus.wire import message, quotations
 from sotbus.wire.history import BearersRequest, SessionNameRequest, StoredLine
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -106,7 +106,7 @@ class MailView:
 
     def _list_folders(self) -> dict[str, Client]:
         state, is_announced = find_state_folder(self.client)
-        folders = {HANDLE: self.client}
+        folders: dict[str, Client] = {RecipientKind.HANDLE: self.client}
         if is_announced or not is_foreign_state(self.client, state):
             folders |= {kind: self.client.with_folder(StateMail(state, kind)) for kind in FOLDERS}
         return folders

@@ -5,17 +5,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.wire import message
-from sotbus.wire.questions import TURN_ENDED
-from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, SERVICE_PAUSED, WILL_NOT_RUN
+from sotbus.wire.receipts import ReceiptState
 
 if TYPE_CHECKING:
     from sotbus.wire.results import Receipt
 
 NOT_RUN = "error: the request ended before the service began it, and will not run"
 
-VERDICTS = {
-    WILL_NOT_RUN: "It had not begun the request, and will not run it.",
-    MAY_HAVE_BEGUN: "It may have begun the request; if not, it will not run it.",
+VERDICTS: dict[str, str] = {
+    ReceiptState.WILL_NOT_RUN: "It had not begun the request, and will not run it.",
+    ReceiptState.MAY_HAVE_BEGUN: "It may have begun the request; if not, it will not run it.",
 }
 
 FINISHED = "ended its turn without replying"
@@ -30,12 +29,12 @@ def has_turn_ended(receipt: Receipt | None) -> bool:
     """Check whether a question's receipt says that its recipient has finished without replying."""
     if receipt is None or receipt.state == "replied":
         return False
-    return any(fact.state == TURN_ENDED for fact in receipt.facts)
+    return any(fact.state == ReceiptState.TURN_ENDED for fact in receipt.facts)
 
 
 def is_paused(receipt: Receipt | None) -> bool:
     """Check whether a question's receipt says that it is for a paused service, which has not begun it."""
-    return receipt is not None and any(fact.state == SERVICE_PAUSED for fact in receipt.facts)
+    return receipt is not None and any(fact.state == ReceiptState.SERVICE_PAUSED for fact in receipt.facts)
 
 
 def describe_fate(receipt: Receipt | None) -> str:
@@ -47,12 +46,12 @@ def describe_fate(receipt: Receipt | None) -> str:
         return UNASKED
     if is_paused(receipt) and receipt.state in VERDICTS:
         return f"It is paused by its user. {VERDICTS[receipt.state]}"
-    if receipt.state != HELD:
+    if receipt.state != ReceiptState.HELD:
         return VERDICTS.get(receipt.state, "")
     reason = receipt.facts[0].reason
-    if reason == WILL_NOT_RUN:
+    if reason == ReceiptState.WILL_NOT_RUN:
         return STILL_HELD
-    return UNASKED if reason == MAY_HAVE_BEGUN else ""
+    return UNASKED if reason == ReceiptState.MAY_HAVE_BEGUN else ""
 
 
 def build_not_run_reply(receipt: Receipt) -> str:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.own_boxes import ask_about, ask_boxes, list_boxes
-from sotbus.client.session.mailboxes import HANDLE
 from sotbus.errors import NoLiveSession, NotHere, Refused, SotbusError
 from sotbus.machine.text import bounded
 from sotbus.wire import subcodes
 from sotbus.wire.boxes import UNCHECKED
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import DOWN, PARKED
 from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
 from sotbus.wire.show import ShowRequest, WordsRequest
@@ -109,7 +109,7 @@ def _list_answering(node: NodeClient, overview: Overview) -> list[OwnBox]:
 
 def _may_be_on(row: Session, box: OwnBox) -> bool:
     """Check whether a row's session is on a box. On a shared comm folder, a handle's may be on any of the user's."""
-    return row.address.partition("@")[2] == box.node or (row.kind == HANDLE and row.local)
+    return row.address.partition("@")[2] == box.node or (row.kind == RecipientKind.HANDLE and row.local)
 
 
 def _add_words(row: Session, words: SessionWords) -> None:

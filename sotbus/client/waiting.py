@@ -10,7 +10,8 @@ from sotbus.client.questions import build_not_run_reply, has_turn_ended
 from sotbus.errors import Busy, NeedsNode, Refused, SotbusError
 from sotbus.wire import message
 from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
-from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED, WILL_NOT_RUN
+from sotbus.wire.receipts import ReceiptState, ReturnReason
+from sotbus.wire.results import RETURNED
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
@@ -161,7 +162,7 @@ async def until_state(
 
     *Errors*: Refused, with the code ``returned`` if the message was held and then returned.
     """
-    end, wanted = time.monotonic() + wait_s, (*STATES[STATES.index(state) :], WILL_NOT_RUN)
+    end, wanted = time.monotonic() + wait_s, (*STATES[STATES.index(state) :], ReceiptState.WILL_NOT_RUN)
     is_first = True  # check the receipt first: a pruned reply would never end the long poll
     while True:
         began = time.monotonic()
@@ -183,7 +184,7 @@ async def until_state(
                 return receipt
             if awaited.is_asker and has_turn_ended(receipt):
                 return receipt
-            if receipt.state == RETURNED:
+            if receipt.state == ReceiptState.RETURNED:
                 raise _describe_return(awaited.id, receipt.facts[0])
         if time.monotonic() >= end:
             return None
@@ -194,7 +195,7 @@ async def until_state(
 
 def _describe_return(message_id: str, fact: Fact) -> Refused:
     text = f"the message {message_id} was returned: {fact.by}"
-    return Refused(text, RETURNED, outcome_unknown=fact.reason == OUTCOME_UNKNOWN)
+    return Refused(text, RETURNED, outcome_unknown=fact.reason == ReturnReason.OUTCOME_UNKNOWN)
 
 
 def wait_for(node: NodeClient, awaited: Awaited, state: str, wait_s: float) -> Receipt | None:
@@ -256,9 +257,9 @@ def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_
     awaited.on_receipt(receipt)
     if receipt.state == "replied":
         return Answer(first_reply(node, receipt, awaited.sender))
-    if receipt.state == RETURNED:
+    if receipt.state == ReceiptState.RETURNED:
         raise _describe_return(awaited.id, receipt.facts[0])
-    if receipt.state == WILL_NOT_RUN and is_early:
+    if receipt.state == ReceiptState.WILL_NOT_RUN and is_early:
         return Answer(build_not_run_reply(receipt), receipt, will_not_run=True)
     return Answer(None, receipt)
 

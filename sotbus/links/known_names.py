@@ -16,7 +16,8 @@ from sotbus.folder.folder import replace_file
 from sotbus.machine.files import read_whole
 from sotbus.machine.threads import run_in_thread
 from sotbus.wire.fields import Result
-from sotbus.wire.resolve.directory import HANDLE, SERVICE, Claim
+from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.resolve.directory import Claim
 
 FILE = "names.json"
 """The file in the node's state folder."""
@@ -115,8 +116,8 @@ def _spell(claims: Iterable[Claim]) -> frozenset[str]:
     """Return the names of the services and the live handles. Any other handle would lose to a live one elsewhere."""
     names = set()
     for claim in claims:
-        if claim.kind == SERVICE:
+        if claim.kind == RecipientKind.SERVICE:
             names.add(str(claim.recipient).lower())
-        elif claim.kind == HANDLE and (claim.live or claim.is_up is not None):
+        elif claim.kind == RecipientKind.HANDLE and (claim.live or claim.is_up is not None):
             names.add(f"@{claim.recipient}")
     return frozenset(names)

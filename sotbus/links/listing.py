@@ -18,12 +18,12 @@ from sotbus.machine.text import seconds
 from sotbus.state.sessions.shortest import by_label, is_typable
 from sotbus.state.status_fields import add_status, read_status
 from sotbus.wire.address import Address, Instance, Name, Subagent, is_service, parse
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
 from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter, project_name
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.peer_operations import PeerRecipients
 from sotbus.wire.resolve.directory import Claim
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.wire.results import Listed, NodeAnswer
 from sotbus.wire.topics import listed_topics
 
@@ -185,11 +185,11 @@ def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:
     )
     if listed.public_label is not None:
         row["public_label"] = clean(listed.public_label) or ""
-    if listed.kind == HANDLE and 0 < len(listed.instance) <= MAX_DETAIL:
+    if listed.kind == RecipientKind.HANDLE and 0 < len(listed.instance) <= MAX_DETAIL:
         row["instance"] = listed.instance
-    if listed.kind == HANDLE and is_dotted(listed.host) and len(listed.host) <= MAX_DETAIL:
+    if listed.kind == RecipientKind.HANDLE and is_dotted(listed.host) and len(listed.host) <= MAX_DETAIL:
         row["host"] = listed.host
-    if listed.kind == INSTANCE and is_handle(listed.handle):
+    if listed.kind == RecipientKind.INSTANCE and is_handle(listed.handle):
         row["handle"] = listed.handle
     if topics := listed_topics(listed.topics):
         row["topics"] = topics
@@ -204,7 +204,12 @@ def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:
         add_status(row, read_status(listed.state, listed.status))
         if listed.summary:
             row["summary"] = to_valid_unicode(listed.summary[:MAX_SUMMARY])
-        if listed.to and listed.kind in (INSTANCE, SUBAGENT) and row.label and is_typable(by_label(row)):
+        if (
+            listed.to
+            and listed.kind in (RecipientKind.INSTANCE, RecipientKind.SUBAGENT)
+            and row.label
+            and is_typable(by_label(row))
+        ):
             row["to"] = by_label(row)
     return row
 
@@ -222,5 +227,9 @@ def address_on(node: str, text: str, kind: str) -> str:
 def is_kind(kind: str, recipient: Recipient) -> bool:
     """Return whether a recipient's name is valid for the given kind of recipient."""
     if isinstance(recipient, Name):
-        return is_service(recipient.text) if kind == SERVICE else kind == HANDLE and len(recipient.text) <= MAX_DETAIL
-    return kind == (INSTANCE if isinstance(recipient, Instance) else SUBAGENT)
+        return (
+            is_service(recipient.text)
+            if kind == RecipientKind.SERVICE
+            else kind == RecipientKind.HANDLE and len(recipient.text) <= MAX_DETAIL
+        )
+    return kind == (RecipientKind.INSTANCE if isinstance(recipient, Instance) else RecipientKind.SUBAGENT)

@@ -15,9 +15,9 @@ from sotbus.links import rights
 from sotbus.links.links import LIST_S
 from sotbus.links.listing import MAX_DETAIL, OK, UNREACHABLE, Listing, checked_row, list_node, list_nodes
 from sotbus.wire.address import Name
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.peer_operations import PeerSpokeMatches
 from sotbus.wire.resolve.errors import NotFound, Unavailable
-from sotbus.wire.resolve.local import HANDLE
 from sotbus.wire.resolve.view import (
     OWN_USER,
     Answer,
@@ -175,10 +175,14 @@ class Lookup:
     def _read(self, found: dict[str, Listing]) -> list[Answer]:
         """Return this node's answer, and those of the view."""
         hub = found.get(self._folder_hub or "")
-        handles = {claim.recipient for claim in self._claims if claim.kind == HANDLE}
-        twice = [claim for claim in hub.claims() if claim.kind == HANDLE and claim.recipient in handles] if hub else []
+        handles = {claim.recipient for claim in self._claims if claim.kind == RecipientKind.HANDLE}
+        twice = (
+            [claim for claim in hub.claims() if claim.kind == RecipientKind.HANDLE and claim.recipient in handles]
+            if hub
+            else []
+        )
         owner = twice[0].node if twice else self._here
-        own = [claim._replace(node=owner) if claim.kind == HANDLE else claim for claim in self._claims]
+        own = [claim._replace(node=owner) if claim.kind == RecipientKind.HANDLE else claim for claim in self._claims]
         answers = [Answer(self._here, OWN_USER, own)]
         for node, listing in sorted(found.items()):
             claims = [claim for claim in listing.claims() if claim not in twice]
@@ -242,7 +246,7 @@ def _without_repeats(listings: list[Listing]) -> list[Listing]:
 
 def _is_at_home(row: Listed) -> bool:
     """Check whether a row is a handle that accepts mail, and whose session belongs to the box that has listed it."""
-    return row.kind == HANDLE and (row.live or row.parked) and not row.host
+    return row.kind == RecipientKind.HANDLE and (row.live or row.parked) and not row.host
 
 
 def _remember(links: Links, name: str, listing: Listing) -> None:

@@ -14,14 +14,13 @@ from typing import TYPE_CHECKING, Any
 from sotbus.client.session.record import BLOCKED
 from sotbus.client.session.status import CLEARED, ENDED, PAUSED, SUSPENDED
 from sotbus.errors import Busy, ConfigError, Refused, SotbusError
-from sotbus.state.messages.receipts import ACKED, EXPIRED, MUTED, UNKNOWN
 from sotbus.wire import subcodes
 from sotbus.wire.listing import Filter
-from sotbus.wire.questions import TURN_ENDED
+from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.resolve.errors import NotFound, Unavailable
 from sotbus.wire.resolve.local import LIST_HINT
 from sotbus.wire.response import refusal_payload
-from sotbus.wire.results import MAY_HAVE_BEGUN, WILL_NOT_RUN, Listed
+from sotbus.wire.results import Listed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -32,7 +31,14 @@ WITHHELD = "its owner can see why"
 SHARED = (ENDED, CLEARED, BLOCKED, SUSPENDED, PAUSED)
 """The obstacles that are states too, and so are public."""
 
-FACTS_FOR_SENDER = (ACKED, EXPIRED, MUTED, WILL_NOT_RUN, MAY_HAVE_BEGUN, TURN_ENDED)
+FACTS_FOR_SENDER = (
+    ReceiptState.ACKED,
+    ReceiptState.EXPIRED,
+    ReceiptState.MUTED,
+    ReceiptState.WILL_NOT_RUN,
+    ReceiptState.MAY_HAVE_BEGUN,
+    ReceiptState.TURN_ENDED,
+)
 """The entries of a receipt whose ``by`` is written for the sender. The others name files and sessions."""
 
 
@@ -84,7 +90,7 @@ def _hide_places(receipt: Mapping[str, Any]) -> Mapping[str, Any]:
     node = receipt["address"].rpartition("@")[2]
     facts = []
     for fact in receipt["facts"]:
-        if fact["state"] == UNKNOWN:
+        if fact["state"] == ReceiptState.UNKNOWN:
             facts.append({**fact, "by": f"{node} did not tell; {WITHHELD}"})
         elif fact["state"] in FACTS_FOR_SENDER:
             facts.append(fact)

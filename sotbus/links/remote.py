@@ -19,19 +19,20 @@ from sotbus.protocols import OutcomeUnknownError
 from sotbus.state.messages.crossings import Crossing
 from sotbus.state.messages.held_table import HeldRecord, ReturnRecord
 from sotbus.state.messages.lines import id_on_links
-from sotbus.state.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, message_state
-from sotbus.state.values import ANONYMOUS
+from sotbus.state.messages.receipts import MAX_NOTE, STATES, message_state
 from sotbus.wire import message
 from sotbus.wire.address import Address, parse
 from sotbus.wire.deadline import read_deadline
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
 from sotbus.wire.operations import FileRequest
 from sotbus.wire.peer_operations import LEFT_TO_OTHER, NOT_LIVE, PeerAck, PeerMessage, PeerSend
+from sotbus.wire.receipts import ReceiptState, UnknownReason
 from sotbus.wire.resolve.errors import Unavailable
-from sotbus.wire.resolve.local import ANY_BOX, HANDLE, INSTANCE
+from sotbus.wire.resolve.local import ANY_BOX
 from sotbus.wire.resolve.nodes import may_select
 from sotbus.wire.response import NOT_HERE
-from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, NOT_WITHDRAWN, RETURNED, WILL_NOT_RUN, Fact, Receipt
+from sotbus.wire.results import Fact, Receipt
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
@@ -66,7 +67,10 @@ MAX_FACTS = 8
 MAX_WAITS = 200
 """Maximum length of another node's reason why a message is queued or gets no reply, in characters."""
 
-LAPSED = {WILL_NOT_RUN: "a service will not run it", MAY_HAVE_BEGUN: "a service may have begun it"}
+LAPSED: dict[str, str] = {
+    ReceiptState.WILL_NOT_RUN: "a service will not run it",
+    ReceiptState.MAY_HAVE_BEGUN: "a service may have begun it",
+}
 """The words for a held question whose wait has ended. Only its own node knows whether its recipient is a service."""
 
 
@@ -89,7 +93,7 @@ class Offered:
             return
         self.words = response.error or ""
         if response.ok:
-            self.result, self.no_reply = FILED, _why(response.payload.get("no_reply"))
+            self.result, self.no_reply = ReceiptState.FILED, _why(response.payload.get("no_reply"))
         elif response.code in LISTED or response.code.startswith("bad_"):
             self.result = REFUSED
         elif response.code in (NOT_HERE, LEFT_TO_OTHER) and not response.outcome_unknown:
@@ -148,7 +152,7 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
             results[box] = Offered(box, await links.ask(box, request.replace(others=others), bound_s))
         except SotbusError as error:
             results[box] = Offered(box, error)
-        if results[box].result == FILED:
+        if results[box].result == ReceiptState.FILED:
             nursery.cancel_scope.cancel()
 
     async def ask_with_daemons(box: str) -> None:  # if ask() named itself, that cycle would keep the text in memory
@@ -162,7 +166,7 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
             if box not in after:
                 nursery.start_soon(ask_with_daemons, box)
     for outcome in results.values():
-        if outcome.result == FILED:
+        if outcome.result == ReceiptState.FILED:
             return outcome
     asked = [box for box in boxes if box in results]
     left = [box for box in asked if results[box].code == LEFT_TO_OTHER]
@@ -274,7 +278,7 @@ class Remote:
             kind, address = result.to.kind, _address_on(node, result.to.address)
             if address and self._links.colleague_for(node) and address.node.lower() != node.lower():
                 address = None
-            if address is None or not (kind == ANONYMOUS or is_kind(kind, address.recipient)):
+            if address is None or not (kind == RecipientKind.ANONYMOUS or is_kind(kind, address.recipient)):
                 raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
             waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it will be read later"
             reported = sent._replace(
@@ -282,7 +286,7 @@ class Remote:
                 no_reply=_why(result.no_reply),
                 is_announced=result.notified and self._is_own(sent.node),
             )
-            if kind == INSTANCE and result.recipient is not None:
+            if kind == RecipientKind.INSTANCE and result.recipient is not None:
                 crossing = crossing._replace(name=clean(result.recipient.name) or crossing.name)
             filed_on = node if node == sent.node else address.node
             return crossing._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
@@ -345,7 +349,7 @@ class Remote:
             return earlier
 
         earlier = await run_in_thread(record, self._threads)
-        if earlier is not None and earlier.filed and sent.kind != HANDLE:
+        if earlier is not None and earlier.filed and sent.kind != RecipientKind.HANDLE:
             return earlier
         try:
             crossing = await ask(crossing)
@@ -377,9 +381,9 @@ class Remote:
         origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
         request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient, withdraw)
         receipt = await self._links.call(peer, request, deadline - trio.current_time())
-        is_filed = any(fact.state == FILED for fact in receipt.facts)
+        is_filed = any(fact.state == ReceiptState.FILED for fact in receipt.facts)
         for fact in receipt.facts:
-            if fact.state == UNKNOWN and not (fact.reason or is_filed):
+            if fact.state == ReceiptState.UNKNOWN and not (fact.reason or is_filed):
                 fact["reason"] = REFUSED  # a hub that got no answer has said so
         return receipt
 
@@ -395,7 +399,7 @@ class Remote:
         """
         recipient, address, peer = None, crossing.address, _peer_of(crossing)
         if not crossing.filed and (held := await run_in_thread(partial(self._held_receipt, crossing), self._threads)):
-            may_be_filed = held.facts[0].reason == MAY_HAVE_BEGUN
+            may_be_filed = held.facts[0].reason == ReceiptState.MAY_HAVE_BEGUN
             if not (withdraw and may_be_filed):
                 return held
         try:
@@ -406,13 +410,21 @@ class Remote:
                 address = str(parse(far.address))
         except SotbusError as error:
             facts = (
-                [Fact(state=FILED, at=message.stamp(crossing.at), by=f"confirmed by {peer}")] if crossing.filed else []
+                [Fact(state=ReceiptState.FILED, at=message.stamp(crossing.at), by=f"confirmed by {peer}")]
+                if crossing.filed
+                else []
             )
             reason = NO_ANSWER if is_unanswered(error, peer, crossing.node) else REFUSED
-            facts.append(Fact(state=UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent"), reason=reason))
+            facts.append(
+                Fact(state=ReceiptState.UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent"), reason=reason)
+            )
         here = await run_in_thread(partial(self._receipts.responses, crossing.indexed(), fresh=True), self._threads)
-        takes_ack = self._links.may(peer, REPLY) and all(fact.state != ACKED for fact in here)
-        facts = [fact for fact in facts if fact.state != REPLIED and (takes_ack or fact.state != ACKED)] + here
+        takes_ack = self._links.may(peer, REPLY) and all(fact.state != ReceiptState.ACKED for fact in here)
+        facts = [
+            fact
+            for fact in facts
+            if fact.state != ReceiptState.REPLIED and (takes_ack or fact.state != ReceiptState.ACKED)
+        ] + here
         receipt = Receipt(id=crossing.message_id, state=message_state(facts), address=address, facts=facts)
         if recipient is not None:
             receipt["recipient"] = recipient
@@ -423,13 +435,13 @@ class Remote:
         state = self._receipts.held.state(crossing.link_id)
         if isinstance(state, HeldRecord):
             by = f"on this node, until {state.node} takes it or {message.stamp(state.until)}"
-            fact = Fact(state=HELD, at=message.stamp(state.at), by=by)
+            fact = Fact(state=ReceiptState.HELD, at=message.stamp(state.at), by=by)
             if self._has_lapsed(crossing):
-                fact["reason"] = WILL_NOT_RUN if state.attempt is None else MAY_HAVE_BEGUN
+                fact["reason"] = ReceiptState.WILL_NOT_RUN if state.attempt is None else ReceiptState.MAY_HAVE_BEGUN
                 fact["by"] = f"{by}; {LAPSED[fact.reason]}"
         elif isinstance(state, ReturnRecord):
             by = f"{state.reason}: {state.detail}"
-            fact = Fact(state=RETURNED, at=message.stamp(state.at), by=by, reason=state.reason)
+            fact = Fact(state=ReceiptState.RETURNED, at=message.stamp(state.at), by=by, reason=state.reason)
         else:
             return None
         facts = [fact, *self._receipts.responses(crossing.indexed(), fresh=True)]  # an unanswered attempt may be filed
@@ -457,6 +469,6 @@ def _address_on(selector: str, text: str) -> Address | None:
 
 def _checked(fact: Fact) -> Fact:
     checked = Fact(state=fact.state, at=fact.at if message.is_stamp(fact.at) else "", by=fact.by[:MAX_NOTE])
-    if fact.reason in (NO_ANSWER, REFUSED, NOT_WITHDRAWN):
+    if fact.reason in (NO_ANSWER, REFUSED, UnknownReason.NOT_WITHDRAWN):
         checked["reason"] = fact.reason
     return checked

@@ -12,7 +12,8 @@ from sotbus.config.peers import RELAYED, REPLY
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.settings import GUEST, HUB
 from sotbus.machine.text import bounded
-from sotbus.wire.resolve.local import HANDLE, HERE
+from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
     from sotbus.links.routing import Router
@@ -28,7 +29,9 @@ def why_no_reply(router: Router, new: Outgoing, sent: Dispatch) -> str:
             return f"{here} does not grant {peer} the right '{RELAYED}'"
         if links.way_back(peer, origin["node"]) is None:
             return f"{here} exchanges only mail for handles with {peer}"
-    holder = Entry.find_or_empty(snapshot.agents if snapshot and sent.kind == HANDLE else {}, sent.mailbox)
+    holder = Entry.find_or_empty(
+        snapshot.agents if snapshot and sent.kind == RecipientKind.HANDLE else {}, sent.mailbox
+    )
     if holder.host:
         is_here = holder.is_on(router.host) or router.recipients.instances.knows(holder.instance)  # a renamed host
         if is_here or _takes_replies(router, holder):

@@ -10,13 +10,14 @@ from sotbus.folder.registry.handles import is_handle
 from sotbus.folder.settings import LINKED, PEER
 from sotbus.links.listing import is_kind
 from sotbus.machine.text import quoted
-from sotbus.state.values import ANONYMOUS, SAID, TOOL, Sender
+from sotbus.state.values import Sender
 from sotbus.wire import subcodes
 from sotbus.wire.address import NODE, Name, parse
+from sotbus.wire.kinds import Proof, RecipientKind
 from sotbus.wire.label import ANONYMOUS as ANON
-from sotbus.wire.label import USER, clean
-from sotbus.wire.message import NOTICE_SENDER, PERSON
-from sotbus.wire.resolve.local import ANY_BOX, HANDLE, INSTANCE, REMOTE, SERVICE
+from sotbus.wire.label import clean
+from sotbus.wire.message import NOTICE_SENDER
+from sotbus.wire.resolve.local import ANY_BOX
 from sotbus.wire.resolve.nodes import KnownNode, may_select, select
 
 if TYPE_CHECKING:
@@ -112,7 +113,7 @@ def vouched(fields: Mapping[str, Any], peer: Peer | None) -> dict[str, Any]:
         return checked
     if peer is not None and peer.same_user and (peer.is_called(origin["node"]) or fields.get("same_user")):
         checked["same_user"] = True
-    elif origin.get("proof") == PERSON:
+    elif origin.get("proof") == Proof.PERSON:
         checked["origin"] = {key: value for key, value in origin.items() if key != "proof"}
     return checked
 
@@ -126,12 +127,14 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
     *Errors*: BadRequest.
     """
     kind, address = origin["kind"], parse(origin["id"])
-    is_valid = address.recipient == Name(ANON) if kind == ANONYMOUS else is_kind(kind, address.recipient)
-    is_valid |= (kind, origin["id"]) == (SERVICE, NOTICE_SENDER)
-    if not is_valid or kind == HANDLE or address.node:
+    is_valid = address.recipient == Name(ANON) if kind == RecipientKind.ANONYMOUS else is_kind(kind, address.recipient)
+    is_valid |= (kind, origin["id"]) == (RecipientKind.SERVICE, NOTICE_SENDER)
+    if not is_valid or kind == RecipientKind.HANDLE or address.node:
         raise BadRequest(f"invalid sender in origin: {quoted(origin['id'])}; nothing was filed")
-    label = "" if kind == SERVICE else clean(origin.get("label")) or ""
-    proofs = {ANONYMOUS: (USER,), SERVICE: (PERSON,)}.get(kind, (SAID, TOOL))
+    label = "" if kind == RecipientKind.SERVICE else clean(origin.get("label")) or ""
+    proofs = {RecipientKind.ANONYMOUS: (Proof.USER,), RecipientKind.SERVICE: (Proof.PERSON,)}.get(
+        kind, (Proof.SESSION, Proof.TOOL)
+    )
     proof = origin["proof"] if origin.get("proof") in proofs else ""
     handle = origin.get("handle", "")
     public_label = origin.get("public_label")
@@ -144,7 +147,7 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
         label=label,
         proof=proof,
         is_remote=True,
-        remote_handle=handle if kind == INSTANCE and is_handle(handle) else "",
+        remote_handle=handle if kind == RecipientKind.INSTANCE and is_handle(handle) else "",
         public_label=public_label,
     )
 
@@ -170,15 +173,15 @@ def may_respond(
     :param speaks: the peer is a colleague's hub, and the sender is on one of its boxes.
     """
     is_offered = crossing.peer == ANY_BOX and peer.role == LINKED
-    if is_offered or (crossing.kind == HANDLE and may_share_folder(peer, filer)):
+    if is_offered or (crossing.kind == RecipientKind.HANDLE and may_share_folder(peer, filer)):
         crossing = crossing._replace(peer=peer.name, node=peer.name)
     is_selector = (
-        crossing.kind == REMOTE and crossing.node != crossing.peer
+        crossing.kind == RecipientKind.REMOTE and crossing.node != crossing.peer
     )  # the forwarding node has not said which node it chose
     is_node = may_select(crossing.node, sender.node) if is_selector else crossing.node == sender.node
     if peer.all_boxes and not peer.default_route:  # the selector was a full name
         is_node &= speaks
-    is_node |= crossing.kind in (HANDLE, REMOTE) and (speaks or peer.may(RELAYED))
+    is_node |= crossing.kind in (RecipientKind.HANDLE, RecipientKind.REMOTE) and (speaks or peer.may(RELAYED))
     return crossing.peer == peer.name and is_node and crossing.was_for(got, str(sender.recipient))
 
 
@@ -203,7 +206,7 @@ def may_reach(peer: Peer, node: KnownNode, kind: str, key: str, *aliases: str) -
     """
     if peer.targets is None:
         return True
-    names = {f"@{key}" if kind == HANDLE else key.partition("/")[0], *aliases}
+    names = {f"@{key}" if kind == RecipientKind.HANDLE else key.partition("/")[0], *aliases}
     listed = {target if target.startswith("@") else target.lower() for target in peer.targets}
     for name in list_targets_on(peer, node):
         listed |= {f"@{name}", name.lower()}

@@ -24,9 +24,10 @@ from sotbus.machine.text import bounded, quoted
 from sotbus.state.messages.mutes import WILDCARDS, NotOneSender
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.sessions.registry_view import UNREADABLE
-from sotbus.state.values import ANONYMOUS, FIRST_HOP
+from sotbus.state.values import FIRST_HOP
 from sotbus.wire import subcodes
 from sotbus.wire.address import Address, AtHandle, Name, Subagent, parse, parse_target, without_label
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.label import HUMAN, SPAWN
 from sotbus.wire.message import NOTICE_SENDER
@@ -34,11 +35,8 @@ from sotbus.wire.peer_operations import LEFT_TO_OTHER, NOT_LIVE
 from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, Unavailable, UnknownNode
 from sotbus.wire.resolve.local import (
     ANY_BOX,
-    HANDLE,
     HERE,
-    INSTANCE,
     LIST_HINT,
-    REMOTE,
     ResolvedTarget,
     ResolveResult,
     claims_on,
@@ -324,7 +322,10 @@ class Router:
         else:  # any other refusal would show that there is such a recipient
             is_visible = peer.targets is None or (
                 not isinstance(outcome, Ambiguous | NotFound)
-                and any(self.is_target(peer, kind, str(address.recipient), snapshot) for kind in (INSTANCE, HANDLE))
+                and any(
+                    self.is_target(peer, kind, str(address.recipient), snapshot)
+                    for kind in (RecipientKind.INSTANCE, RecipientKind.HANDLE)
+                )
             )
         if not is_visible:
             raise NotFound(f"unknown recipient {bounded(str(address.recipient))}")
@@ -371,7 +372,7 @@ class Router:
             return True
         agents = snapshot.agents
         here = self.recipients.own
-        if kind == HANDLE:
+        if kind == RecipientKind.HANDLE:
             return rights.may_reach(peer, here, kind, key, Entry.find_or_empty(agents, key).instance)
         session = key.partition("/")[0]
         handles = {name[1:] for name in peer.targets if name[0] == "@"} | rights.list_targets_on(peer, here)
@@ -384,12 +385,12 @@ class Router:
             if isinstance(node, SotbusError):
                 return ResolveResult(node, [("handle", str(node))])
             step = STEPS.get(node) or f"a send would be forwarded to the hub {node}"
-            return ResolveResult(ResolvedTarget(HANDLE, target, node=node), [("handle", step)])
+            return ResolveResult(ResolvedTarget(RecipientKind.HANDLE, target, node=node), [("handle", step)])
         found = self._local(target, snapshot, is_public=hop.is_other_users)
         outcome = found.outcome
         if isinstance(outcome, NotFound) and not hop.is_other_users and (handle := _polled_handle(target, snapshot)):
             return self._find(AtHandle(handle), hop, snapshot)
-        if isinstance(outcome, ResolvedTarget) and outcome.kind == HANDLE and snapshot.manager is None:
+        if isinstance(outcome, ResolvedTarget) and outcome.kind == RecipientKind.HANDLE and snapshot.manager is None:
             node = appender(snapshot, self.links)
             found.outcome = node if isinstance(node, SotbusError) else replace(outcome, node=node)
         return found
@@ -402,7 +403,7 @@ class Router:
 
     async def resolve_reply(self, replied_to: Indexed, deadline: float) -> ResolveResult:
         """Resolve a reply to exactly the original sender, with no fallback to another recipient."""
-        is_in_transit = replied_to.kind == REMOTE and replied_to.node != self.recipients.node
+        is_in_transit = replied_to.kind == RecipientKind.REMOTE and replied_to.node != self.recipients.node
         if replied_to.sender == NOTICE_SENDER and not is_in_transit:  # its own node knows whether it quotes an answer
             return ResolveResult(BadRequest("this message is a notice from sotbus, which takes no reply"))
         if replied_to.node != self.recipients.node:
@@ -420,7 +421,7 @@ class Router:
             return ResolveResult(mailbox)
         if replied_to.sender == ANON:
             address = Address(Name(ANON), replied_to.node)
-            return ResolveResult(ResolvedTarget(ANONYMOUS, address, "the anonymous sender must fetch it"))
+            return ResolveResult(ResolvedTarget(RecipientKind.ANONYMOUS, address, "the anonymous sender must fetch it"))
         return self._local(parse(replied_to.sender), await self.snapshot(deadline), exact=True)
 
     def full_inbox_address(self) -> str:
@@ -439,18 +440,18 @@ class Router:
         target, snapshot = parse_target(named), await self.snapshot(deadline, trio.current_time())
         kind, name = "", ""
         if isinstance(target, AtHandle):
-            kind, name = HANDLE, target.name
+            kind, name = RecipientKind.HANDLE, target.name
         elif not target.node or self.nodes.explicit(target) is None:
             await self.read_renames(deadline)
             found = self._local(target, snapshot).destination()
             kind, name = found.kind, found.mailbox
         instance = name
-        if kind == HANDLE:
+        if kind == RecipientKind.HANDLE:
             entry = Entry.find_or_empty(snapshot.agents, name)
             if entry.host and not entry.is_on(self.host):
                 raise RunsElsewhere(name, bounded(entry.host))
             instance = entry.instance
-        if kind in (HANDLE, INSTANCE) and self.recipients.instances.knows(instance):
+        if kind in (RecipientKind.HANDLE, RecipientKind.INSTANCE) and self.recipients.instances.knows(instance):
             return instance
         raise BadRequest(f"{bounded(named)} is not a session of this node", hint="run 'sotbus recipients' for names")
 
@@ -501,7 +502,7 @@ class Router:
                 if not target.node and (elsewhere := await self._identify_elsewhere(target, deadline)):
                     return elsewhere
                 found.outcome.hint = f"for a sender on another node, use {bounded(named)}@NODE"
-            if not handle and found.destination().kind != HANDLE:
+            if not handle and found.destination().kind != RecipientKind.HANDLE:
                 return found.destination().mailbox
             handle = handle or str(recipient)
         entry = Entry.find_or_empty(snapshot.agents, handle)
@@ -522,7 +523,7 @@ class Router:
         claim = (await self._find_in_view(target, FIRST_HOP, deadline)).claim
         if claim is None:
             return ""
-        if claim.kind != HANDLE:
+        if claim.kind != RecipientKind.HANDLE:
             return str(Address(claim.recipient, claim.node))
         peer = self.links.peers.get(claim.node)
         is_own = peer is None or peer.same_user

@@ -14,8 +14,8 @@ from sotbus.links.links import LIST_S
 from sotbus.links.listing import OK, Listing, failed, list_node
 from sotbus.links.lookup import ROAMING_S, ask_own_boxes
 from sotbus.machine.text import bounded, seconds
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.errors import Unavailable, UnknownNode
-from sotbus.wire.resolve.local import HANDLE
 from sotbus.wire.results import NodeAnswer, Recipients, Spoke, Spokes
 
 if TYPE_CHECKING:
@@ -77,7 +77,9 @@ class SpokeRelay:
         for listing in await ask_own_boxes(self._links, list(spokes), name, deadline):
             spoke = spokes[listing.answer.node]
             rows = _within_targets(caller, spoke, listing.rows)
-            is_blocking = listing.answer.status != OK and rights.may_reach(caller, rights.as_known(spoke), HANDLE, name)
+            is_blocking = listing.answer.status != OK and rights.may_reach(
+                caller, rights.as_known(spoke), RecipientKind.HANDLE, name
+            )
             if rows or is_blocking:
                 found.recipients.extend(rows)
                 found.nodes.append(listing.answer)
@@ -89,7 +91,7 @@ class SpokeRelay:
             node
             for node, spoke in other_spokes(self._links, caller).items()
             if self._links.known_names.had(node, name)
-            and rights.may_reach(caller, rights.as_known(spoke), HANDLE, name)
+            and rights.may_reach(caller, rights.as_known(spoke), RecipientKind.HANDLE, name)
         ]
         return Recipients(recipients=[], nodes=[NodeAnswer(node=node, status=OK) for node in shown])
 
@@ -152,12 +154,12 @@ def _within_targets(caller: Peer, spoke: Peer, rows: list[Listed]) -> list[Liste
     """Return the rows of a spoke that the caller's ``targets`` name. A session and its handles match together."""
     aliases: dict[str, list[str]] = {}
     for row in rows:
-        if row.kind == HANDLE:
+        if row.kind == RecipientKind.HANDLE:
             aliases.setdefault(row.instance, []).append(f"@{row.address.partition('@')[0]}")
 
     def is_target(row: Listed) -> bool:
         name = row.address.partition("@")[0]
-        others = [row.instance] if row.kind == HANDLE else aliases.get(name.partition("/")[0], [])
+        others = [row.instance] if row.kind == RecipientKind.HANDLE else aliases.get(name.partition("/")[0], [])
         return rights.may_reach(caller, rights.as_known(spoke), row.kind, name, *others)
 
     return [row for row in rows if is_target(row)]

@@ -18,10 +18,11 @@ from sotbus.links.lookup import Lookup
 from sotbus.links.spokes import OtherSpokes
 from sotbus.machine.text import bounded, did_you_mean
 from sotbus.wire.address import Address, Instance, Name
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.peer_operations import PeerSpokeMatches
 from sotbus.wire.resolve.directory import Claim
 from sotbus.wire.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
-from sotbus.wire.resolve.local import LIST_HINT, REMOTE, ResolvedTarget, ResolveResult, rank
+from sotbus.wire.resolve.local import LIST_HINT, ResolvedTarget, ResolveResult, rank
 from sotbus.wire.resolve.nodes import KnownNode, select, similar_nodes
 from sotbus.wire.resolve.view import choose, claim_address, looked_up
 
@@ -55,7 +56,7 @@ def remote(address: Address, peer: str) -> ResolvedTarget:
 
     ``peer`` is that node, or a node that forwards to it.
     """
-    return ResolvedTarget(REMOTE, address, node=peer)
+    return ResolvedTarget(RecipientKind.REMOTE, address, node=peer)
 
 
 class View:

@@ -57,7 +57,7 @@ from sotbus.supervision.pruning.pruner import Pruner
 from sotbus.supervision.stalls.lost_work import LossStalls, OpenWork
 from sotbus.supervision.stalls.table import StallTable
 from sotbus.wire.address import PROGRAM_MARK
-from sotbus.wire.resolve.local import HANDLE, INSTANCE
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -186,7 +186,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
     pruner = Pruner(setup.make_client(), store, instances, children, mutes, wakes, index, jobs.table, logs)
     try:
         before, has_run = find_state_folder(client)
-        reconciler.recover(targets[INSTANCE].folder.root, time.time() - config.remember_days * DAY_S)
+        reconciler.recover(targets[RecipientKind.INSTANCE].folder.root, time.time() - config.remember_days * DAY_S)
         with suppress(SotbusError):  # the next pass tries again
             endings.update()
         sessions.services.recover(is_new_store=store.is_new)
@@ -236,7 +236,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
 def _open_index(
     setup: Setup, store: Store, instances: Instances, client: Client, targets: Mapping[str, WriteTarget], node: str
 ) -> MessageIndex:
-    folders = {**{kind: target.folder for kind, target in targets.items()}, HANDLE: client.folder}
+    folders = {**{kind: target.folder for kind, target in targets.items()}, RecipientKind.HANDLE: client.folder}
     clients = {kind: client.with_folder(folder) for kind, folder in folders.items()}
     for reader in clients.values():
         reader.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # these clients only read mailboxes
@@ -244,7 +244,7 @@ def _open_index(
 
     def list_active() -> list[str]:
         """List the known sessions, and the programs that got a reply after they had left."""
-        names = os.listdir(folders[INSTANCE].root)
+        names = os.listdir(folders[RecipientKind.INSTANCE].root)
         programs = [name.removesuffix(".jsonl") for name in names if PROGRAM_MARK in name and name.endswith(".jsonl")]
         return [*(str(session.instance) for session in instances), *programs]
 

@@ -17,7 +17,7 @@ from sotbus.machine.ticks import tick
 from sotbus.machine.times import DAY_S
 from sotbus.state.store.store import KEPT_S
 from sotbus.state.tasks import Step
-from sotbus.wire.resolve.local import SUBAGENT
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from sotbus.node.state import State
@@ -106,7 +106,7 @@ class Upkeep:
         state.mutes.expire()
         state.receipts.expire(time.time() - receipts_s)
         state.hand_over.remove_old(time.time() - 2 * KEPT_S)
-        state.receipts.index.drop_missing(SUBAGENT)
+        state.receipts.index.drop_missing(RecipientKind.SUBAGENT)
         state.pruner.expire(remember_s)
         state.sessions.successors.expire(time.time() - remember_s)
         state.receipts.passed.expire(time.time() - remember_s)

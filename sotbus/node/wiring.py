@@ -91,7 +91,7 @@ from sotbus.supervision.stalls.spawns import SpawnStalls
 from sotbus.supervision.stalls.tasks import TaskStalls
 from sotbus.supervision.stalls.unread import UnreadReader
 from sotbus.supervision.stalls.watch import StallWatch
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -229,11 +229,14 @@ def build_parts(
     :param folder_trouble: returns why the node cannot use that folder, or ``""``.
     """
     writers = {kind: FolderWriter(target, make_workers()) for kind, target in state.targets.items()}
-    writers[HANDLE] = folder
+    writers[RecipientKind.HANDLE] = folder
     bus = _build_bus(state, router, writers, log)
     supervision = _build_supervision(state, bus, folder_trouble, log)
     notes = RecipientNotes(
-        router=router, client=bus.waking.mail.clients[HANDLE], statuses=bus.waking.statuses, forwarder=bus.forwarder
+        router=router,
+        client=bus.waking.mail.clients[RecipientKind.HANDLE],
+        statuses=bus.waking.statuses,
+        forwarder=bus.forwarder,
     )
     handlers = _build_handlers(state, bus, supervision, notes)
     upkeep = Upkeep(state=state, repeats=bus.pipeline.repeats)
@@ -253,7 +256,7 @@ def _build_bus(state: State, router: Router, writers: Mapping[str, FolderWriter]
     courier = Courier(
         held=held, pipeline=pipeline, receipts=state.receipts, store=state.store, returns=returns, askers=state.askers
     )
-    forwarder = _build_forwarder(state, router, writers[INSTANCE], waking)
+    forwarder = _build_forwarder(state, router, writers[RecipientKind.INSTANCE], waking)
 
     for writer in writers.values():
         writer.target.on_append = waking.mail.summaries.note_append
@@ -304,11 +307,11 @@ def _build_pipeline(
     )
     held.restore(state.held_before)
     pipeline = Pipeline(
-        repeats=Repeats(store=state.store, folder=writers[HANDLE], is_taken=receipts.is_taken),
+        repeats=Repeats(store=state.store, folder=writers[RecipientKind.HANDLE], is_taken=receipts.is_taken),
         router=router,
         admission=admission,
         deliveries=deliveries,
-        deadlines=Deadlines(router, writers[HANDLE].target.folder),
+        deadlines=Deadlines(router, writers[RecipientKind.HANDLE].target.folder),
         held=held,
         shared_mutes=state.shared_mutes,
         find_heir=state.sessions.successors.heir,
@@ -477,7 +480,7 @@ def _build_disk_stalls(state: State, bus: Bus, folder_trouble: Callable[[], str]
     return DiskStalls(
         store=state.store,
         jobs=state.jobs.table,
-        comm_folder=bus.writers[HANDLE].target.folder.root,
+        comm_folder=bus.writers[RecipientKind.HANDLE].target.folder.root,
         folder_trouble=folder_trouble,
         on_room=bus.waking.loop.schedule.wake_again,
     )
@@ -519,7 +522,7 @@ def _build_stall_watch(
         disk,
         _build_session_stalls(state, bus.router, bus.waking, version),
         services,
-        SpawnStalls(client=bus.waking.mail.clients[HANDLE], agents=partial(_read_agents, bus.router)),
+        SpawnStalls(client=bus.waking.mail.clients[RecipientKind.HANDLE], agents=partial(_read_agents, bus.router)),
         LinkStalls(
             router=bus.router,
             held=bus.held,
@@ -680,7 +683,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
     inbox = InboxService(
         auth=auth,
         person=person,
-        client=clients[SERVICE],
+        client=clients[RecipientKind.SERVICE],
         make_naming=feed.make_naming,
         passing_on=supervision.passing_on,
     )
@@ -749,7 +752,7 @@ def _build_overview(
     person = state.sessions.recipients.person
     inbox = None
     if person.name:
-        inbox = Mailbox(bus.waking.mail.clients[SERVICE], person.name.lower())
+        inbox = Mailbox(bus.waking.mail.clients[RecipientKind.SERVICE], person.name.lower())
     work = OwnWork(
         router=router, stalls=stalls, jobs=state.jobs.table, notices=state.notices, sessions=listed, inbox=inbox
     )

@@ -22,8 +22,9 @@ from sotbus.machine.ticks import next_tick, tick
 from sotbus.machine.times import local_minute
 from sotbus.state.standstill import JUMP_S
 from sotbus.state.tasks import Step
-from sotbus.supervision.notices import TURN_FAILED, OwnWords
+from sotbus.supervision.notices import OwnWords
 from sotbus.wire.message import stamp
+from sotbus.wire.notices import NoticeKind
 
 if TYPE_CHECKING:
     import sqlite3
@@ -196,7 +197,7 @@ class FailedTurns:
             f"Your turn failed at {local_minute(failure.since)} because of {CAUSES[failure.kind]}, so its work may be "
             "unfinished. Check what was already done before you repeat any step, and then go on."
         )
-        fields = {"kind": TURN_FAILED, "reason": failure.kind, "failed_at": stamp(failure.since)}
+        fields = {"kind": NoticeKind.TURN_FAILED, "reason": failure.kind, "failed_at": stamp(failure.since)}
         return self._notices.add(database, str(session.instance), OwnWords(text), fields)
 
     def _end_after_wake(self, key: str, session: RegisteredSession, doing: str) -> None:

@@ -35,11 +35,12 @@ from sotbus.state.sessions.successors import is_same_conversation
 from sotbus.state.tasks import Step
 from sotbus.state.values import FILE_S, Dispatch
 from sotbus.supervision.expect.answers import make_awaited_check
-from sotbus.supervision.notices import LATE_S, TURN_FAILED
+from sotbus.supervision.notices import LATE_S
 from sotbus.wire import message, message_fields
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import AWAITED, PASSED
+from sotbus.wire.notices import NoticeKind
 from sotbus.wire.peer_operations import PeerMoved
-from sotbus.wire.resolve.local import INSTANCE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -88,7 +89,7 @@ class Forwarder:
         self._successors = successors
         self._hand_over = hand_over
         self._passed = receipts.passed
-        self._client = receipts.index.clients[INSTANCE]
+        self._client = receipts.index.clients[RecipientKind.INSTANCE]
         self._notices = notices
         self._awaited = partial(make_awaited_check, expected, receipts.node)
         self._writer = writer
@@ -100,12 +101,12 @@ class Forwarder:
 
     def filed(self, _: object, sent: Dispatch) -> None:
         """Look at a mailbox that has just got a message, if its session has an heir."""
-        if sent.kind == INSTANCE and self._successors.heir(sent.mailbox) is not None:
+        if sent.kind == RecipientKind.INSTANCE and self._successors.heir(sent.mailbox) is not None:
             self._due.set()
 
     async def find_reader(self, new: Outgoing, sent: Dispatch) -> tuple[str, str] | None:
         """Return the heir that will be given a message which was just filed here, or None. *Errors*: StoreError."""
-        if sent.kind != INSTANCE or (heir := self._successors.heir(sent.mailbox)) is None:
+        if sent.kind != RecipientKind.INSTANCE or (heir := self._successors.heir(sent.mailbox)) is None:
             return None
         fields = {**new.fields, **({"via": new.hop.peer} if new.hop.peer else {})}
         value = {"from": sent.name, "ts": message.stamp(), "sotbus": fields}
@@ -155,7 +156,7 @@ class Forwarder:
             if not await run_in_thread(partial(self._has_token, session, token), self._threads):
                 await self._writer.write(filing, bound_s)
         await run_in_thread(partial(self._record_arrival, filing), self._threads)
-        sent = Dispatch("", INSTANCE, session, "", "", "")
+        sent = Dispatch("", RecipientKind.INSTANCE, session, "", "", "")
         self._on_filed(None, sent)
         self.filed(None, sent)
 
@@ -242,7 +243,7 @@ class Forwarder:
             if not isinstance(fields := value.get("sotbus"), dict) or self._passed.has(token):
                 continue
             if (notice := fields.get("notice")) and (
-                notice.get("kind") == TURN_FAILED or (not node and self._notices.will_redirect(fields["id"]))
+                notice.get("kind") == NoticeKind.TURN_FAILED or (not node and self._notices.will_redirect(fields["id"]))
             ):
                 continue
             if takes_all and "~" not in target:  # it may have had this message before, and passed it on

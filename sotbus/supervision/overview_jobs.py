@@ -8,7 +8,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from sotbus.supervision.jobs.job import describe
-from sotbus.wire.resolve.local import INSTANCE
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.results import Session, SessionJob
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class JobsBySession:
 
     def awaited_by(self, session: RegisteredSession, node: str) -> list[str]:
         """Return the numbers and names of the first jobs whose results a session will get."""
-        row = Session(kind=INSTANCE, address=f"{session.instance}@{node}", box="", state="")
+        row = Session(kind=RecipientKind.INSTANCE, address=f"{session.instance}@{node}", box="", state="")
         row.update(id=str(session.instance), handle=session.handle)
         self.add_to(row, node)
         return [f"#{job.id} {job.name}" for job in row.jobs if job.awaited]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.record import IDLE, WORKING
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import PARKED, UP
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.wire.results import Session
 
 if TYPE_CHECKING:
@@ -27,28 +27,32 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
     sessions, others = {}, []
     for remote in listed:
         name, _, node = remote.address.partition("@")
-        by_status = UP if remote.kind == SERVICE else {True: WORKING, False: IDLE, None: "live"}[remote.busy]
+        by_status = (
+            UP if remote.kind == RecipientKind.SERVICE else {True: WORKING, False: IDLE, None: "live"}[remote.busy]
+        )
         state = remote.state or by_status
         row = Session(kind=remote.kind, address=remote.address, box=box_of(node), state=state, harness=remote.harness)
         if remote.status is not None:
             row["status"] = remote.status
-        if remote.kind == INSTANCE:
+        if remote.kind == RecipientKind.INSTANCE:
             row.update(id=name, label=remote.label)
             sessions[remote.address] = row
-        elif remote.kind != SUBAGENT:
-            row.update({"handle": name, "id": remote.instance} if remote.kind == HANDLE else {"label": name})
+        elif remote.kind != RecipientKind.SUBAGENT:
+            row.update(
+                {"handle": name, "id": remote.instance} if remote.kind == RecipientKind.HANDLE else {"label": name}
+            )
             others.append(row)
     by_id, shared = {row.id: row for row in sessions.values()}, set()
     for row in local:
         shared.add((row.handle, row.id))
-        if row.kind == HANDLE and (holder := by_id.get(row.id)) is not None:
+        if row.kind == RecipientKind.HANDLE and (holder := by_id.get(row.id)) is not None:
             row["state"] = holder.state  # a peer supplies only the state, never the address
             if holder.status is not None:
                 row["status"] = holder.status
             sessions.pop(holder.address, None)
         yield row
     for row in others:
-        if row.kind != HANDLE:
+        if row.kind != RecipientKind.HANDLE:
             yield row
         elif (row.handle, row.id) not in shared:
             holder = sessions.get(f"{row.id}@{row.address.partition('@')[2]}") or by_id.get(row.id)
@@ -68,11 +72,11 @@ def with_work(
     :param hint: returns the remedy for the obstacle of a row, given its node.
     """
     left = {row.address: row for several in reported.values() for row in several}
-    by_id = {row.id: row for row in left.values() if row.kind == INSTANCE}
+    by_id = {row.id: row for row in left.values() if row.kind == RecipientKind.INSTANCE}
     found = list(rows)
     for row in found:
         # On a shared comm folder, a handle stands for a session of another node.
-        if work := (row.kind == HANDLE and by_id.get(row.id)) or left.get(row.address):
+        if work := (row.kind == RecipientKind.HANDLE and by_id.get(row.id)) or left.get(row.address):
             left.pop(work.address, None)
             names = (*WORK_FIELDS, "state", "status") if work.state == PARKED else WORK_FIELDS
             row.update({name: work[name] for name in names if name in work})

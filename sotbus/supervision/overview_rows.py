@@ -45,11 +45,12 @@ from sotbus.state.status_fields import add_status
 from sotbus.state.values import in_thread
 from sotbus.supervision.overview_jobs import JobsBySession
 from sotbus.wire.deadline import FOR_SERVICE, is_for_service
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
 from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP, project_name
 from sotbus.wire.message import parse_mail, stamp, to_valid_unicode
 from sotbus.wire.resolve.directory import ServiceStatus
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, NEXT_RUN, SERVICE
+from sotbus.wire.resolve.local import NEXT_RUN
 from sotbus.wire.results import Session
 
 if TYPE_CHECKING:
@@ -252,13 +253,17 @@ class LocalSessions:
         running = {str(session.instance): session for session in self._instances.running()}
         for row in rows:
             name = row.address.partition("@")[0]
-            if row.kind == SERVICE and self._recipients.services.is_inbox(name):
+            if row.kind == RecipientKind.SERVICE and self._recipients.services.is_inbox(name):
                 row["state"] = INBOX
-            elif row.kind == SERVICE and (service := self._recipients.services.get(name.lower())) and service.is_paused:
+            elif (
+                row.kind == RecipientKind.SERVICE
+                and (service := self._recipients.services.get(name.lower()))
+                and service.is_paused
+            ):
                 add_status(row, judge_service(ServiceRun(is_up=service.up, is_paused=True), time.time()), name)
-            if row.kind not in (INSTANCE, HANDLE):
+            if row.kind not in (RecipientKind.INSTANCE, RecipientKind.HANDLE):
                 continue
-            is_service_name = row.kind == HANDLE and row.state in SERVICE_STATES
+            is_service_name = row.kind == RecipientKind.HANDLE and row.state in SERVICE_STATES
             if not (row.live or is_service_name):
                 if row.parked and not row.state:
                     row["state"] = PARKED
@@ -266,7 +271,7 @@ class LocalSessions:
                     if ended.harness:  # a program or terminal needs nobody to resume it
                         add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_in_commands(ended))
                 continue
-            session = running.get(name if row.kind == INSTANCE else row.instance)
+            session = running.get(name if row.kind == RecipientKind.INSTANCE else row.instance)
             if session is not None and self._instances.is_live(session):
                 entry = own_entry(session, agents) or Entry({})
                 if (instance := str(session.instance)) not in statuses:
@@ -276,7 +281,7 @@ class LocalSessions:
                 folder = session.cwd
                 add_status(row, status, name_in_commands(session))
             else:
-                entry = Entry.find_or_empty(agents, name if row.kind == HANDLE else "")
+                entry = Entry.find_or_empty(agents, name if row.kind == RecipientKind.HANDLE else "")
                 status = self.handle_status(name, entry)
                 harness = entry.harness
                 folder = ""
@@ -354,13 +359,13 @@ class LocalSessions:
         """Build a session's row, without its jobs. The ``facts`` are by default those that the node has cached."""
         facts = facts or self._statuses.facts(session, agents, is_fresh=False)
         name, entry, status = str(session.instance), own_entry(session, agents), judge(facts, time.time())
-        row = self._row(INSTANCE, f"{name}@{self._recipients.node}", status.state)
+        row = self._row(RecipientKind.INSTANCE, f"{name}@{self._recipients.node}", status.state)
         add_status(row, status, name_in_commands(session))
         label = self._recipients.names.of_session(session, agents) if session.label else ""
         row.update(id=name, label=label, harness=session.harness[:MAX_TEXT])
         if entry is not None:
             row.update(handle=session.handle, summary=entry.summary[:MAX_TEXT])
-        services = self._mail.clients[SERVICE]  # services have their own rows
+        services = self._mail.clients[RecipientKind.SERVICE]  # services have their own rows
         local = self._with_mail(
             row, [box for box in self._mail.mailboxes(session, agents) if box.client is not services]
         )
@@ -375,13 +380,13 @@ class LocalSessions:
     def service_row(self, service: ServiceStatus) -> Local:
         """Build the row of a registered service, or of the person's inbox."""
         status = judge_service(ServiceRun(is_up=service.up, is_paused=service.is_paused), time.time())
-        row = self._row(SERVICE, f"{service.name}@{self._recipients.node}", status.state)
+        row = self._row(RecipientKind.SERVICE, f"{service.name}@{self._recipients.node}", status.state)
         add_status(row, status, service.name)
         _add_pause(row, status)
         row.update(label=service.name, why=_why_request_waits(status))
         if self._recipients.services.is_inbox(service.name):
             row.update(state=INBOX, why="this is your inbox; 'sotbus poll' shows its mail")
-        return self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())])
+        return self._with_mail(row, [Mailbox(self._mail.clients[RecipientKind.SERVICE], service.name.lower())])
 
     def handle_status(self, name: str, entry: Entry) -> Status:
         """Return the status of a handle's holder for which this node has no running session."""
@@ -390,11 +395,11 @@ class LocalSessions:
             return judge_service(service, now)
         if self._recipients.has_exited(entry):
             return Status(PARKED)
-        return judge_spawn(self._mail.clients[HANDLE], name, entry) or Status(declared_state(entry))
+        return judge_spawn(self._mail.clients[RecipientKind.HANDLE], name, entry) or Status(declared_state(entry))
 
     def handle_row(self, name: str, entry: Entry, status: Status, here: str) -> Local:
         """Build the row of a handle for which this node has no running session."""
-        row = self._row(HANDLE, f"@{name}", status.state)
+        row = self._row(RecipientKind.HANDLE, f"@{name}", status.state)
         host = entry.host[:MAX_TEXT]
         add_status(row, status, name)
         _add_pause(row, status)
@@ -410,9 +415,9 @@ class LocalSessions:
             row["why"] = NEXT_RUN
         elif status.doing == STARTING:
             row.update(why=f"it {status.sentence()}", hint=status.remedy(name))
-        boxes = [Mailbox(self._mail.clients[HANDLE], name)]
+        boxes = [Mailbox(self._mail.clients[RecipientKind.HANDLE], name)]
         if entry.is_service and self._instances.with_id(entry.instance):
-            boxes.append(Mailbox(self._mail.clients[INSTANCE], entry.instance))
+            boxes.append(Mailbox(self._mail.clients[RecipientKind.INSTANCE], entry.instance))
         return self._with_mail(row, boxes)
 
     def _row(self, kind: str, address: str, state: str) -> Session:

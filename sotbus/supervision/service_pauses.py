@@ -8,8 +8,8 @@ from sotbus.client.session import service_pause
 from sotbus.errors import FolderError
 from sotbus.folder.registry.entry import Entry
 from sotbus.wire.address import Address, AtHandle, Name, parse_target
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.errors import Unavailable
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -92,12 +92,12 @@ class ServicePauses:
 
     def holds(self, filed: Indexed) -> bool:
         """Check whether a message is in the mailbox of a paused service. No I/O; any thread may call this."""
-        if filed.kind == SERVICE:
+        if filed.kind == RecipientKind.SERVICE:
             service = self._services.get(filed.mailbox)
             return service is not None and service.is_paused
         snapshot = self._router.view.last
         agents = snapshot.agents if snapshot else {}
-        if filed.kind == HANDLE:
+        if filed.kind == RecipientKind.HANDLE:
             return Entry.find_or_empty(agents, filed.mailbox).is_paused
-        program = self.find_session(filed.mailbox, agents) if filed.kind == INSTANCE else None
+        program = self.find_session(filed.mailbox, agents) if filed.kind == RecipientKind.INSTANCE else None
         return program is not None and program.entry is not None and program.entry.is_paused

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
 from sotbus.machine.text import UndecodableTextError, quoted
 from sotbus.wire.compact_json import encode_json
+from sotbus.wire.kinds import Proof
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -169,7 +170,7 @@ def is_from_own_user(fields: Mapping[str, object]) -> bool:
 def is_from_person(fields: Mapping[str, object]) -> bool:
     """Check whether a stored message was sent from the inbox of the recipient's own person."""
     origin = fields.get("origin")
-    return isinstance(origin, dict) and origin.get("proof") == PERSON and is_from_own_user(fields)
+    return isinstance(origin, dict) and origin.get("proof") == Proof.PERSON and is_from_own_user(fields)
 
 
 PASSED, AWAITED = "passed", "awaited"

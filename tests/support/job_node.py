@@ -21,7 +21,8 @@ from sotbus.supervision.jobs.local import LocalJobs
 from sotbus.supervision.jobs.scheduled import ScheduledJobs
 from sotbus.supervision.jobs.submitted import SubmittedJobs
 from sotbus.supervision.jobs.table import JobTable
-from sotbus.supervision.notices import UNREAD, Notices
+from sotbus.supervision.notices import Notices
+from sotbus.wire.notices import NoticeState
 from support.address_node import AddressNode
 from support.world import WAIT_S, World
 
@@ -58,7 +59,7 @@ class JobNode(AddressNode):
 
         def is_told() -> bool:
             stored = set(self.store.read("SELECT target, state FROM notices"))
-            return not self.jobs.unfinished() and stored == {(session, UNREAD)}
+            return not self.jobs.unfinished() and stored == {(session, NoticeState.UNREAD)}
 
         self.run(lambda pipeline: self._serve(pipeline, is_told))
 

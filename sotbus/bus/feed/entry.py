@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.client.session.mail import ULID_LENGTH
-from sotbus.client.session.mailboxes import HANDLE, INSTANCE
 from sotbus.client.state_folder import moved_id
 from sotbus.wire import message
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -80,7 +80,7 @@ class FeedEntry(NamedTuple):
 
     @property
     def _is_handed_over(self) -> bool:
-        return self.kind == INSTANCE and len(self.id) == MOVED_ID_LENGTH
+        return self.kind == RecipientKind.INSTANCE and len(self.id) == MOVED_ID_LENGTH
 
     @property
     def key(self) -> str:
@@ -99,7 +99,7 @@ class FeedEntry(NamedTuple):
         """Return the recipient as ``@handle``, or as an address with its node. ``here`` is the name of this node."""
         if self.kind == STORE:
             return self.mailbox
-        return f"@{self.mailbox}" if self.kind == HANDLE else f"{self.mailbox}@{here}"
+        return f"@{self.mailbox}" if self.kind == RecipientKind.HANDLE else f"{self.mailbox}@{here}"
 
 
 def read_fields(value: Mapping[str, Any]) -> dict[str, Any]:

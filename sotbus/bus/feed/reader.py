@@ -17,7 +17,6 @@ from sotbus.bus.feed.entry import MOVED_ID_LENGTH, SUBAGENT, parse_filed, parse_
 from sotbus.bus.feed.filters import sift_ending
 from sotbus.bus.feed.mailbox_files import MailFolder, blocks_backwards, checksum_before, messages_backwards
 from sotbus.bus.feed.sieve import ALL_LINES, Clue, Sieve, find_since
-from sotbus.client.session.mailboxes import HANDLE, INSTANCE, SERVICE
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox.blocks import newlines_between, whole_lines_between
 from sotbus.folder.mailbox.reader import open_history, open_own_history
@@ -25,6 +24,7 @@ from sotbus.folder.mailbox.search import line_at
 from sotbus.wire import message
 from sotbus.wire.history import AWAY, KEPT, NO_END, LocateRequest, MailboxPart, StoredMailRequest
 from sotbus.wire.id_endings import choose_id, has_ending
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
@@ -128,10 +128,10 @@ class SessionReader(MailReader):
 
 def _find_kind(box: Mailbox) -> str:
     if box.owner is not None:
-        return HANDLE
+        return RecipientKind.HANDLE
     if box.is_service:
-        return SERVICE
-    return SUBAGENT if "/" in box.key else INSTANCE
+        return RecipientKind.SERVICE
+    return SUBAGENT if "/" in box.key else RecipientKind.INSTANCE
 
 
 def _is_copy(entry: FeedEntry) -> bool:

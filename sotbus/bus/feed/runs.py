@@ -10,6 +10,7 @@ from sotbus.bus.feed.entry import read_fields, read_origin, read_text
 from sotbus.wire import message
 from sotbus.wire.address import PROGRAM_MARK, UUID
 from sotbus.wire.feed import REQUEST, RESPONSE
+from sotbus.wire.kinds import Proof
 from sotbus.wire.label import ANONYMOUS
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ def is_from_program(value: dict[str, Any]) -> bool:
     """Check whether a stored message is from a named program, a service or an anonymous script."""
     fields = read_fields(value)
     origin = read_origin(value)
-    if message.is_from_node(fields) or origin.get("proof") == message.PERSON:
+    if message.is_from_node(fields) or origin.get("proof") == Proof.PERSON:
         return False
     is_service = origin.get("kind") == "service" or message.FROM_SERVICE in fields
     return is_service or is_program_id(read_text(origin, "id"))

@@ -12,13 +12,14 @@ from sotbus.client.session import record as records
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.job_identity import list_agent_variables
 from sotbus.client.session.mail import PERSON_CLAIM, Mailbox, Mailboxes, named_inbox, own_mailboxes, read_claim
-from sotbus.client.session.mailboxes import HANDLE, INSTANCE, SERVICE, list_mailboxes
+from sotbus.client.session.mailboxes import list_mailboxes
 from sotbus.client.state_folder import StateMail, find_state_folder, is_foreign_state
 from sotbus.errors import BadHandle, NotHere, NotJoined, Refused, RegistryUnreadable, SotbusError
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import bounded
 from sotbus.wire.boxes import command_on
 from sotbus.wire.history import Bearers, BearersRequest
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ def find_service_mailbox(client: Client, name: str, *, or_released: bool = False
     is_released = claim == ""
     if claim in (None, PERSON_CLAIM) or (is_released and not or_released):
         return None
-    return Mailbox(client.with_folder(StateMail(state, SERVICE)), name.lower())
+    return Mailbox(client.with_folder(StateMail(state, RecipientKind.SERVICE)), name.lower())
 
 
 def _for_label(client: Client, bearer: Bearer) -> Scope:
@@ -160,7 +161,9 @@ def list_followed_mailboxes(client: Client, instances: set[str]) -> list[Mailbox
         if _is_file_name(record.instance) and (path == own or instances.intersection(record.follows.split())):
             instances.add(record.instance)
             is_ours = partial(_has_id, records.RecordReader(path), record.instance)
-            boxes.append(Mailbox(client.with_folder(StateMail(state, INSTANCE)), record.instance, is_ours))
+            boxes.append(
+                Mailbox(client.with_folder(StateMail(state, RecipientKind.INSTANCE)), record.instance, is_ours)
+            )
     return boxes
 
 
@@ -178,9 +181,11 @@ def _for_session(client: Client, inboxes: list[Mailbox], handle: str, instance: 
     record, is_running = _find_record(client, instance)
     services = [name for name, claim in record.services.items() if is_running and state and _holds(state, name, claim)]
     for kind, key in list_mailboxes(record, (), services, lambda name: _find_entry(client, name)):
-        if kind != HANDLE and state:
+        if kind != RecipientKind.HANDLE and state:
             boxes.append(Mailbox(client.with_folder(StateMail(state, kind)), key))
-        elif kind == HANDLE and key != handle and record.activity and is_handle(key):  # a terminal polls only one
+        elif (
+            kind == RecipientKind.HANDLE and key != handle and record.activity and is_handle(key)
+        ):  # a terminal polls only one
             boxes.append(Mailbox(client, key))
     return Scope(boxes, _list_related(client, record))
 
@@ -190,7 +195,7 @@ def _list_related(client: Client, record: records.Record) -> list[Mailbox]:
     current = (record.instance, record.former)
     earlier = [name for name in reversed(record.follows.split()) if _is_file_name(name) and name not in current]
     keys = [(SUBAGENT, f"{record.instance}/{agent_id}") for agent_id in record.finished | record.running]
-    keys += [(INSTANCE, name) for name in dict.fromkeys(earlier)]
+    keys += [(RecipientKind.INSTANCE, name) for name in dict.fromkeys(earlier)]
     if not (keys and (state := _find_state(client))):
         return []
     return [Mailbox(client.with_folder(StateMail(state, kind)), key) for kind, key in keys]

@@ -18,7 +18,6 @@ from sotbus.bus.feed.filters import build_filter, sift_ending
 from sotbus.bus.feed.naming import Naming, cut_text
 from sotbus.bus.feed.runs import find_part, is_from_program, is_program_id
 from sotbus.bus.feed.selection import NameMatcher, split_name
-from sotbus.client.session.mailboxes import HANDLE, SERVICE
 from sotbus.errors import RegistryUnreadable
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.registry import Registry
@@ -26,6 +25,7 @@ from sotbus.wire import message
 from sotbus.wire.deadline import FOR_SERVICE
 from sotbus.wire.feed import FeedEvent, FeedRow
 from sotbus.wire.id_endings import has_ending
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
@@ -188,12 +188,12 @@ class BoxSearch:
             return CHOSEN_ID
         if entry.is_copy:
             return COPY
-        return ELSEWHERE if entry.kind == HANDLE and self._locate(entry.mailbox) else FILED
+        return ELSEWHERE if entry.kind == RecipientKind.HANDLE and self._locate(entry.mailbox) else FILED
 
     def _is_for_program(self, entry: FeedEntry) -> bool:
-        if entry.kind == SERVICE or entry.fields.get(FOR_SERVICE) is True:
+        if entry.kind == RecipientKind.SERVICE or entry.fields.get(FOR_SERVICE) is True:
             return True
-        if entry.kind == HANDLE:
+        if entry.kind == RecipientKind.HANDLE:
             return Entry.find_or_empty(self._agents, entry.mailbox).is_service
         return is_program_id(entry.mailbox.partition("@")[0])
 
@@ -212,7 +212,7 @@ class BoxSearch:
 
     @cached_property
     def _agents(self) -> dict[str, Any]:
-        folder = next(folder for folder in self._reader.folders if folder.kind == HANDLE)
+        folder = next(folder for folder in self._reader.folders if folder.kind == RecipientKind.HANDLE)
         with suppress(RegistryUnreadable):
             return Registry(folder.client.folder, folder.client.box).agents()
         return {}

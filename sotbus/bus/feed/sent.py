@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from sotbus.bus.feed.entry import read_origin, read_text
 from sotbus.bus.feed.filters import MailFilter
 from sotbus.bus.feed.sieve import ALL_LINES, Clue, choose_word
-from sotbus.client.session.mailboxes import SERVICE
 from sotbus.folder.mailbox.owner import read_owner
 from sotbus.wire import message
+from sotbus.wire.kinds import SenderKind
 
 if TYPE_CHECKING:
     from sotbus.bus.feed.entry import FeedEntry
@@ -27,7 +27,7 @@ def build_sent_filter(scope: Scope, here: str) -> MailFilter:
     def is_sent(entry: FeedEntry) -> bool:
         if origin := read_origin(entry.value):
             address = read_text(origin, "id")
-            if origin.get("kind") == SERVICE:
+            if origin.get("kind") == SenderKind.SERVICE:
                 is_own = address.lower() in services
             else:
                 is_own = address in sessions or address.partition("/")[0] in sessions

@@ -9,7 +9,8 @@ from sotbus.client.session.outbox import Outbox
 from sotbus.client.session.self_file import SelfFile
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
-from sotbus.wire.label import ANONYMOUS, SCRIPT, USER, clean_script_name, shown
+from sotbus.wire.kinds import Proof
+from sotbus.wire.label import ANONYMOUS, SCRIPT, clean_script_name, shown
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -32,7 +33,14 @@ class AnonymousOutbox(Outbox):
     def __init__(self, client: Client, label: str, node: str, *, quiet: bool = False) -> None:
         self._name = shown(label, f"{ANONYMOUS}@{node}")
         super().__init__(client)
-        origin = {"kind": "anonymous", "id": ANONYMOUS, "node": node, "label": label, "proof": USER, "attested": False}
+        origin = {
+            "kind": "anonymous",
+            "id": ANONYMOUS,
+            "node": node,
+            "label": label,
+            "proof": Proof.USER,
+            "attested": False,
+        }
         self.fields = {"origin": origin, "quiet": True} if quiet else {"origin": origin}
 
     def _identify(self) -> tuple[dict[str, Any], SelfFile]:

@@ -18,7 +18,7 @@ import os
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from sotbus.client.session.budget import passes_pause
-from sotbus.client.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
+from sotbus.client.session.mailboxes import list_mailboxes
 from sotbus.client.session.record import OwnRecordEditor, Record, RecordReader, load_own_record, own_record_path
 from sotbus.client.state_folder import StateMail, find_state_folder, is_foreign_state
 from sotbus.errors import FolderError, GateRefused, NotHere, NotJoined, RegistryUnreadable, SotbusError
@@ -30,6 +30,7 @@ from sotbus.machine.files import is_there, read_whole
 from sotbus.machine.processes import ancestry, is_alive
 from sotbus.machine.text import suggest
 from sotbus.wire import message, plain_lines
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -330,10 +331,10 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
     found = Mailboxes([Mailbox(client, handle)] if handle and not record.activity else [])
     find_entry = (lambda name: _entry(client, name)) if record.activity else None
     for kind, key in list_mailboxes(record, [handle], held, find_entry):
-        if kind == HANDLE and record.activity:
+        if kind == RecipientKind.HANDLE and record.activity:
             found.append(Mailbox(client, key))
-        elif kind != HANDLE and has_state:  # else no node has ever run here
-            found.append(_id_mailbox(client, state, key) if kind == INSTANCE else services[key])
+        elif kind != RecipientKind.HANDLE and has_state:  # else no node has ever run here
+            found.append(_id_mailbox(client, state, key) if kind == RecipientKind.INSTANCE else services[key])
     if handle and not (found and found[0].owner == handle):
         found.missing = NotJoined(
             f"@{handle} has been taken by another session, so this session cannot read its mail",

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sotbus.wire.kinds import RecipientKind
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
@@ -33,9 +35,13 @@ def list_mailboxes(
     """
     candidates = filter(None, dict.fromkeys((*handles, *record.handles.values())))
     return [
-        *((HANDLE, name) for name in candidates if find_entry is None or _has_handle(record, name, find_entry(name))),
-        *((INSTANCE, name) for name in (record.instance, record.former) if name and "/" not in name),
-        *((SERVICE, name) for name in sorted({name.lower() for name in services}) if "/" not in name),
+        *(
+            (RecipientKind.HANDLE, name)
+            for name in candidates
+            if find_entry is None or _has_handle(record, name, find_entry(name))
+        ),
+        *((RecipientKind.INSTANCE, name) for name in (record.instance, record.former) if name and "/" not in name),
+        *((RecipientKind.SERVICE, name) for name in sorted({name.lower() for name in services}) if "/" not in name),
     ]
 
 

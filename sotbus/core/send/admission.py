@@ -19,9 +19,8 @@ from sotbus.core.send.paid_copies import PaidCopies
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.outages import RateLimited
 from sotbus.state.filing.unread_limit import Quota
-from sotbus.state.values import CLAIMED
+from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.message import ASK, FROM_SERVICE, MANY, OTHER_USER
-from sotbus.wire.resolve.local import HANDLE, REMOTE, SERVICE, SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -171,7 +170,7 @@ class Admission:
 
     def charge_copy(self, copy: Outgoing, message_id: str, to: ResolvedTarget) -> None:
         """Apply the rate limits to a copy of a message to many. *Errors*: :class:`RateLimited`."""
-        recipient = str(to.address).lower() if to.kind == REMOTE else to.mailbox
+        recipient = str(to.address).lower() if to.kind == RecipientKind.REMOTE else to.mailbox
         self._copies.charge(copy, recipient, partial(self._pay, copy, message_id))
         if copy.peer_charge is not None:
             copy.peer_charge.waive()
@@ -251,14 +250,14 @@ class Admission:
 
 def is_copy(new: Outgoing) -> bool:
     """Check whether a message is a copy of a message to many, from a sender that has a rate limit."""
-    return MANY in new.fields and new.replied_to is None and new.sender.kind != CLAIMED
+    return MANY in new.fields and new.replied_to is None and new.sender.kind != SenderKind.CLAIMED
 
 
 def _find_mute_owner(to: ResolvedTarget, agents: Mapping[str, Any]) -> str:
     """Return the recipient whose mute list applies: a subagent's parent, a handle's session, or the recipient."""
-    if to.kind == SUBAGENT and to.child is not None:
+    if to.kind == RecipientKind.SUBAGENT and to.child is not None:
         return str(to.child.parent)
-    if to.kind == HANDLE:
+    if to.kind == RecipientKind.HANDLE:
         return Entry.find_or_empty(agents, to.mailbox).instance or to.mailbox
     return to.mailbox
 
@@ -273,7 +272,7 @@ def _counts_as_awaited(new: Outgoing) -> bool:
 
 
 def _may_use_http(sender: Sender) -> bool:
-    return sender.is_http_anonymous or sender.kind == SERVICE
+    return sender.is_http_anonymous or sender.kind == SenderKind.SERVICE
 
 
 def choose_quota(router: Router, new: Outgoing, sent: Dispatch) -> Quota:
@@ -287,7 +286,7 @@ def choose_quota(router: Router, new: Outgoing, sent: Dispatch) -> Quota:
         return Quota.GUARDED if person.has_received(sent) else Quota.WHOLE
     if not person.name and person.has_received(sent):  # the person may read such answers only in the inbox
         return Quota.UNLIMITED
-    if sent.kind != HANDLE:
+    if sent.kind != RecipientKind.HANDLE:
         return Quota.WHOLE
     if "origin" in new.fields and _is_service(router, sent.mailbox):
         return Quota.WHOLE

@@ -13,7 +13,7 @@ from sotbus.folder.mailbox.folder_clock import FolderClock
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.threads import run_in_thread
 from sotbus.wire.deadline import FOR_SERVICE, UNTIL, Moment
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
@@ -36,7 +36,7 @@ class Deadlines:
         """Say in a message whether it is for a service, and give its deadline by a clock that its reader has."""
         fields = dict(new.fields)
         deadline = Moment.read(fields[UNTIL])
-        if deadline is not None and sent.kind == HANDLE:
+        if deadline is not None and sent.kind == RecipientKind.HANDLE:
             deadline = await self._by_folder_clock(deadline)
             fields[UNTIL] = deadline.fields()
         if self.is_service(sent) or await self._has_become_service(sent, new.deadline):
@@ -65,7 +65,7 @@ class Deadlines:
 
     async def _has_become_service(self, sent: Dispatch, deadline: float) -> bool:
         """Re-read the registry, because a program may have begun to serve a moment ago."""
-        if sent.kind not in (HANDLE, INSTANCE):
+        if sent.kind not in (RecipientKind.HANDLE, RecipientKind.INSTANCE):
             return False
         with suppress(SotbusError):
             await self._router.snapshot(min(deadline, trio.current_time() + FOLDER_S), since=trio.current_time())
@@ -75,11 +75,11 @@ class Deadlines:
         """Check whether a recipient is a service. The person's inbox and an agent with a registered name are none."""
         snapshot = self._router.view.last
         agents = snapshot.agents if snapshot else {}
-        if sent.kind == HANDLE:
+        if sent.kind == RecipientKind.HANDLE:
             return Entry.find_or_empty(agents, sent.mailbox).is_service
-        if sent.kind == INSTANCE:
+        if sent.kind == RecipientKind.INSTANCE:
             return any(entry.is_service and entry.instance == sent.mailbox for _, entry in Entry.items(agents))
-        return sent.kind == SERVICE and self._is_programs_name(sent.mailbox)
+        return sent.kind == RecipientKind.SERVICE and self._is_programs_name(sent.mailbox)
 
     def _is_programs_name(self, name: str) -> bool:
         """Check whether a service's name is registered by a program, as opposed to an agent or the person's inbox."""

@@ -32,9 +32,9 @@ from sotbus.plugin.guards import GuardedDelivery
 from sotbus.protocols import Destination
 from sotbus.state.filing.unread_limit import Quota
 from sotbus.state.messages.receipts import MAX_KEPT
-from sotbus.state.values import ANONYMOUS
 from sotbus.wire import message
-from sotbus.wire.resolve.local import HANDLE, HERE, SUBAGENT
+from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -70,7 +70,7 @@ class Deliveries:
         self._receipts = receipts
         self._hand_over = hand_over
         self._threads = trio.CapacityLimiter(THREADS)
-        self._root = writers[HANDLE].target.folder.root
+        self._root = writers[RecipientKind.HANDLE].target.folder.root
         self._plugins = {name: plugin for name, plugin in links.deliveries.items() if _may_write(plugin, self._root)}
 
     def find_unused(self, handles: Iterable[str]) -> dict[str, str]:
@@ -112,11 +112,11 @@ class Deliveries:
         bound_s = max(0.0, new.deadline - trio.current_time())
         if sent.node != HERE:
             return await self._to_other_box(new, sent)
-        if sent.kind == HANDLE:
+        if sent.kind == RecipientKind.HANDLE:
             await self._to_handle(new.filing(sent, self._node), bound_s, quota, is_live=not sent.waits)
-        elif sent.kind == ANONYMOUS:
+        elif sent.kind == RecipientKind.ANONYMOUS:
             return await self._to_anonymous(new, sent)
-        elif sent.kind == SUBAGENT:
+        elif sent.kind == RecipientKind.SUBAGENT:
             await self._to_subagent(new.filing(sent), bound_s, quota)
         elif "re" in new.fields:
             return await self._write_reply(new, sent, bound_s, quota)
@@ -146,7 +146,7 @@ class Deliveries:
         return sent._replace(reply_line=line)
 
     async def _to_subagent(self, filing: Filing, bound_s: float, quota: Quota) -> None:
-        await self._writers[SUBAGENT].write(filing, bound_s, quota=quota)
+        await self._writers[RecipientKind.SUBAGENT].write(filing, bound_s, quota=quota)
         if self._hand_over.is_due(filing.to):  # its turn has ended meanwhile
             with suppress(SotbusError):  # the message is filed, and handed over later
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
@@ -156,7 +156,7 @@ class Deliveries:
 
         During the call, ``NODE_WRITER`` gives the delivery the node's writer, even if another plugin wraps it.
         """
-        write = partial(self._writers[HANDLE].write, quota=quota)
+        write = partial(self._writers[RecipientKind.HANDLE].write, quota=quota)
         name = self._choose(Destination(self._node, filing.to, is_live))
         if name is None:  # an unknown kind of mount; a default plugin's delivery still appends the batch
             await write(filing, bound_s)

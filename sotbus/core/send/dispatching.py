@@ -13,8 +13,9 @@ from sotbus.core.send.admission import choose_quota
 from sotbus.errors import SotbusError
 from sotbus.state.filing.unread_limit import MailboxFull, Quota
 from sotbus.wire.deadline import UNTIL
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import HELD_FOR
-from sotbus.wire.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT
+from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -88,7 +89,9 @@ class Dispatcher:
             return
         question = self.askers.add(new, sent.message_id)
         try:
-            if is_repeat or sent.kind != REMOTE:  # other mail is recorded before it leaves, which commits this too
+            if (
+                is_repeat or sent.kind != RecipientKind.REMOTE
+            ):  # other mail is recorded before it leaves, which commits this too
                 await self.askers.store()
             yield self.askers.lapse_if_ended(new, sent.message_id)
         except BaseException as error:
@@ -102,7 +105,7 @@ class Dispatcher:
     def _send_or_file(
         self, new: Outgoing, sent: Dispatch, *, resolved: Target | None, live_only: bool
     ) -> Awaitable[Dispatch]:
-        if sent.kind != REMOTE:
+        if sent.kind != RecipientKind.REMOTE:
             return self._file_or_pass_on(new, sent)
         if self.held is None or live_only:
             return self._deliveries.remote.send(new, sent, live_only=live_only)
@@ -150,9 +153,9 @@ class Dispatcher:
         names = self._router.recipients.names
         snapshot = self._router.view.last
         name = ""
-        if sent.kind in (INSTANCE, SUBAGENT):
+        if sent.kind in (RecipientKind.INSTANCE, RecipientKind.SUBAGENT):
             name = names.of(sent.mailbox, snapshot.agents if snapshot else ())
-        elif sent.kind == HANDLE and snapshot is not None:
+        elif sent.kind == RecipientKind.HANDLE and snapshot is not None:
             name = names.of_holder(sent.mailbox, snapshot.agents)
         if not name:
             return sent

@@ -27,11 +27,12 @@ from sotbus.folder.registry.entry import Entry
 from sotbus.state.messages.lines import new_ulid
 from sotbus.state.standstill import asleep_s
 from sotbus.state.store.store import NOT_FILED
-from sotbus.state.values import CLAIMED, Dispatch
+from sotbus.state.values import Dispatch
 from sotbus.wire.deadline import UNTIL
+from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.message import check_text
 from sotbus.wire.quotations import is_quotation, unquote_text
-from sotbus.wire.resolve.local import HANDLE, HERE, REMOTE
+from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -228,7 +229,7 @@ class Pipeline:
 
     def _begin_attempt(self, new: Outgoing, message_id: str | None, key: IdempotencyKey | None) -> SendAttempt:
         """Begin to send a message that is not filed anywhere, and give it an ID if it needs one."""
-        if new.sender.kind == CLAIMED:  # sot-comm's lines get no ID
+        if new.sender.kind == SenderKind.CLAIMED:  # sot-comm's lines get no ID
             message_id = message_id or ""
         else:
             message_id = message_id or new.assigned_id or self._generate_id(new)
@@ -244,7 +245,7 @@ class Pipeline:
     def _charge_sender(self, new: Outgoing, attempt: SendAttempt) -> AbstractContextManager[None]:
         """Apply the sender's rate limit. This comes before resolving, so that sends to nobody count too."""
         is_repeat = attempt.earlier is not None
-        if is_repeat or new.sender.kind == CLAIMED:  # sot-comm has no limits
+        if is_repeat or new.sender.kind == SenderKind.CLAIMED:  # sot-comm has no limits
             return nullcontext()
         return self.admission.charge(new, attempt.message_id)
 
@@ -255,10 +256,10 @@ class Pipeline:
         """
         if is_copy(new):
             self.admission.charge_copy(new, attempt.message_id, destination)
-        if destination.kind == REMOTE:  # the node that resolves it also admits it
+        if destination.kind == RecipientKind.REMOTE:  # the node that resolves it also admits it
             return
         may_be_muted = "origin" in new.fields
-        is_for_handle = destination.kind == HANDLE
+        is_for_handle = destination.kind == RecipientKind.HANDLE
         if may_be_muted and not self.admission.mutes.is_empty:
             snapshot = await self.router.snapshot(new.deadline)
             self.admission.check(new, destination, snapshot.agents)

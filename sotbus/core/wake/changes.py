@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.client.watch import FolderWatch
 from sotbus.core.wake.wakers import wake_key
 from sotbus.folder.folder import fresh_stat
-from sotbus.wire.resolve.local import HANDLE
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from sotbus.core.wake.mail import SessionMail
@@ -81,7 +81,7 @@ class Changes:
 
         Only those mailboxes get mail from other processes.
         """
-        inboxes = self._mail.clients[HANDLE].folder.inboxes
+        inboxes = self._mail.clients[RecipientKind.HANDLE].folder.inboxes
         return await self._watches[inboxes].wait()
 
     def since_last(self, filed: Iterable[str], *, is_full: bool) -> set[str]:

@@ -17,7 +17,7 @@ from sotbus.core.wake.backlog import NO_MAILBOX
 from sotbus.core.wake.summaries import Summaries
 from sotbus.folder.registry.entry import Entry
 from sotbus.wire import message
-from sotbus.wire.resolve.local import INSTANCE
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -137,7 +137,7 @@ class SessionMail:
         """
         boxes = [box for box in self.mailboxes(session, agents) if box.owner != ignored]
         backlogs = {box.name: self.summaries.get(box, pause) or NO_MAILBOX for box in boxes}
-        now = message.stamp(self.clients[INSTANCE].clock())
+        now = message.stamp(self.clients[RecipientKind.INSTANCE].clock())
         asking = {name: backlog for name, backlog in backlogs.items() if backlog.asks(now)}
         if not asking:
             return None

@@ -21,16 +21,17 @@ from sotbus.node.passing_on import aim_at_author
 from sotbus.state.messages.lines import ULID
 from sotbus.state.messages.messages import MessageQueries, decode_line
 from sotbus.state.messages.service_mailbox import ServiceMailbox
-from sotbus.state.values import ANONYMOUS, GRACE_S, HTTP, Outgoing, hung, in_thread
+from sotbus.state.values import GRACE_S, HTTP, Outgoing, hung, in_thread
 from sotbus.supervision.pruning.probes import is_probe
 from sotbus.wire import results
 from sotbus.wire.address import AtHandle, parse
 from sotbus.wire.history import WholeId
+from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.listing import Filter
 from sotbus.wire.message import ASK
 from sotbus.wire.questions import OpenQuestionList
 from sotbus.wire.resolve.errors import Gone, NotFound, Unavailable
-from sotbus.wire.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
+from sotbus.wire.resolve.local import ResolvedTarget, ResolveResult
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -133,7 +134,7 @@ class AgentService:
         if new.author:
             result.to["address"] = new.author
             return result
-        takes_reply = new.sender.kind != ANONYMOUS or new.wait_s > 0
+        takes_reply = new.sender.kind != SenderKind.ANONYMOUS or new.wait_s > 0
         if takes_reply and (why := why_no_reply(self._router, new, sent)):
             result["no_reply"] = why
         if new.describe:
@@ -223,7 +224,11 @@ class AgentService:
         """Resolve an address and report each step, without sending anything."""
         deadline, nodes = trio.current_time() + bound_s, self._router.nodes
         found = await self._router.resolve(request.to, deadline)
-        if isinstance(found.outcome, ResolvedTarget) and found.outcome.kind == REMOTE and found.claim is None:
+        if (
+            isinstance(found.outcome, ResolvedTarget)
+            and found.outcome.kind == RecipientKind.REMOTE
+            and found.claim is None
+        ):
             far, found = found.outcome, await nodes.inspect(found.outcome, deadline)
             held = self._pipeline.held
             if isinstance(found.outcome, Unavailable) and held is not None and held.hold_s(far.node):
@@ -331,9 +336,9 @@ class AgentService:
         *Durability*: the mailbox's read position is updated before the response.
         """
         sender = await self._auth.sender(caller, bound_s)
-        if sender.kind != SERVICE:
+        if sender.kind != SenderKind.SERVICE:
             raise Unattested("only a service can read its mail this way")
-        mailbox = ServiceMailbox(self._receipts.index.clients[SERVICE], str(sender.recipient).lower())
+        mailbox = ServiceMailbox(self._receipts.index.clients[RecipientKind.SERVICE], str(sender.recipient).lower())
         work = partial(mailbox.read, request.after, peek=request.peek, is_streamed=request.streamed)
         return await in_thread(work, bound_s, self._searching)
 
@@ -432,7 +437,11 @@ def _is_own(caller: Caller) -> bool:
 
 def _as_addressed(sender: Sender, got: Indexed) -> Sender:
     """Give a successor the ID to which another node sent a message, since that accepts a response from no other."""
-    if got.node == sender.node or sender.kind != INSTANCE or got.kind not in (INSTANCE, SUBAGENT):
+    if (
+        got.node == sender.node
+        or sender.kind != SenderKind.INSTANCE
+        or got.kind not in (RecipientKind.INSTANCE, RecipientKind.SUBAGENT)
+    ):
         return sender
     return sender._replace(recipient=parse(got.mailbox.partition("/")[0]).recipient)
 
@@ -449,7 +458,7 @@ def _resolution(found: ResolveResult) -> results.Resolution:
     is_live = not outcome.waits and (
         found.is_here or not isinstance(outcome.address, AtHandle)
     )  # no other box was asked
-    if outcome.kind == REMOTE:
+    if outcome.kind == RecipientKind.REMOTE:
         claim = found.claim
         is_live = claim is not None and claim.live
         if claim is not None and not (claim.live or claim.parked):

@@ -17,11 +17,11 @@ from sotbus.errors import SotbusError
 from sotbus.state.messages.crossings import Crossing
 from sotbus.state.messages.fates import is_withdrawn
 from sotbus.state.messages.messages import unknown
-from sotbus.state.messages.receipts import REPLIED
 from sotbus.state.store.store import FILED, NOT_FILED
 from sotbus.state.tasks import Step
 from sotbus.state.values import FEDERATED_S, in_thread
 from sotbus.wire import results
+from sotbus.wire.receipts import ReceiptState
 
 if TYPE_CHECKING:
     from sotbus.core.send.held import HeldMail
@@ -117,7 +117,7 @@ class AskedQuestions:
         """Check whether it is certain that the earlier attempt of a retried message will never run."""
         with suppress(SotbusError):
             receipt = await self.receipt(new.sender, earlier.message_id, new.deadline)
-            return receipt.state == results.WILL_NOT_RUN
+            return receipt.state == ReceiptState.WILL_NOT_RUN
         return False
 
     async def has_news(self, typed_id: str) -> bool:
@@ -146,7 +146,7 @@ class AskedQuestions:
         """Check whether a question in this node's mailboxes has been answered. This blocks."""
         question = self._messages.find(message_id)
         responses = self._messages.receipts.responses(question, fresh=True) if question else []
-        return any(fact.state == REPLIED for fact in responses)
+        return any(fact.state == ReceiptState.REPLIED for fact in responses)
 
     def forget(self, sender: Sender, message_id: str) -> None:
         """Leave a sender's question standing after its wait, because it has a reply or is for an agent."""

@@ -15,8 +15,8 @@ from sotbus.folder.settings import GUEST
 from sotbus.links.listing import OK, TIMEOUT, UNREACHABLE, BoxQuery, Listing, failed, list_node
 from sotbus.links.spokes import describe_missing_spokes
 from sotbus.machine.text import seconds
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import LIVE, SERVICE_STATES, Filter
-from sotbus.wire.resolve.local import HANDLE, INSTANCE
 from sotbus.wire.resolve.nodes import may_select
 from sotbus.wire.results import NodeAnswer
 
@@ -171,14 +171,14 @@ class Audience:
         owner = node.partition(".")[0] if listing.answer.colleague else ""
         rows = [row for row in listing.rows if row.harness or not self._only_agents]
         for row in rows:
-            if row.kind != HANDLE:
+            if row.kind != RecipientKind.HANDLE:
                 continue
             if not row.host:
                 yield Addressee(row.address, row.address, row.instance, owner)
             elif not self._request.node:
                 yield self._read_foreign_handle(row, owner)
         for row in rows:
-            if row.kind == INSTANCE:
+            if row.kind == RecipientKind.INSTANCE:
                 address = f"{row.handle}@{node}" if row.handle else row.address
                 yield Addressee(address, address, row.address.partition("@")[0], owner)
 

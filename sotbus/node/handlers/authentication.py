@@ -39,12 +39,12 @@ from sotbus.machine.processes import (
 )
 from sotbus.machine.text import quoted
 from sotbus.state.sessions.directory import own_entry, public_label
-from sotbus.state.values import OVERSEER, SAID, TOOL, Sender, anonymous, in_thread
+from sotbus.state.values import OVERSEER, Sender, anonymous, in_thread
 from sotbus.wire.address import Name
-from sotbus.wire.label import USER, clean_script_name
+from sotbus.wire.kinds import Proof, RecipientKind, SenderKind
+from sotbus.wire.label import clean_script_name
 from sotbus.wire.message import stamp
 from sotbus.wire.resolve.errors import NotFound
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -378,8 +378,12 @@ class Authenticator:
         if _has_session(caller, sender) and (session := self.callers.session(self.family(caller))):
             agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
             # Without an entry, only the current record says whether the session has left the handle.
-            keys |= {(kind, key) for kind, key in self._mail.keys(session, agents) if kind != HANDLE or key in agents}
-            stamps = (Entry.find_or_empty(agents, key).joined for kind, key in keys if kind == HANDLE)
+            keys |= {
+                (kind, key)
+                for kind, key in self._mail.keys(session, agents)
+                if kind != RecipientKind.HANDLE or key in agents
+            }
+            stamps = (Entry.find_or_empty(agents, key).joined for kind, key in keys if kind == RecipientKind.HANDLE)
             joined = max(stamps, default=joined)
         try:
             return await work(sender._replace(mailboxes=frozenset(keys), joined=joined))
@@ -391,7 +395,7 @@ class Authenticator:
     @staticmethod
     def _own(sender: Sender) -> set[tuple[str, str]]:
         name = str(sender.recipient)
-        return {(sender.kind, name.lower() if sender.kind == SERVICE else name)}
+        return {(sender.kind, name.lower() if sender.kind == SenderKind.SERVICE else name)}
 
     async def with_mailboxes(self, sender: Sender, caller: Caller, bound_s: float) -> Sender:
         """Return a copy of ``sender`` whose ``mailboxes`` field lists the mailboxes in which it receives mail.
@@ -399,7 +403,7 @@ class Authenticator:
         The node uses that list to check whether the author of a request was the recipient of a message.
         """
         own = self._own(sender)
-        if sender.kind == INSTANCE:
+        if sender.kind == SenderKind.INSTANCE:
             former = await in_thread(partial(self._list_former, str(sender.recipient)), bound_s, self._threads)
             sender = sender._replace(former=former)
         if not _has_session(caller, sender):
@@ -410,8 +414,10 @@ class Authenticator:
 
         def list_current() -> frozenset[tuple[str, str]]:
             keys = self._mail.current_keys(session, agents) if session else []
-            keys = [*keys, *((INSTANCE, name) for name in self._list_survived(str(sender.recipient)))]
-            return frozenset((*own, *keys, *((SERVICE, service) for service in self._services_around(family, session))))
+            keys = [*keys, *((RecipientKind.INSTANCE, name) for name in self._list_survived(str(sender.recipient)))]
+            return frozenset(
+                (*own, *keys, *((RecipientKind.SERVICE, service) for service in self._services_around(family, session)))
+            )
 
         return sender._replace(mailboxes=await in_thread(list_current, bound_s, self._threads))
 
@@ -423,9 +429,9 @@ class Authenticator:
             for handle, until in instances.former_handles(name).items():
                 handles[handle] = max(stamp(until), handles.get(handle, ""))
         if (session := instances.find_live(instance)) is not None:  # nothing records when it lost one in this run
-            handles |= {key: FOREVER for kind, key in self._mail.keys(session, None) if kind == HANDLE}
-        replaced = ((INSTANCE, name, FOREVER) for name in self._successors.before(instance))
-        return (*((HANDLE, handle, until) for handle, until in handles.items()), *replaced)
+            handles |= {key: FOREVER for kind, key in self._mail.keys(session, None) if kind == RecipientKind.HANDLE}
+        replaced = ((RecipientKind.INSTANCE, name, FOREVER) for name in self._successors.before(instance))
+        return (*((RecipientKind.HANDLE, handle, until) for handle, until in handles.items()), *replaced)
 
     def _list_survived(self, instance: str) -> list[str]:
         """Return the IDs of a conversation's ended processes and originals. It may answer what they were sent."""
@@ -483,8 +489,8 @@ class Authenticator:
                 raise Refused(f"this session {several} {quoted(child)}; nothing was sent", "op_denied", hint=hint)
             if user is not None and user.agent_id != named[0].agent_id:
                 raise Refused(f"a subagent cannot act as another, {quoted(child)}; nothing was sent", "op_denied")
-            return sender.child(named[0], SAID)
-        return sender.child(user, TOOL) if user is not None else sender
+            return sender.child(named[0], Proof.SESSION)
+        return sender.child(user, Proof.TOOL) if user is not None else sender
 
     def _has_joined_apart(self, caller: Caller, owner: RegisteredSession, agents: Mapping[str, Any]) -> bool:
         """Check whether the caller's self file names a handle for which it must register, though it runs in ``owner``.
@@ -510,7 +516,7 @@ class Authenticator:
         """
         if caller.sender is not None:
             raise BadRequest("send: 'sender' is not valid over HTTP; use 'from'")
-        return anonymous(clean_script_name(name), self._recipients.node)._replace(proof=USER)
+        return anonymous(clean_script_name(name), self._recipients.node)._replace(proof=Proof.USER)
 
     async def asking_script(self, caller: Caller, name: str, bound_s: float) -> Sender:
         """Return the anonymous sender for a socket client that reads replies by the ID of their question.
@@ -581,7 +587,7 @@ class Authenticator:
         family, processes = self.family(caller), self.callers.processes
         if not processes.is_contained(family.caller):
             return
-        folder = self._mail.clients[INSTANCE].folder.root
+        folder = self._mail.clients[RecipientKind.INSTANCE].folder.root
         if caller.host != processes.host:
             problem = f"its host name is {quoted(caller.host)}, and the node's is {processes.host}"
             remedy = f"set SOT_SELF_HOST={processes.host} in it"
@@ -619,7 +625,7 @@ class Authenticator:
 
 def _has_session(caller: Caller, sender: Sender) -> bool:
     """Check whether a sender may also use the other mailboxes of the calling process's session."""
-    return caller.sender is None and sender.kind != SUBAGENT and not caller.as_person
+    return caller.sender is None and sender.kind != SenderKind.SUBAGENT and not caller.as_person
 
 
 def _make_sender(
@@ -633,12 +639,12 @@ def _make_sender(
     """
     node = recipients.node
     if isinstance(owner, str):
-        return Sender(SERVICE, Name(owner), node, is_service=True)
+        return Sender(SenderKind.SERVICE, Name(owner), node, is_service=True)
     if named != owner.handle and Entry.find_or_empty(agents, named).instance == str(owner.instance):
         owner = replace(owner, handle=named)
     entry = own_entry(owner, agents)
     label = recipients.names.of_session(owner, agents)
-    sender = Sender(INSTANCE, owner.instance, node, label, public_label=public_label(owner, agents))
+    sender = Sender(SenderKind.INSTANCE, owner.instance, node, label, public_label=public_label(owner, agents))
     if entry is None:
         return sender if owner.label else sender._replace(label="")
     return sender._replace(handle=owner.handle, repo=entry.repo, is_service=entry.is_service)

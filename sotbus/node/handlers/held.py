@@ -15,6 +15,7 @@ from sotbus.state.messages.lines import canonical_id, id_on_links
 from sotbus.state.values import in_thread
 from sotbus.supervision.held import wording
 from sotbus.wire import message, results
+from sotbus.wire.receipts import ReceiptState, ReturnReason
 from sotbus.wire.resolve.errors import NotFound
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ class HeldService:
             if await in_thread(find, bound_s, self._threads):  # so that only this queue's attempt is awaited
                 async with queue.lock:
                     letters = await in_thread(find, bound_s, self._threads)
-                    returned = await self._returns.give_back(queue, letters, wording.CANCELLED, CANCELLED)
+                    returned = await self._returns.give_back(queue, letters, ReturnReason.CANCELLED, CANCELLED)
                 queue.changed.set()
                 if returned:
                     return results.HeldPage(messages=list(map(_returned, returned)))
@@ -115,7 +116,11 @@ class HeldService:
 def _held(letter: HeldLetter, why: str, hint: str) -> results.HeldEntry:
     record, line = letter.record, message.parse(letter.line) or {}
     entry = results.HeldEntry(
-        id=letter.crossing.message_id, state=results.HELD, to=record.address, at=message.stamp(record.at), detail=why
+        id=letter.crossing.message_id,
+        state=ReceiptState.HELD,
+        to=record.address,
+        at=message.stamp(record.at),
+        detail=why,
     )
     entry.update({"from": line.get("from", "")}, text=wording.start_of(letter), until=message.stamp(record.until))
     if letter.crossing.name:
@@ -128,7 +133,7 @@ def _held(letter: HeldLetter, why: str, hint: str) -> results.HeldEntry:
 def _returned(returned: ReturnRecord) -> results.HeldEntry:
     at = message.stamp(returned.at)
     entry = results.HeldEntry(
-        id=returned.message_id, state=results.RETURNED, to=returned.address, at=at, detail=returned.detail
+        id=returned.message_id, state=ReceiptState.RETURNED, to=returned.address, at=at, detail=returned.detail
     )
     entry.update({"from": returned.sender}, reason=returned.reason)
     return entry

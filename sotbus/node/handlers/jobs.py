@@ -22,16 +22,15 @@ from sotbus.node.handlers.authentication import NoSession
 from sotbus.protocols import JobStatus
 from sotbus.state.values import FEDERATED_S, Dispatch, Outgoing, in_thread
 from sotbus.supervision.jobs.job import PID, RUN, TrackedJob, describe
-from sotbus.supervision.notices import GONE, UNDELIVERED, UNREAD
 from sotbus.wire import operations as ops
 from sotbus.wire import results
 from sotbus.wire.address import Instance, Subagent
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.fields import Result
+from sotbus.wire.kinds import Proof, RecipientKind
 from sotbus.wire.label import SCRIPT
-from sotbus.wire.message import PERSON
+from sotbus.wire.notices import NoticeState
 from sotbus.wire.resolve.errors import Unavailable
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, REMOTE
 
 if TYPE_CHECKING:
     from sotbus.core.send.pipeline import Pipeline
@@ -173,7 +172,7 @@ class JobService:
             return ids, jobs, self._notices.find([job.notice for job in jobs[:PAGE] if job.notice])
 
         ids, jobs, notices = await in_thread(work, bound_s, self._threads)
-        unread = {self._notices.address(notice) for notice in notices.values() if notice.state == UNREAD}
+        unread = {self._notices.address(notice) for notice in notices.values() if notice.state == NoticeState.UNREAD}
         absent = {address for address in unread if await self._is_absent(address, deadline)}
         dismissed = self._stalls.dismissed()
         entries = list(map(self._entry, jobs[:PAGE]))
@@ -181,8 +180,11 @@ class JobService:
             if log_ages[job.id] is not None:
                 entry["log_age_s"] = log_ages[job.id]
             if (notice := notices.get(job.notice)) is not None:
-                entry.update(notice=UNDELIVERED if notice.state == GONE else notice.state, notice_detail=notice.why)
-                if notice.state == UNREAD and self._notices.address(notice) in absent:
+                entry.update(
+                    notice=NoticeState.UNDELIVERED if notice.state == NoticeState.GONE else notice.state,
+                    notice_detail=notice.why,
+                )
+                if notice.state == NoticeState.UNREAD and self._notices.address(notice) in absent:
                     entry["recipient_absent"] = True
                 if notice.target in dismissed:
                     entry["dismissed"] = True
@@ -300,7 +302,7 @@ class JobService:
         except NoSession:
             sender = self._auth.script(caller, SCRIPT)
             return sender, f"{handles.check(handle)}@{sender.node}" if handle else "", handle
-        name = str(sender.recipient) if sender.proof == PERSON else sender.name
+        name = str(sender.recipient) if sender.proof == Proof.PERSON else sender.name
         return sender, sender.answers_to or self._owner(sender), name
 
     def _hears_more(self, job: TrackedJob) -> bool:
@@ -343,7 +345,7 @@ class JobService:
         found = await self._router.resolve(to, deadline)
         target = found.destination()
         is_inbox = str(target.address) == self._router.full_inbox_address()  # its former node passes mail on, unlisted
-        if target.kind == REMOTE and found.claim is None and not is_inbox:
+        if target.kind == RecipientKind.REMOTE and found.claim is None and not is_inbox:
             await self._router.nodes.check_spelling(target, deadline)
             outcome = (await self._router.nodes.inspect(target, deadline)).outcome
             if isinstance(outcome, SotbusError) and not isinstance(outcome, Unavailable):
@@ -352,11 +354,11 @@ class JobService:
             return str(target.address)
         agents = (await self._router.snapshot(deadline)).agents
         self._admission.check(Outgoing(sender, to, "", Outgoing.fields_of(sender, None), deadline), target, agents)
-        if target.kind == HANDLE:
+        if target.kind == RecipientKind.HANDLE:
             entry = Entry.find_or_empty(agents, target.mailbox)
             if entry.harness and self._router.recipients.instances.knows(entry.instance):
                 return entry.instance
-        return target.mailbox if target.kind == INSTANCE else str(target.address)
+        return target.mailbox if target.kind == RecipientKind.INSTANCE else str(target.address)
 
     def _entry(self, job: TrackedJob) -> results.Job:
         entry = describe(self._table.as_known(job))

@@ -18,10 +18,10 @@ from sotbus.links import folder_nodes, rights
 from sotbus.machine.text import bounded
 from sotbus.state.values import Sender, in_thread
 from sotbus.supervision.following import FILE
+from sotbus.wire.kinds import SenderKind
 from sotbus.wire.operations import AckRequest, SendRequest
 from sotbus.wire.peer_operations import PeerMoved
 from sotbus.wire.resolve.errors import NotFound, UnknownNode
-from sotbus.wire.resolve.local import INSTANCE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -110,7 +110,7 @@ class MovedService:
         session = known[-1]
         label = self._router.recipients.names.of_session(session)
         public_label = session.handle if session.has_private_label else None
-        sender = Sender(INSTANCE, session.instance, self._node, label, public_label=public_label)
+        sender = Sender(SenderKind.INSTANCE, session.instance, self._node, label, public_label=public_label)
         caller = replace(caller, sender=sender)
         if request.action == AckRequest.op:
             return await ack(AckRequest.read(request.body), caller, bound_s)

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING
 from sotbus.errors import Busy
 from sotbus.wire import subcodes
 from sotbus.wire.address import Address, parse
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import HELD_FOR
 from sotbus.wire.resolve.errors import ServiceDown, Unavailable
-from sotbus.wire.resolve.local import HANDLE, HERE, SERVICE
+from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
     from sotbus.errors import SotbusError
@@ -35,9 +36,9 @@ def as_filed_here(sent: Dispatch, here: str) -> Dispatch:
     The sender accepts a result only for the node that it named. It accepts a reply from another of this user's boxes
     only for a handle, whose session may run on any of them.
     """
-    if sent.node == HERE or sent.kind != SERVICE:  # a recipient of this node has taken the name
+    if sent.node == HERE or sent.kind != RecipientKind.SERVICE:  # a recipient of this node has taken the name
         return sent
-    return sent._replace(kind=HANDLE, address=str(Address(parse(sent.address).recipient, here)))
+    return sent._replace(kind=RecipientKind.HANDLE, address=str(Address(parse(sent.address).recipient, here)))
 
 
 def raise_if_away(new: Outgoing, error: SotbusError) -> None:

@@ -26,10 +26,10 @@ from sotbus.state.paging import Paging
 from sotbus.state.values import GRACE_S, in_thread
 from sotbus.supervision.overview_remote import with_remote, with_work
 from sotbus.wire import message
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import LIVE, Filter
 from sotbus.wire.peer_operations import NOT_LIVE
 from sotbus.wire.resolve.errors import NotFound, Unavailable, UnknownNode
-from sotbus.wire.resolve.local import HANDLE, SERVICE
 from sotbus.wire.results import Event, History, Overview, PastMessage
 
 if TYPE_CHECKING:
@@ -203,7 +203,7 @@ def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, An
     index, crossings = receipts.index, receipts.crossings
     index.refresh()
     for entry in index.sent_by(sender, receipts.node, LATEST):
-        to = f"@{entry.mailbox}" if entry.kind == HANDLE else f"{entry.mailbox}@{receipts.node}"
+        to = f"@{entry.mailbox}" if entry.kind == RecipientKind.HANDLE else f"{entry.mailbox}@{receipts.node}"
         yield index.line_of(entry) or b"", {"to": to}
     for away in crossings.sent_by(sender, LATEST):
         yield crossings.line_of(away), {"to": away.address}
@@ -227,7 +227,7 @@ class OverviewService:
 
         Mail to local handles is not counted here but from the inbox files, because much of it bypasses the node.
         """
-        self._filed += not sent.is_local or sent.kind != HANDLE
+        self._filed += not sent.is_local or sent.kind != RecipientKind.HANDLE
         if sent.waits and sent.is_local:
             self._sessions.mail_queued()
 
@@ -293,7 +293,7 @@ class OverviewService:
         if found is None:
             raise NotFound(f"{bounded(address)} is not a running session or a service of this node", hint=LIST_HINT)
         row, boxes = found
-        sender = row.label if row.kind == SERVICE else row.id
+        sender = row.label if row.kind == RecipientKind.SERVICE else row.id
         work = partial(read_history, boxes, sender, self._receipts)
         return History(messages=await in_thread(work, deadline - trio.current_time(), self._reading))
 

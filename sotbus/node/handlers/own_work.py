@@ -14,15 +14,15 @@ from sotbus.machine.text import counted
 from sotbus.node.handlers.dismissals import dismissal_name
 from sotbus.state.values import in_thread
 from sotbus.supervision.jobs.job import describe
-from sotbus.supervision.notices import GONE, PENDING, UNDELIVERED, UNREAD
 from sotbus.supervision.overview_remote import WORK_FIELDS
 from sotbus.supervision.remedies import MAX_DISMISSED
 from sotbus.supervision.stalls import wording
 from sotbus.supervision.stalls.schedulers import CLUSTER_LOGIN, SCHEDULER_DOWN, scheduler_subject
 from sotbus.supervision.stalls.stall import LISTED_S
 from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, UNCHECKED, BoxWork
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import PARKED
-from sotbus.wire.resolve.local import HANDLE
+from sotbus.wire.notices import NoticeState
 from sotbus.wire.results import Need, Session
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class OwnWork:
 
     def _shared(self, row: Session) -> Session:
         shared = Session(**{name: row[name] for name in SHARED_FIELDS if name in row})
-        if row.kind == HANDLE:
+        if row.kind == RecipientKind.HANDLE:
             shared["address"] = f"{row.handle}@{self._router.recipients.node}"
         return shared
 
@@ -120,11 +120,11 @@ class OwnWork:
             found = self._notices.find(numbers[start : start + NOTICES_AT_ONCE])
             states |= {number: notice.state for number, notice in found.items()}
         for job in jobs:
-            state = states.get(job.notice) if job.recipient else UNDELIVERED
-            if state in (PENDING, UNREAD, GONE, UNDELIVERED):
+            state = states.get(job.notice) if job.recipient else NoticeState.UNDELIVERED
+            if state in (NoticeState.PENDING, NoticeState.UNREAD, NoticeState.GONE, NoticeState.UNDELIVERED):
                 entry = describe(job)
                 how = ": ".join(filter(None, ("was lost" if entry.outcome == "unknown" else "failed", entry.result)))
-                will_be_read = job.hears_more and state in (PENDING, UNREAD)
+                will_be_read = job.hears_more and state in (NoticeState.PENDING, NoticeState.UNREAD)
                 need = _job(job, JOB_FAILED if will_be_read else JOB_UNTOLD, how)
                 need["has_log"] = bool(entry.log)
                 # Forgetting a command would also lose the results of the batch jobs that it has left running.

@@ -22,11 +22,10 @@ from sotbus.state.sessions.successors import is_same_conversation
 from sotbus.state.status_fields import add_status, read_status
 from sotbus.state.values import hung, in_thread
 from sotbus.wire.deadline import UNTIL
+from sotbus.wire.kinds import Proof, RecipientKind, SenderKind
 from sotbus.wire.label import clean
 from sotbus.wire.listing import INBOX, UP
-from sotbus.wire.message import PERSON
 from sotbus.wire.resolve.errors import NotFound
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.wire.results import RecipientNote, WakeCheck
 
 if TYPE_CHECKING:
@@ -115,7 +114,7 @@ class RecipientNotes:
         is_quiet = bool(new.fields.get("quiet"))
         name = found.name + where if found.name else UNNAMED
         result["recipient"] = _build_note(
-            found, name, by_person=new.sender.proof == PERSON, is_quiet=is_quiet, has_deadline=UNTIL in new.fields
+            found, name, by_person=new.sender.proof == Proof.PERSON, is_quiet=is_quiet, has_deadline=UNTIL in new.fields
         )
 
     async def look_up(self, instance: str, bound_s: float) -> RecipientNote:
@@ -156,14 +155,14 @@ class RecipientNotes:
         return row
 
     async def _local(self, sent: Dispatch, agents: Mapping[str, Any]) -> _Recipient | None:
-        if sent.kind == SERVICE:
+        if sent.kind == RecipientKind.SERVICE:
             return _Recipient(sent.address.partition("@")[0], self._judge_registered(sent))
-        if sent.kind == SUBAGENT:
+        if sent.kind == RecipientKind.SUBAGENT:
             parent, _, agent_id = sent.mailbox.partition("/")
             session = self._session(parent)
             named = self._router.recipients.children.named(session.instance, agent_id) if session else ()
             return _Recipient(next((child.name for child in named), ""), Status(WORKING))
-        if sent.kind == HANDLE:
+        if sent.kind == RecipientKind.HANDLE:
             entry = Entry.find_or_empty(agents, sent.mailbox)
             name = sent.to_name or sent.mailbox
             session = None if self._router.recipients.outlasts_session(entry) else self._session(entry.instance)
@@ -174,7 +173,7 @@ class RecipientNotes:
                     partial(judge_holder, self._client, sent.mailbox, entry), LOOK_S, self._threads
                 )
                 return _Recipient(name, status, public_name=public_name)
-        elif sent.kind == INSTANCE and (session := self._session(sent.mailbox)) is not None:
+        elif sent.kind == RecipientKind.INSTANCE and (session := self._session(sent.mailbox)) is not None:
             name = self._router.recipients.names.of_session(session, agents)
             public_name = public_label(session, agents)
         else:
@@ -251,5 +250,8 @@ def _build_note(
 
 
 def _is_to_itself(sender: Sender, sent: Dispatch) -> bool:
-    own = {(sender.kind, str(sender.recipient)), *([(HANDLE, sender.handle)] if sender.kind == INSTANCE else ())}
+    own = {
+        (sender.kind, str(sender.recipient)),
+        *([(RecipientKind.HANDLE, sender.handle)] if sender.kind == SenderKind.INSTANCE else ()),
+    }
     return sent.is_local and not sender.is_remote and (sent.kind, sent.mailbox) in own

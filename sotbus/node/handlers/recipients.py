@@ -21,8 +21,9 @@ from sotbus.state.paging import Paging
 from sotbus.state.sessions.shortest import ShortestAddresses
 from sotbus.state.values import in_thread
 from sotbus.wire.address import Address, Name
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import EVERYBODY, LIVE, Filter, live_first, service_state
-from sotbus.wire.resolve.local import HANDLE, claims_on, rank
+from sotbus.wire.resolve.local import claims_on, rank
 from sotbus.wire.results import Listed, NodeAnswer, Recipients
 
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ class Roster:
             raise view.unknown(selector)
         nodes = list(dict.fromkeys([*direct, *found]))
         if snapshot.guest and links.hub in found and found[links.hub].answer.status == OK:
-            rows = [listed for listed in rows if listed.kind != HANDLE]  # the folder's hub lists them
+            rows = [listed for listed in rows if listed.kind != RecipientKind.HANDLE]  # the folder's hub lists them
         own_rows = list(rows)
         rows += (row for node in nodes if node != here for row in found[node].rows)
         omitted += sum(listed.omitted for listed in found.values())
@@ -205,7 +206,7 @@ class Roster:
         _, best = rank(wanted, (claim for claim in claims if named or _is_own(claim.kind, snapshot)))
         rows = list(map(_describe_claim, best))
         for row in rows:
-            if row.kind == HANDLE:
+            if row.kind == RecipientKind.HANDLE:
                 entry = Entry.find_or_empty(snapshot.agents, str(wanted))
                 row["instance"] = entry.instance
                 if not entry.is_on(self._router.host):
@@ -247,13 +248,13 @@ def _describe_claim(claim: Claim) -> Listed:
 
 def _is_own(kind: str, snapshot: RegistrySnapshot) -> bool:
     """Check whether this node lists a kind of recipient to its peers. A comm folder's owner lists its handles."""
-    return kind != HANDLE or not snapshot.guest
+    return kind != RecipientKind.HANDLE or not snapshot.guest
 
 
 def _without_handles(rows: list[Listed]) -> list[Listed]:
     """Return a guest's rows for a peer. The comm folder's owner lists the handles, so each session names its own."""
-    handles = {row.instance: row.address.partition("@")[0] for row in rows if row.kind == HANDLE}
-    others = [row for row in rows if row.kind != HANDLE]
+    handles = {row.instance: row.address.partition("@")[0] for row in rows if row.kind == RecipientKind.HANDLE}
+    others = [row for row in rows if row.kind != RecipientKind.HANDLE]
     for row in others:
         if row.live and (handle := handles.get(row.address.partition("@")[0])):
             row["handle"] = handle

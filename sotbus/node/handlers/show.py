@@ -27,8 +27,9 @@ from sotbus.node.handlers.overview import escape_surrogates
 from sotbus.node.handlers.show_places import find_places
 from sotbus.state.values import in_thread
 from sotbus.wire.address import AtHandle, Instance, Name, parse, parse_target
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.errors import Ambiguous, NotFound
-from sotbus.wire.resolve.local import HANDLE, LIST_HINT, ResolvedTarget, resolve
+from sotbus.wire.resolve.local import LIST_HINT, ResolvedTarget, resolve
 from sotbus.wire.show import SessionWords, Shown, Words
 
 if TYPE_CHECKING:
@@ -140,7 +141,7 @@ class ShowService:
         if isinstance(outcome, Ambiguous):
             raise outcome
         if isinstance(outcome, ResolvedTarget):
-            if outcome.kind == HANDLE:
+            if outcome.kind == RecipientKind.HANDLE:
                 return self._show_handle(outcome.mailbox, agents)
             recipient = parse(outcome.mailbox.partition("/")[0]).recipient
         if isinstance(recipient, Instance):

@@ -21,9 +21,9 @@ from sotbus.node.http.guard import read_body
 from sotbus.node.http.routes import EVENTS, JSON, SERVICE
 from sotbus.state.values import ANSWER_S, HTTP, Caller, Sender, anonymous
 from sotbus.wire.address import Name
+from sotbus.wire.kinds import SenderKind
 from sotbus.wire.label import clean_from
 from sotbus.wire.operations import MailRequest, RecipientsRequest, RepliesRequest
-from sotbus.wire.resolve import local
 from sotbus.wire.response import refusal_payload
 from sotbus.wire.results import Recipients
 
@@ -278,7 +278,7 @@ def _sender(service: str | None, node: str, given: dict[str, Any]) -> Sender:
     if service is not None:
         if named is not None:
             raise BadRequest(f"'from' cannot be used with a service token; the sender is {service}")
-        return Sender(local.SERVICE, Name(service), node, is_service=True)
+        return Sender(SenderKind.SERVICE, Name(service), node, is_service=True)
     if named is not None and not isinstance(named, str):
         raise BadRequest(f"send: 'from' must be a string, not {quoted(named)}")
     return anonymous(clean_from(named) if named is not None else "", node)

@@ -14,8 +14,8 @@ from sotbus.state.messages.lines import ID_ENDS_WITH, id_on_links
 from sotbus.state.store.database import StoreError
 from sotbus.state.values import Indexed
 from sotbus.wire.address import UUID
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import parse, stamp
-from sotbus.wire.resolve.local import HANDLE, REMOTE
 
 if TYPE_CHECKING:
     from sotbus.state.store.store import Store
@@ -61,7 +61,7 @@ class Crossing(NamedTuple):
     def indexed(self, mailbox: str = "") -> Indexed:
         """Convert this record to an index entry. The entry does not point to a line in any local mailbox."""
         sent = (self.thread, self.re, self.sender, self.origin, "", stamp(self.at), "", self.via)
-        return Indexed(self.message_id, REMOTE, mailbox, 0, 0, *sent)
+        return Indexed(self.message_id, RecipientKind.REMOTE, mailbox, 0, 0, *sent)
 
     def was_for(self, mailbox: str, responder: str) -> bool:
         """Check that a reply or acknowledgement comes from the recipient to which this message was sent.
@@ -72,9 +72,9 @@ class Crossing(NamedTuple):
         names = (mailbox, responder, self.recipient.removeprefix("@"))
         mailbox, responder, recipient = (name.partition("/")[0].lower() for name in names)
         # Only the recipient's node knows who holds a handle or a service, so compare just the mailbox.
-        if self.kind == HANDLE or not UUID.match(mailbox):
+        if self.kind == RecipientKind.HANDLE or not UUID.match(mailbox):
             return mailbox == recipient
-        may_be_label = self.kind == REMOTE and not UUID.match(recipient)
+        may_be_label = self.kind == RecipientKind.REMOTE and not UUID.match(recipient)
         return mailbox == responder and (mailbox == recipient or may_be_label)
 
 

@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING
 
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox.withdrawals import Withdrawals
-from sotbus.state.messages.receipts import ACKED, REPLIED, SHOWN, UNKNOWN
 from sotbus.wire import message
 from sotbus.wire.deadline import is_for_service, read_deadline
-from sotbus.wire.questions import TURN_ENDED
-from sotbus.wire.resolve.local import HANDLE
-from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, NOT_WITHDRAWN, RETURNED, SERVICE_PAUSED, WILL_NOT_RUN, Fact
+from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.receipts import ReceiptState, UnknownReason
+from sotbus.wire.results import Fact
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -32,16 +31,24 @@ FINISHED = "the recipient ended its turn without replying; a later reply still a
 
 
 def describe_failed_withdrawal(why: str) -> Fact:
-    return Fact(state=UNKNOWN, at="", by=f"cannot withdraw it yet: {why}", reason=NOT_WITHDRAWN)
+    return Fact(
+        state=ReceiptState.UNKNOWN, at="", by=f"cannot withdraw it yet: {why}", reason=UnknownReason.NOT_WITHDRAWN
+    )
 
 
 def is_withdrawn(receipt: Receipt) -> bool:
     """Check whether the result of a withdrawal shows that it need not be repeated."""
-    if receipt.state == HELD:
-        return receipt.facts[0].reason == WILL_NOT_RUN
-    if receipt.state in (REPLIED, ACKED, WILL_NOT_RUN, MAY_HAVE_BEGUN, RETURNED):
+    if receipt.state == ReceiptState.HELD:
+        return receipt.facts[0].reason == ReceiptState.WILL_NOT_RUN
+    if receipt.state in (
+        ReceiptState.REPLIED,
+        ReceiptState.ACKED,
+        ReceiptState.WILL_NOT_RUN,
+        ReceiptState.MAY_HAVE_BEGUN,
+        ReceiptState.RETURNED,
+    ):
         return True
-    return not any(fact.state == UNKNOWN and fact.reason for fact in receipt.facts)
+    return not any(fact.state == ReceiptState.UNKNOWN and fact.reason for fact in receipt.facts)
 
 
 class Fates:
@@ -66,7 +73,7 @@ class Fates:
         *Durability*: a withdrawal and the verdict ``will not run`` are synced when this returns.
         """
         states = {fact.state for fact in facts}
-        if REPLIED in states:
+        if ReceiptState.REPLIED in states:
             return []
         try:
             request = self._read_request(entry)
@@ -77,29 +84,33 @@ class Fates:
         withdrawals = self._marks(entry)
         try:
             if withdrawals.is_not_run(request):
-                return [Fact(state=WILL_NOT_RUN, at="", by=NOT_BEGUN)]
+                return [Fact(state=ReceiptState.WILL_NOT_RUN, at="", by=NOT_BEGUN)]
             if not is_for_service(request):
                 if withdraw and not entry.exp:
                     withdrawals.abandon(request)
-                return [Fact(state=TURN_ENDED, at="", by=FINISHED)] if withdrawals.has_turn_ended(request) else []
-            is_handled = SHOWN in states and not message.is_question(request)
-            if is_handled or ACKED in states:
+                return (
+                    [Fact(state=ReceiptState.TURN_ENDED, at="", by=FINISHED)]
+                    if withdrawals.has_turn_ended(request)
+                    else []
+                )
+            is_handled = ReceiptState.SHOWN in states and not message.is_question(request)
+            if is_handled or ReceiptState.ACKED in states:
                 return []
             if not ((withdraw and not entry.exp) or withdrawals.has_ended(request)):
                 return []
-            is_fresh = entry.kind != HANDLE or self._sees_record(entry.mailbox)
-            sees_record = is_fresh and UNKNOWN not in states
+            is_fresh = entry.kind != RecipientKind.HANDLE or self._sees_record(entry.mailbox)
+            sees_record = is_fresh and ReceiptState.UNKNOWN not in states
             if withdrawals.settle(request, entry.number, sees_record=sees_record):
-                return [Fact(state=WILL_NOT_RUN, at="", by=NOT_BEGUN)]
+                return [Fact(state=ReceiptState.WILL_NOT_RUN, at="", by=NOT_BEGUN)]
         except OSError as error:
             return [describe_failed_withdrawal(str(error.strerror or error))]
-        return [Fact(state=MAY_HAVE_BEGUN, at="", by=UNSETTLED)]
+        return [Fact(state=ReceiptState.MAY_HAVE_BEGUN, at="", by=UNSETTLED)]
 
     def explain_wait(self, entry: Indexed) -> list[Fact]:
         """Return the entry that a message's receipt needs if a paused service has not begun it."""
         with suppress(OSError):
             if self.is_paused(entry) and not self._marks(entry).may_have_begun(entry.number):
-                return [Fact(state=SERVICE_PAUSED, at="", by=PAUSED)]
+                return [Fact(state=ReceiptState.SERVICE_PAUSED, at="", by=PAUSED)]
         return []
 
     def has_turn_ended(self, message_id: str) -> bool:

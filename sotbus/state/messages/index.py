@@ -33,7 +33,7 @@ from sotbus.state.tasks import Step
 from sotbus.state.values import Indexed
 from sotbus.wire import message
 from sotbus.wire.id_endings import MIN_ENDING
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SUBAGENT
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -71,7 +71,7 @@ _SELECT_PROGRESS = f"SELECT {_PROGRESS} FROM mailboxes WHERE path = ?"
 
 _SAVE_PROGRESS = f"REPLACE INTO mailboxes (path, {_PROGRESS}) VALUES (?, ?, ?, ?, ?, ?)"
 
-_OWNED = f"(mailbox = ? AND kind = ?) OR (mailbox > ? AND mailbox < ? AND kind = '{SUBAGENT}')"
+_OWNED = f"(mailbox = ? AND kind = ?) OR (mailbox > ? AND mailbox < ? AND kind = '{RecipientKind.SUBAGENT}')"
 
 VERSION = len(MIGRATIONS)
 
@@ -250,7 +250,7 @@ class MessageIndex:
 
         A subagent's unread mail is moved there when its turn ends.
         """
-        return self._look_up(entry.moved, [INSTANCE]) if entry.moved else None
+        return self._look_up(entry.moved, [RecipientKind.INSTANCE]) if entry.moved else None
 
     def first_of(self, entry: Indexed) -> Indexed:
         """Return the original of a message that was moved from a subagent's mailbox to its parent session's.
@@ -265,9 +265,9 @@ class MessageIndex:
         Messages in the mailboxes of handles are left out, because their ``re`` (in reply to) field is not verified.
         """
         for message_id in message_ids:
-            self._search_backlog(message_id, [kind for kind in self.clients if kind != HANDLE])
+            self._search_backlog(message_id, [kind for kind in self.clients if kind != RecipientKind.HANDLE])
         found = [entry for message_id in message_ids for entry in self._select(BY_RE, message_id)]
-        return _without_copies([entry for entry in found if entry.kind != HANDLE])
+        return _without_copies([entry for entry in found if entry.kind != RecipientKind.HANDLE])
 
     def thread(self, thread: str) -> list[Indexed]:
         """Return the messages of a thread, oldest first."""
@@ -452,7 +452,9 @@ class MessageIndex:
         work = 0
         for change in sorted(changes, key=attrgetter("mailbox.written_s"), reverse=True):
             work += change.new_bytes + OPENING_BYTES
-            if work <= PROMPT_BYTES or kind == SUBAGENT:  # no search of the backlog could find their ``moved``
+            if (
+                work <= PROMPT_BYTES or kind == RecipientKind.SUBAGENT
+            ):  # no search of the backlog could find their ``moved``
                 prompt.append(change.mailbox.stem)
             else:
                 postponed.append(change.mailbox)
@@ -467,7 +469,11 @@ class MessageIndex:
         the index. Later runs then check only the mailboxes that the ``active`` callback returns.
         """
         root = self.clients[kind].folder.root
-        if kind == INSTANCE and self._active and self._query("SELECT 1 FROM scanned WHERE folder = ?", root):
+        if (
+            kind == RecipientKind.INSTANCE
+            and self._active
+            and self._query("SELECT 1 FROM scanned WHERE folder = ?", root)
+        ):
             left = self._refresh_changed(kind, set(self._active()))
         elif not (left := self._scan(kind)):
             self._unrecorded.add(kind)
@@ -496,7 +502,7 @@ class MessageIndex:
             read = self._resume(kind, stem, mailbox)
             postponed = self.backlog.get(path)
             is_long = postponed is not None or mailbox.end - read.end > PROMPT_BYTES
-            if is_long and not in_background and kind != SUBAGENT:
+            if is_long and not in_background and kind != RecipientKind.SUBAGENT:
                 whole = Postponed(kind, stem, path, read.inode, read.end, mailbox.end, mailbox.status.st_mtime)
                 self._index_tail(whole, mailbox, read)
                 return

@@ -17,8 +17,8 @@ from sotbus.bus.feed.entry import parse_filed
 from sotbus.client.state_folder import moved_id
 from sotbus.state.values import Indexed
 from sotbus.wire import message
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
-from sotbus.wire.resolve.local import SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -157,8 +157,8 @@ def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Indexed
     sender, node, to, ts = origin.get("id"), origin.get("node"), value.get("to"), value.get("ts")
     if not (text["id"] and isinstance(sender, str) and isinstance(node, str) and isinstance(to, str)):
         return None
-    mailbox = to if kind == SUBAGENT else stem  # a subagent's file name is only a hash of its address
-    moved = moved_id(mailbox, line) if kind == SUBAGENT else ""
+    mailbox = to if kind == RecipientKind.SUBAGENT else stem  # a subagent's file name is only a hash of its address
+    moved = moved_id(mailbox, line) if kind == RecipientKind.SUBAGENT else ""
     thread = text["thread"] or text["id"]
     return Indexed(
         text["id"], kind, mailbox, number, offset, thread, text["re"], sender, node, text["exp"],

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from sotbus.bus.feed.mailbox_files import MailFolder
 from sotbus.errors import SotbusError
 from sotbus.wire.history import MailboxPart, MailboxParts
-from sotbus.wire.resolve.local import SUBAGENT
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -38,7 +38,7 @@ def _list_parts(index: MessageIndex, endings: Sequence[str]) -> Iterator[Mailbox
         for stem, status in MailFolder(kind, client).scan():
             path = client.folder.inbox(stem)
             read = progress.get(path)
-            if read is None or kind == SUBAGENT:  # a subagent's rows do not name their file
+            if read is None or kind == RecipientKind.SUBAGENT:  # a subagent's rows do not name their file
                 yield MailboxPart(kind=kind, stem=stem)
                 continue
             is_current = (read.inode, read.end, read.written_ns) == (status.st_ino, status.st_size, status.st_mtime_ns)

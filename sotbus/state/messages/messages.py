@@ -17,13 +17,13 @@ from sotbus.machine.text import bounded
 from sotbus.state.messages.fates import describe_failed_withdrawal
 from sotbus.state.messages.held_table import HeldRecord
 from sotbus.state.messages.lines import canonical_id
-from sotbus.state.messages.receipts import FILED, SHOWN, message_state
+from sotbus.state.messages.receipts import message_state
 from sotbus.wire import message
-from sotbus.wire.history import UNCONFIRMED
 from sotbus.wire.id_endings import choose_id, has_ending, may_be_ending
+from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.resolve.errors import NotFound
-from sotbus.wire.resolve.local import HANDLE, SUBAGENT
-from sotbus.wire.results import HELD, RETURNED, Fact, Message, Receipt, Thread
+from sotbus.wire.results import Fact, Message, Receipt, Thread
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -82,11 +82,11 @@ class MessageQueries:
         """
         is_current = True
         if message_id not in self.receipts.recent and is_handle(handle):
-            is_current = self._index.update_mailbox(HANDLE, handle)
+            is_current = self._index.update_mailbox(RecipientKind.HANDLE, handle)
         entry = self.receipts.recent.get(message_id) or self._index.known(message_id)
         if entry is None and not is_current:
             raise FolderError(f"the inbox of @{handle} cannot be indexed; nothing was done")
-        return entry if entry is not None and (entry.kind, entry.mailbox) == (HANDLE, handle) else None
+        return entry if entry is not None and (entry.kind, entry.mailbox) == (RecipientKind.HANDLE, handle) else None
 
     def sent_away(self, sender: Sender, message_id: str) -> Crossing | None:
         """Return the record of a message that this sender sent to another node, or None."""
@@ -107,7 +107,7 @@ class MessageQueries:
         if not (sender.has_received(entry) or self._was_shown(sender, entry)) or self._is_hidden(sender, entry):
             whose = (
                 "it was sent to your subagent"
-                if entry.kind == SUBAGENT and sender.may_see(entry) and not sender.has_sent(entry)
+                if entry.kind == RecipientKind.SUBAGENT and sender.may_see(entry) and not sender.has_sent(entry)
                 else "you are not its recipient"
             )
             hint = f"respond as the subagent with --as {entry.mailbox.partition('/')[2]}" if "subagent" in whose else ""
@@ -118,19 +118,21 @@ class MessageQueries:
         """Check whether a message was read under a handle that the caller then had, or was passed on to the caller."""
         if not any((kind, key) == (entry.kind, entry.mailbox) and entry.ts <= to for kind, key, to in sender.former):
             return False
-        if entry.kind != HANDLE:
+        if entry.kind != RecipientKind.HANDLE:
             return self.receipts.passed.last(entry.message_id) is not None
         indexed = self._index.find(entry.message_id, [(entry.kind, entry.mailbox)])
-        return indexed is not None and any(fact.state == SHOWN for fact in self.receipts.of(indexed))
+        return indexed is not None and any(fact.state == ReceiptState.SHOWN for fact in self.receipts.of(indexed))
 
     def _is_hidden(self, sender: Sender, entry: Indexed) -> bool:
         """Check whether a message in a handle's inbox was for a project that had the name before its present one."""
         if not sender.has_joined_after(entry):
             return False
-        earlier_lines = count_earlier_lines(self._index.clients[HANDLE].folder, entry.mailbox)
+        earlier_lines = count_earlier_lines(self._index.clients[RecipientKind.HANDLE].folder, entry.mailbox)
         if not earlier_lines:
             return False
-        indexed = self._index.find(entry.message_id, [(HANDLE, entry.mailbox)])  # a recent entry has no line number
+        indexed = self._index.find(
+            entry.message_id, [(RecipientKind.HANDLE, entry.mailbox)]
+        )  # a recent entry has no line number
         return indexed is None or indexed.number <= earlier_lines
 
     def _may_see(self, sender: Sender, entry: Indexed) -> bool:
@@ -155,16 +157,23 @@ class MessageQueries:
         recent = self.receipts.recent.get(message_id)
         entry = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else sender.mailboxes)
         if entry is None and recent is not None and self._may_see(sender, recent):  # its mailbox is locked or remote
-            address = f"@{recent.mailbox}" if recent.kind == HANDLE else f"{recent.mailbox}@{self.receipts.node}"
+            address = (
+                f"@{recent.mailbox}"
+                if recent.kind == RecipientKind.HANDLE
+                else f"{recent.mailbox}@{self.receipts.node}"
+            )
             facts = []
             if withdraw:
-                facts = [Fact(state=FILED, at=recent.ts, by=address), describe_failed_withdrawal("it is not indexed")]
+                facts = [
+                    Fact(state=ReceiptState.FILED, at=recent.ts, by=address),
+                    describe_failed_withdrawal("it is not indexed"),
+                ]
             return Receipt(id=message_id, state=message_state(facts), address=address, facts=facts)
         if entry is None:
             return self._kept(sender, message_id)
         self._index.refresh(*FOLDERS)  # replies are in no handle's mailbox
-        if entry.kind == HANDLE:
-            self._index.update_mailbox(HANDLE, entry.mailbox)
+        if entry.kind == RecipientKind.HANDLE:
+            self._index.update_mailbox(RecipientKind.HANDLE, entry.mailbox)
         if not self._may_see(sender, entry):
             raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
         entry = self._index.first_of(entry)
@@ -187,8 +196,10 @@ class MessageQueries:
         origin = value["sotbus"]["origin"]
         if (origin["node"], origin["id"]) != (sender.node, str(sender.recipient)):
             raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
-        fact = Fact(state=FILED, at=str(value["ts"]), by=f"kept with {kept[0]}")
-        return Receipt(id=message_id, state=FILED, address=f"{value['to']}@{self.receipts.node}", facts=[fact])
+        fact = Fact(state=ReceiptState.FILED, at=str(value["ts"]), by=f"kept with {kept[0]}")
+        return Receipt(
+            id=message_id, state=ReceiptState.FILED, address=f"{value['to']}@{self.receipts.node}", facts=[fact]
+        )
 
     def replies(self, sender: Sender, message_id: str, after: str, *, mark: bool = False) -> list[Message]:
         """Return the replies to one of this sender's messages, oldest first.
@@ -283,8 +294,8 @@ def find_state(receipts: Receipts, crossing: Crossing) -> str:
         return ""
     record = receipts.held.state(crossing.link_id)
     if record is None:
-        return UNCONFIRMED
-    return HELD if isinstance(record, HeldRecord) else RETURNED
+        return ReceiptState.UNCONFIRMED
+    return ReceiptState.HELD if isinstance(record, HeldRecord) else ReceiptState.RETURNED
 
 
 def _parsed(lines: list[bytes]) -> list[tuple[Reply, bytes]]:

@@ -16,12 +16,12 @@ from sotbus.state.messages.crossings import Crossings
 from sotbus.state.messages.held_table import HeldTable
 from sotbus.state.messages.lines import ID_ENDS_WITH
 from sotbus.state.messages.passed import PassedTable, Passing
-from sotbus.state.values import CLAIMED, Indexed
+from sotbus.state.values import Indexed
 from sotbus.wire import message
+from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.label import ANONYMOUS
-from sotbus.wire.questions import TURN_ENDED
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE
-from sotbus.wire.results import HELD, MAY_HAVE_BEGUN, RETURNED, SERVICE_PAUSED, WILL_NOT_RUN, Fact
+from sotbus.wire.receipts import ReceiptState
+from sotbus.wire.results import Fact
 
 if TYPE_CHECKING:
     import sqlite3
@@ -33,22 +33,20 @@ if TYPE_CHECKING:
     from sotbus.state.store.store import Store
     from sotbus.state.values import Dispatch, Outgoing
 
-FILED, SHOWN, ACKED, REPLIED = "filed", "shown", "acked", "replied"
-HANDED_OVER, EXPIRED, MUTED, UNKNOWN = "handed over", "expired unread", "muted", "unknown"
 STATES = frozenset(
     {
-        FILED,
-        SHOWN,
-        ACKED,
-        REPLIED,
-        HANDED_OVER,
-        EXPIRED,
-        MUTED,
-        UNKNOWN,
-        WILL_NOT_RUN,
-        MAY_HAVE_BEGUN,
-        TURN_ENDED,
-        SERVICE_PAUSED,
+        ReceiptState.FILED,
+        ReceiptState.SHOWN,
+        ReceiptState.ACKED,
+        ReceiptState.REPLIED,
+        ReceiptState.HANDED_OVER,
+        ReceiptState.EXPIRED,
+        ReceiptState.MUTED,
+        ReceiptState.UNKNOWN,
+        ReceiptState.WILL_NOT_RUN,
+        ReceiptState.MAY_HAVE_BEGUN,
+        ReceiptState.TURN_ENDED,
+        ReceiptState.SERVICE_PAUSED,
     }
 )
 
@@ -105,7 +103,11 @@ class Receipts:
         Mail from unverified senders is not added. Nor is mail for a subagent: it may move to the parent session's
         mailbox, and the cached location would then be out of date.
         """
-        if new.sender.kind == CLAIMED or not sent.mailbox or sent.kind not in (HANDLE, INSTANCE, SERVICE):
+        if (
+            new.sender.kind == SenderKind.CLAIMED
+            or not sent.mailbox
+            or sent.kind not in (RecipientKind.HANDLE, RecipientKind.INSTANCE, RecipientKind.SERVICE)
+        ):
             return
         thread, re = (new.replied_to.thread, new.replied_to.message_id) if new.replied_to else (sent.message_id, "")
         origin = (str(new.sender.recipient), new.sender.node, "", message.stamp(), "", new.hop.peer, new.sender.label)
@@ -150,7 +152,7 @@ class Receipts:
         """Check whether a message is known to have been read in a mailbox of this node."""
         entry = self.index.find(message_id)
         seen = entry and self._seen(entry, [])
-        return seen is not None and seen.state == SHOWN
+        return seen is not None and seen.state == ReceiptState.SHOWN
 
     def mark_shown(self, reply_id: str) -> None:
         """Mark an indexed reply or notice as shown, unless it has been. If that fails, it stays unread."""
@@ -235,27 +237,37 @@ class Receipts:
 
     def was_shown(self, entry: Indexed) -> bool:
         """Check whether a message's receipt has the entry ``shown``, without searching for its replies."""
-        return any(fact.state == SHOWN for fact in self._list_facts(entry, []))
+        return any(fact.state == ReceiptState.SHOWN for fact in self._list_facts(entry, []))
 
     def _list_facts(self, entry: Indexed, later: list[Fact]) -> list[Fact]:
-        facts = [_fact(FILED, entry.ts, self._place(entry))]
+        facts = [_fact(ReceiptState.FILED, entry.ts, self._place(entry))]
         moved = self.index.moved_to(entry)
         is_moving = moved is None and bool(entry.moved) and self._store.intent_of(entry.moved) is not None
         if moved is not None or is_moving:
             place = self._place(moved) if moved is not None else "being moved to the parent session's mailbox"
-            facts.append(_fact(HANDED_OVER, moved.ts if moved is not None else "", place))
+            facts.append(_fact(ReceiptState.HANDED_OVER, moved.ts if moved is not None else "", place))
         seen = None if is_moving else self._seen(moved or entry, [fact.at for fact in later])
-        if (last := moved or entry).kind == INSTANCE and (passing := self.passed.last(last.message_id)) is not None:
-            facts.append(_fact(HANDED_OVER, message.stamp(passing.at), f"{passing.target}@{passing.node or self.node}"))
+        if (last := moved or entry).kind == RecipientKind.INSTANCE and (
+            passing := self.passed.last(last.message_id)
+        ) is not None:
+            facts.append(
+                _fact(
+                    ReceiptState.HANDED_OVER, message.stamp(passing.at), f"{passing.target}@{passing.node or self.node}"
+                )
+            )
             readers = {target.partition("~")[0] for target in self.passed.targets(last.message_id)}
             has_moved = last.mailbox.partition("~")[0] in readers  # the node has then marked the original as read
             seen = (None if has_moved else seen) or self._seen_copy(last, passing, [fact.at for fact in later])
         facts += [seen, *later] if seen is not None else later
-        if (seen is None or seen.state != SHOWN) and entry.exp and entry.exp <= message.stamp(self._clock()):
-            facts.append(_fact(EXPIRED, entry.exp, "not read before it expired"))
+        if (
+            (seen is None or seen.state != ReceiptState.SHOWN)
+            and entry.exp
+            and entry.exp <= message.stamp(self._clock())
+        ):
+            facts.append(_fact(ReceiptState.EXPIRED, entry.exp, "not read before it expired"))
         sender = entry.sender if entry.node == self.node else f"{entry.sender}@{entry.node}"
         if self._mutes.until(entry.mailbox.partition("/")[0], sender) is not None:
-            facts.append(_fact(MUTED, "", "the recipient has muted the sender"))
+            facts.append(_fact(ReceiptState.MUTED, "", "the recipient has muted the sender"))
         return facts
 
     def responses(self, entry: Indexed, *, fresh: bool = False) -> list[Fact]:
@@ -268,11 +280,12 @@ class Receipts:
         query = f"SELECT at, message_id FROM kept_replies WHERE thread = ? AND re IN ({marks})"
         kept = self._store.read(query, [entry.thread, *names])
         sent = self.crossings.replies_to(entry.message_id) if entry.node != self.node else []
-        found = [_fact(ACKED, message.stamp(at), note) for at, note in acks]
+        found = [_fact(ReceiptState.ACKED, message.stamp(at), note) for at, note in acks]
         replies = (*self.index.replies_to(*names), *(reply.indexed() for reply in sent))
-        found += [_fact(REPLIED, reply.ts, reply.message_id) for reply in replies]
+        found += [_fact(ReceiptState.REPLIED, reply.ts, reply.message_id) for reply in replies]
         return found + [
-            _fact(REPLIED, message.stamp(at), f"{reply}, stored on this node: {_why_kept(entry)}") for at, reply in kept
+            _fact(ReceiptState.REPLIED, message.stamp(at), f"{reply}, stored on this node: {_why_kept(entry)}")
+            for at, reply in kept
         ]
 
     def _folder(self, entry: Indexed) -> Folder:
@@ -284,14 +297,16 @@ class Receipts:
     def _seen_copy(self, entry: Indexed, passing: Passing, later: list[str]) -> Fact | None:
         """Work out whether a message that was passed on has been shown there, like :meth:`_seen`."""
         if passing.node:
-            return None if later else _fact(UNKNOWN, "", f"it has followed its recipient to {passing.node}")
+            return (
+                None if later else _fact(ReceiptState.UNKNOWN, "", f"it has followed its recipient to {passing.node}")
+            )
         try:
-            for line in look_at(self.index.clients[INSTANCE], passing.target, lambda _: None).each_line():
+            for line in look_at(self.index.clients[RecipientKind.INSTANCE], passing.target, lambda _: None).each_line():
                 if (message.parse(line) or {}).get("sotbus", {}).get("id") == entry.message_id:
                     return None
         except SotbusError as error:
-            return _fact(UNKNOWN, "", str(error))
-        return _fact(SHOWN, min([message.stamp(self._clock()), *later]), f"to {passing.target}")
+            return _fact(ReceiptState.UNKNOWN, "", str(error))
+        return _fact(ReceiptState.SHOWN, min([message.stamp(self._clock()), *later]), f"to {passing.target}")
 
     def _seen(self, entry: Indexed, later: list[str]) -> Fact | None:
         """Work out from the mailbox's cursor (read position) whether the recipient has been shown a message.
@@ -305,18 +320,18 @@ class Receipts:
         folder = self._folder(entry)
         if any(span.before < entry.number <= span.last for span in read_marks(folder, entry.mailbox)):
             how = "as the result of ask" if entry.re else "ahead of the cursor"
-            return _fact(SHOWN, min([message.stamp(self._clock()), *later]), how)
+            return _fact(ReceiptState.SHOWN, min([message.stamp(self._clock()), *later]), how)
         path = folder.cursor(entry.mailbox)
         try:
             at = message.stamp(os.stat(path).st_mtime)
             os.close(open_regular(path))
             read = cursor.read(path)
             if read.stamp:
-                return _fact(UNKNOWN, "", f"the cursor {path} has a timestamp instead of a line count")
+                return _fact(ReceiptState.UNKNOWN, "", f"the cursor {path} has a timestamp instead of a line count")
         except FileNotFoundError:
             return None
         except OSError as error:
-            return _fact(UNKNOWN, "", f"cannot read {error.filename or path}: {error.strerror}")
+            return _fact(ReceiptState.UNKNOWN, "", f"cannot read {error.filename or path}: {error.strerror}")
         if (read.count or 0) < entry.number:
             return None
         if read.count == entry.number and read.hash and read.hash != cursor.cksum(self.index.line_of(entry) or b""):
@@ -324,8 +339,8 @@ class Receipts:
         if (read.count or 0) > self.index.lines_in(inbox := folder.inbox(entry.mailbox)):
             self.index.update_mailbox(entry.kind, entry.mailbox)  # lines may have been appended without the node
             if (read.count or 0) > self.index.lines_in(inbox):
-                return _fact(UNKNOWN, "", f"the cursor {path} is past the end of the mailbox")
-        return _fact(SHOWN, min([at, *later]), f"the cursor {path}")
+                return _fact(ReceiptState.UNKNOWN, "", f"the cursor {path} is past the end of the mailbox")
+        return _fact(ReceiptState.SHOWN, min([at, *later]), f"the cursor {path}")
 
 
 def _why_kept(entry: Indexed) -> str:
@@ -340,7 +355,18 @@ def message_state(facts: list[Fact]) -> str:
     reads the requests that it skips, so a verdict on one ranks above ``shown``.
     """
     states = [fact.state for fact in facts]
-    for state in (REPLIED, ACKED, WILL_NOT_RUN, MAY_HAVE_BEGUN, TURN_ENDED, SHOWN, RETURNED, HELD, EXPIRED, UNKNOWN):
+    for state in (
+        ReceiptState.REPLIED,
+        ReceiptState.ACKED,
+        ReceiptState.WILL_NOT_RUN,
+        ReceiptState.MAY_HAVE_BEGUN,
+        ReceiptState.TURN_ENDED,
+        ReceiptState.SHOWN,
+        ReceiptState.RETURNED,
+        ReceiptState.HELD,
+        ReceiptState.EXPIRED,
+        ReceiptState.UNKNOWN,
+    ):
         if state in states:
             return state
-    return HANDED_OVER if HANDED_OVER in states else FILED
+    return ReceiptState.HANDED_OVER if ReceiptState.HANDED_OVER in states else ReceiptState.FILED

@@ -12,7 +12,8 @@ from sotbus.bus.feed.sieve import ALL_LINES, ODD_LABEL, ODD_TEXT, Clue, choose_w
 from sotbus.errors import BadRequest
 from sotbus.state.messages.messages import PAGE_BYTES, decode_line, find_state
 from sotbus.wire import message
-from sotbus.wire.history import AWAY, KEPT, UNCONFIRMED, StoredLine, StoredPage
+from sotbus.wire.history import AWAY, KEPT, StoredLine, StoredPage
+from sotbus.wire.receipts import ReceiptState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -85,7 +86,7 @@ def _read_away(receipts: Receipts, request: StoredMailRequest) -> Iterator[Posit
         rows = crossings.numbered_from(request.position, PAGE + 1, backwards=request.backwards)
     for number, crossing in rows:
         state = find_state(receipts, crossing)
-        if state == UNCONFIRMED and abs(time.time() - crossing.at) < SENDING_S:
+        if state == ReceiptState.UNCONFIRMED and abs(time.time() - crossing.at) < SENDING_S:
             yield number, None
             continue
         line = decode_line(crossings.line_of(crossing))

@@ -14,10 +14,11 @@ from sotbus.state.sessions.names import SessionNames, known_name
 from sotbus.state.sessions.person import PersonInbox
 from sotbus.state.sessions.shortest import by_label, is_typable
 from sotbus.wire.address import Address, Instance, Name, Subagent, parse
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import HUMAN, clean
 from sotbus.wire.listing import PARKED, Filter, project_name, service_state
 from sotbus.wire.resolve.directory import Claim, Directory, ServiceStatus
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, ResolvedTarget, resolve
+from sotbus.wire.resolve.local import ResolvedTarget, resolve
 from sotbus.wire.resolve.nodes import KnownNode
 from sotbus.wire.results import Listed
 from sotbus.wire.topics import listed_topics
@@ -98,16 +99,18 @@ class Handles(Mapping[str, Claim]):
             raise KeyError(name)
         if entry.is_service:
             is_up = service_mark.is_up(entry, self._observer)
-            return Claim(HANDLE, Name(name), self._node, live=self._is_live(name, entry), is_up=is_up)
+            return Claim(RecipientKind.HANDLE, Name(name), self._node, live=self._is_live(name, entry), is_up=is_up)
         if (dead := self._dead(entry)) is not None:
-            return Claim(HANDLE, Name(name), self._node, live=False, dead=dead)
+            return Claim(RecipientKind.HANDLE, Name(name), self._node, live=False, dead=dead)
         is_live = self._is_live(name, entry)
         if self._has_exited(entry):
-            return Claim(HANDLE, Name(name), self._node, live=False, parked=is_live, instance=entry.instance)
+            return Claim(
+                RecipientKind.HANDLE, Name(name), self._node, live=False, parked=is_live, instance=entry.instance
+            )
         if is_live:
-            return Claim(HANDLE, Name(name), self._node, live=True)
+            return Claim(RecipientKind.HANDLE, Name(name), self._node, live=True)
         parkable = entry.harness in harnesses.parkable() and self._is_known(entry.instance)
-        return Claim(HANDLE, Name(name), self._node, live=False, parked=parkable, harness=entry.harness)
+        return Claim(RecipientKind.HANDLE, Name(name), self._node, live=False, parked=parkable, harness=entry.harness)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._agents)
@@ -126,7 +129,7 @@ def _listed(
     :param since: when the recipient was first seen, in seconds since the epoch; 0 for handles and subagents.
     :param busy: whether a live session is working; None if its agent program does not report that.
     """
-    parked = waits and kind != SUBAGENT
+    parked = waits and kind != RecipientKind.SUBAGENT
     return Listed(kind=kind, address=str(address), label=label, live=not waits, parked=parked, since=since, busy=busy)
 
 
@@ -224,7 +227,9 @@ class LocalRecipients:
         if wanted.status in ("", PARKED):
             return wanted.apply(self.listed(agents, is_live))
         rows = self.listed(agents, is_live, parked=False)
-        running = (row.address.partition("@")[0] if row.kind == INSTANCE else row.instance for row in rows)
+        running = (
+            row.address.partition("@")[0] if row.kind == RecipientKind.INSTANCE else row.instance for row in rows
+        )
         parked = self.instances.count_resumable(self._parkable, {row.partition("~")[0] for row in running})
         rows, omitted = wanted.apply(rows)
         return rows, omitted + parked
@@ -305,7 +310,7 @@ class LocalRecipients:
                     if recipient.process is not None
                     else None
                 )
-                found.append(_listed(INSTANCE, outcome.address, label, waits, recipient.since, works))
+                found.append(_listed(RecipientKind.INSTANCE, outcome.address, label, waits, recipient.since, works))
                 if recipient.has_private_label:
                     found[-1]["public_label"] = public_label(recipient, agents)
                 held = own_entry(recipient, agents)
@@ -349,7 +354,9 @@ class LocalRecipients:
         for service in self.services.listed():
             registered = self.services.registered(service.name)
             if registered is not None:
-                row = _listed(SERVICE, f"{service.name}@{self.node}", "", waits=False, since=registered.since)
+                row = _listed(
+                    RecipientKind.SERVICE, f"{service.name}@{self.node}", "", waits=False, since=registered.since
+                )
                 row["live"] = service.is_live
                 if not self.services.is_inbox(service.name):
                     row["state"] = service_state(is_up=service.up)
@@ -363,11 +370,11 @@ class LocalRecipients:
             return None
         address = f"{name}@{self.node}"
         if claim.is_up is not None:
-            row = _listed(HANDLE, address, "", waits=False)
+            row = _listed(RecipientKind.HANDLE, address, "", waits=False)
             row.update(live=claim.live, state=service_state(is_up=claim.is_up))
             return row
         outcome = try_resolve(Name(name), directory)
-        return None if outcome is None else _listed(HANDLE, address, "", bool(outcome.waits))
+        return None if outcome is None else _listed(RecipientKind.HANDLE, address, "", bool(outcome.waits))
 
     def confirm_labels(
         self, rows: Iterable[Listed], agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool]
@@ -375,7 +382,9 @@ class LocalRecipients:
         """Set ``to`` in the row of each session or subagent that this node resolves its label to. This blocks."""
         directory = self.directory(agents, is_live)
         for row in rows:
-            if row.kind == INSTANCE and row.label not in directory.labels:  # it is listed under its handle
+            if (
+                row.kind == RecipientKind.INSTANCE and row.label not in directory.labels
+            ):  # it is listed under its handle
                 continue
             if row.live and row.label and is_typable(address := by_label(row)):
                 found = try_resolve(parse(address).recipient, directory)
@@ -384,7 +393,7 @@ class LocalRecipients:
 
     def _listed_child(self, child: Child) -> Listed:
         address = Address(Subagent(child.parent, child.agent_id), self.node)
-        return _listed(SUBAGENT, address, clean(child.name) or "", not child.active)
+        return _listed(RecipientKind.SUBAGENT, address, clean(child.name) or "", not child.active)
 
 
 def parse_instance(text: str) -> Instance | None:

@@ -22,8 +22,9 @@ from sotbus.state.standstill import elapsed_s
 from sotbus.state.tasks import Step
 from sotbus.wire import message
 from sotbus.wire.address import Subagent, parse
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.directory import Child
-from sotbus.wire.resolve.local import INSTANCE, SUBAGENT, for_parent, subagent_header
+from sotbus.wire.resolve.local import for_parent, subagent_header
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -58,10 +59,10 @@ class HandOver:
     def __init__(self, client: Client, targets: Mapping[str, WriteTarget], children: Children) -> None:
         self.waiting: set[str] = set()
         self.version = 0  # rises after mail has moved
-        self._folder = targets[SUBAGENT].folder
+        self._folder = targets[RecipientKind.SUBAGENT].folder
         self._client = client.with_folder(self._folder)
         # This mail has already been accepted, so it must not be refused because the parent's mailbox is full.
-        self._target = replace(targets[INSTANCE], unread_limit=None)
+        self._target = replace(targets[RecipientKind.INSTANCE], unread_limit=None)
         self._children = children
         self._mutexes = tuple(threading.Lock() for _ in range(MUTEXES))
 

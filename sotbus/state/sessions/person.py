@@ -16,9 +16,9 @@ from sotbus.machine.text import bounded
 from sotbus.state.values import Sender
 from sotbus.wire.address import Address, Name, is_service, parse
 from sotbus.wire.boxes import command_on
+from sotbus.wire.kinds import Proof, RecipientKind, SenderKind
 from sotbus.wire.label import HUMAN
-from sotbus.wire.message import PERSON
-from sotbus.wire.resolve.local import HERE, SERVICE, ResolvedTarget
+from sotbus.wire.resolve.local import HERE, ResolvedTarget
 from sotbus.wire.resolve.nodes import select
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def is_name_taken(name: str, client: Client, state: str, labels: Iterable[str]) 
         claim = read_claim(state, name)
         if claim == PERSON_CLAIM:
             return False
-        if claim or os.path.exists(StateMail(state, SERVICE).inbox(name)):
+        if claim or os.path.exists(StateMail(state, RecipientKind.SERVICE).inbox(name)):
             return True
     in_use = list(labels)
     with suppress(SotbusError, OSError):
@@ -102,7 +102,11 @@ class PersonInbox:
             raise error
         is_elsewhere = answers_to and parse(answers_to).node not in ("", self._node)
         return Sender(
-            SERVICE, Name(self.mailbox), self._node, proof=PERSON, answers_to=answers_to if is_elsewhere else ""
+            SenderKind.SERVICE,
+            Name(self.mailbox),
+            self._node,
+            proof=Proof.PERSON,
+            answers_to=answers_to if is_elsewhere else "",
         )
 
     def is_own_address(self, address: str) -> bool:
@@ -142,11 +146,11 @@ class PersonInbox:
 
     def has_received(self, sent: Dispatch) -> bool:
         """Check whether the pipeline files a message in the person's mailbox on this node."""
-        return sent.kind == SERVICE and sent.node == HERE and sent.mailbox == self.mailbox.lower()
+        return sent.kind == RecipientKind.SERVICE and sent.node == HERE and sent.mailbox == self.mailbox.lower()
 
     def find_mailbox(self) -> ResolvedTarget | None:
         """Return the person's mailbox on this node as a destination, or None if there is none."""
-        return ResolvedTarget(SERVICE, Address(Name(self.mailbox), self._node)) if self.mailbox else None
+        return ResolvedTarget(RecipientKind.SERVICE, Address(Name(self.mailbox), self._node)) if self.mailbox else None
 
     def expand(self, target: Target) -> Target:
         """Return the inbox's full address if ``target`` is its bare name, and any other target unchanged.

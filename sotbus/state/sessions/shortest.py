@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.errors import BadRequest
 from sotbus.wire.address import Instance, parse
-from sotbus.wire.resolve.directory import HANDLE, INSTANCE, SUBAGENT
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Mapping, Sequence
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def by_label(row: Listed) -> str:
     """Return the address, without a node, that names a session or a subagent by its label."""
-    return f"{row.address.partition('/')[0]}/{row.label}" if row.kind == SUBAGENT else row.label
+    return f"{row.address.partition('/')[0]}/{row.label}" if row.kind == RecipientKind.SUBAGENT else row.label
 
 
 def is_typable(address: str) -> bool:
@@ -60,12 +60,12 @@ class ShortestAddresses:
         self._expand = expand
         self._here, self._view, self._is_whole, self._selector = here, view, is_whole, selector
         self._uses = Counter(_name(row).lower() for row in rows if _node(row) == here or _node(row) in view)
-        sessions = {row.address: row for row in rows if row.kind == INSTANCE}
+        sessions = {row.address: row for row in rows if row.kind == RecipientKind.INSTANCE}
         live = {(hubs.get(_node(row), ""), _name(row)): row for row in sessions.values() if row.live}
         self._holders: dict[str, Listed] = {}
         self._handles: dict[str, list[Listed]] = defaultdict(list)
         for row in rows:
-            if row.kind == HANDLE:
+            if row.kind == RecipientKind.HANDLE:
                 hub = hubs.get(_node(row), "")
                 elsewhere = live.get((hub, row.instance)) if _node(row) == hub or _node(row) in folder_nodes else None
                 if holder := sessions.get(f"{row.instance}@{_node(row)}") or elsewhere:
@@ -78,15 +78,17 @@ class ShortestAddresses:
             row["to"] = to
 
     def _choose(self, row: Listed) -> str:
-        if row.kind == HANDLE:
+        if row.kind == RecipientKind.HANDLE:
             row = self._holders.get(row.address, row)
-        names = [self._address(handle) for handle in self._handles.get(row.address, ()) if row.kind == INSTANCE]
+        names = [
+            self._address(handle) for handle in self._handles.get(row.address, ()) if row.kind == RecipientKind.INSTANCE
+        ]
         if row.to:  # on another node, an unlisted handle of that name would win over the label
             names.append(self._at(row.to, _node(row), is_unique=False))
         return min(names, key=len) if names else self._address(row)
 
     def _address(self, row: Listed) -> str:
-        is_mounted = row.kind == HANDLE and _node(row) == self._folder_hub
+        is_mounted = row.kind == RecipientKind.HANDLE and _node(row) == self._folder_hub
         if is_mounted and not self._view and not self._uses[_name(row).lower()]:
             return self._at(_name(row), self._here, is_unique=True)  # this works even while that node is down
         is_unique = self._is_whole and row.live and self._uses[_name(row).lower()] == 1

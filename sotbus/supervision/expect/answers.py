@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 from sotbus.config.all_boxes import is_named_for
 from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox.blocks import end_of_last_line, lines_between
-from sotbus.state.messages.receipts import ACKED, SHOWN, UNKNOWN
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.wire import message
-from sotbus.wire.resolve.local import HANDLE
+from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.receipts import ReceiptState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -34,12 +34,12 @@ def note_reading(expected: Expectation, facts: list[Fact], asked_at: float, *, i
     :param asked_at: a time before the receipt was built.
     :param is_offered: whether a hook has given the question to the model, which counts as reading it.
     """
-    read_times = [fact.at for fact in facts if fact.state in (SHOWN, ACKED)]
+    read_times = [fact.at for fact in facts if fact.state in (ReceiptState.SHOWN, ReceiptState.ACKED)]
     if read_times or is_offered:
         stamps = [message.stamp(), expected.read_at, *read_times]
         expected.read_at = min(stamp for stamp in stamps if stamp)
         return False
-    is_unknown = not facts or any(fact.state == UNKNOWN for fact in facts)
+    is_unknown = not facts or any(fact.state == ReceiptState.UNKNOWN for fact in facts)
     if is_unknown:
         return False
     expected.unread_at = message.stamp(asked_at)
@@ -173,7 +173,7 @@ def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: st
     if not origin.get("attested"):
         return False
 
-    is_handle = expected.kind == HANDLE
+    is_handle = expected.kind == RecipientKind.HANDLE
     may_be_local = node in ("", here)  # an @handle names no node
     if is_handle and may_be_local and sender == name:
         return True
@@ -198,7 +198,7 @@ def _may_be_on_any_node(expected: Expectation, fields: Mapping[str, Any], here: 
     """
     _, node = _split_address(expected.address)
     recipient_user = node.rpartition(".")[0]
-    is_remote_handle = expected.kind == HANDLE and node != here
+    is_remote_handle = expected.kind == RecipientKind.HANDLE and node != here
     if is_remote_handle and is_named_for(str(fields["origin"].get("node")), recipient_user):
         return True
     return message.is_from_own_user(fields)

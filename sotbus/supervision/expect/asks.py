@@ -12,10 +12,11 @@ import trio
 from sotbus.errors import Refused, SotbusError
 from sotbus.machine.text import bounded
 from sotbus.state.messages.lines import ULID
-from sotbus.state.messages.receipts import REPLIED
 from sotbus.state.values import in_thread
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.operations import MUTUAL_ASK
-from sotbus.wire.resolve.local import ANY_BOX, SUBAGENT
+from sotbus.wire.receipts import ReceiptState
+from sotbus.wire.resolve.local import ANY_BOX
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterator
@@ -125,7 +126,7 @@ class OpenAsks:
         if own_question is None or not their_ids:
             return None
         if _is_subagent(own_question.sender):
-            own_mailboxes: Collection[tuple[str, str]] = {(SUBAGENT, own_question.sender)}
+            own_mailboxes: Collection[tuple[str, str]] = {(RecipientKind.SUBAGENT, own_question.sender)}
         else:
             own_mailboxes = (await asker()).mailboxes
 
@@ -166,7 +167,7 @@ class OpenAsks:
 
     def _has_reply(self, question: Indexed) -> bool:
         """Check whether a question has been answered. Its sender's long poll may not have ended yet."""
-        return any(fact.state == REPLIED for fact in self._receipts.responses(question, fresh=True))
+        return any(fact.state == ReceiptState.REPLIED for fact in self._receipts.responses(question, fresh=True))
 
 
 def _is_subagent(sender: str) -> bool:

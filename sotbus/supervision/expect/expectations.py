@@ -25,20 +25,20 @@ from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import tick
 from sotbus.machine.times import MAX_WHOLE_S
 from sotbus.state import standstill
-from sotbus.state.messages.receipts import REPLIED, UNKNOWN, message_state
+from sotbus.state.messages.receipts import message_state
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.sessions.names import name_in_commands, name_or_id
 from sotbus.state.status_fields import read_status
 from sotbus.state.tasks import Step
-from sotbus.state.values import ANONYMOUS, FEDERATED_S, in_thread
+from sotbus.state.values import FEDERATED_S, in_thread
 from sotbus.supervision.expect import wording
 from sotbus.supervision.expect.answers import Ends, find_ends, has_answer, note_reading
 from sotbus.supervision.expect.table import Expectation
+from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.message import HELD_FOR, stamp
-from sotbus.wire.questions import TURN_ENDED
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
-from sotbus.wire.results import HELD, RETURNED, WILL_NOT_RUN, Receipt, RecipientState
+from sotbus.wire.receipts import ReceiptState
+from sotbus.wire.results import Receipt, RecipientState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -305,8 +305,8 @@ class Expectations:
         if not is_warned:
             reason = notice_reason(expected, recipient, now)
             if findings.has_turn_ended and reason in ("", wording.TIMEOUT):
-                reason = TURN_ENDED
-            if findings.receipt is not None and findings.receipt.state == WILL_NOT_RUN:
+                reason = ReceiptState.TURN_ENDED
+            if findings.receipt is not None and findings.receipt.state == ReceiptState.WILL_NOT_RUN:
                 reason = wording.NOT_RUN  # a service sends no error reply once a receipt has said so
         elif recipient.reported or not self._person.address:  # the person already knows, or cannot be told
             self._table.end_answered(expected.message_id)  # without a notice, as after an answer
@@ -393,7 +393,10 @@ class Expectations:
         receipt = findings.receipt
         if reason and findings.filed is not None:
             receipt = self._build_receipt(findings.filed, findings.recipient)
-        has_ended = receipt is not None and receipt.state in (REPLIED, RETURNED)  # a return has its own notice
+        has_ended = receipt is not None and receipt.state in (
+            ReceiptState.REPLIED,
+            ReceiptState.RETURNED,
+        )  # a return has its own notice
         facts = self._reading_facts(expected, receipt, findings.filed)
         is_unread = note_reading(expected, facts, now, is_offered=findings.recipient.offered)
         if has_ended or self._find_answer(expected, paths, findings, is_unread=is_unread):
@@ -451,7 +454,9 @@ class Expectations:
         crossing = findings.crossing
         is_direct = crossing is not None and crossing.peer == crossing.node
         if findings.receipt is not None:
-            is_reached = all(fact.state not in (UNKNOWN, HELD) for fact in findings.receipt.facts)
+            is_reached = all(
+                fact.state not in (ReceiptState.UNKNOWN, ReceiptState.HELD) for fact in findings.receipt.facts
+            )
         else:
             is_reached = bool(findings.recipient.state)
         expected.contact.note(now, is_reached=is_reached)
@@ -466,7 +471,10 @@ class Expectations:
             to = f"{to}@{self._node}"
         sessions = self._instances.with_id(expected.asker.partition("/")[0])
         is_agent = any(session.harness for session in sessions)
-        has_obstacle = reason not in (TURN_ENDED, wording.NOT_RUN)  # the person is not told of an early timeout
+        has_obstacle = reason not in (
+            ReceiptState.TURN_ENDED,
+            wording.NOT_RUN,
+        )  # the person is not told of an early timeout
         is_early = is_agent and has_obstacle and now < expected.due and bool(self._person.address)
         text, fields = wording.describe(expected, receipt, reason, now, self._node, needs_person=needs_person)
         self._table.end_unanswered(expected.message_id, to, text, fields, is_early=is_early)
@@ -486,7 +494,9 @@ class Expectations:
         indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
         if indexed is None:
             return None
-        self._receipts.index.refresh(INSTANCE, SERVICE, SUBAGENT)  # for the replies, and a subagent's moved mail
+        self._receipts.index.refresh(
+            RecipientKind.INSTANCE, RecipientKind.SERVICE, RecipientKind.SUBAGENT
+        )  # for the replies, and a subagent's moved mail
         facts = self._receipts.of(indexed)
         return Receipt(id=filed.message_id, state=message_state(facts), address="", facts=facts, recipient=recipient)
 
@@ -494,10 +504,10 @@ class Expectations:
         """Return the paths of the mailboxes in which an answer may arrive, each once."""
         parent, _, child = asker.partition("/")
         if not _is_session(parent):
-            return [self._path(SERVICE, asker.lower())]
-        paths = [self._path(INSTANCE, parent)]
+            return [self._path(RecipientKind.SERVICE, asker.lower())]
+        paths = [self._path(RecipientKind.INSTANCE, parent)]
         if child:
-            paths.append(self._path(SUBAGENT, asker))
+            paths.append(self._path(RecipientKind.SUBAGENT, asker))
         paths += self._conversation_paths(self._successors.current(parent), snapshot.agents)
         return list(dict.fromkeys(paths))
 
@@ -508,7 +518,9 @@ class Expectations:
             return [box.path for box in self._mailboxes_of(running, agents)]
 
         # The registry has its handle on another host before that host's node announces the move.
-        paths = [self._path(HANDLE, name) for name, entry in Entry.items(agents) if entry.instance == instance]
+        paths = [
+            self._path(RecipientKind.HANDLE, name) for name, entry in Entry.items(agents) if entry.instance == instance
+        ]
         if self._successors.moved_to(instance):
             return paths
         for session in self._instances.with_id(instance):
@@ -553,7 +565,7 @@ def _check_request(new: Outgoing, expect_s: int) -> None:
     """Check that a message can expect an answer. *Errors*: BadRequest."""
     if not 0 < expect_s <= MAX_WHOLE_S:
         raise BadRequest(f"send: 'expect_s' must be between 0 and {MAX_WHOLE_S}; nothing was sent")
-    if new.sender.kind == ANONYMOUS:
+    if new.sender.kind == SenderKind.ANONYMOUS:
         raise BadRequest(
             "an anonymous sender has no mailbox, so it cannot expect a reply; nothing was sent",
             hint="send as a session ('sotbus join') or as a service, or do not expect a reply",

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from sotbus.bus.feed.entry import read_origin, read_text
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.folder.registry.handles import is_handle
-from sotbus.state.messages.receipts import ACKED, REPLIED, SHOWN
 from sotbus.wire import message
 from sotbus.wire.deadline import is_for_service, read_deadline
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.questions import OpenQuestion, OpenQuestionList
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.wire.receipts import ReceiptState
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -92,14 +92,14 @@ class OpenQuestions:
         if not record.questions:
             return
         mailboxes = self._mail.keys(session, None)
-        self._index.refresh(INSTANCE, SERVICE, SUBAGENT)  # for the replies
+        self._index.refresh(RecipientKind.INSTANCE, RecipientKind.SERVICE, RecipientKind.SUBAGENT)  # for the replies
         for shown_id in record.questions:
             entry = self._index.find(shown_id, mailboxes)
             if entry is None or not self._is_for(session, mailboxes, entry):  # a container can write any record
                 continue
             entry = self._index.first_of(entry)
             states = {fact.state for fact in self._receipts.of(entry)}
-            if REPLIED in states or self._has_reply_on_its_way(entry):
+            if ReceiptState.REPLIED in states or self._has_reply_on_its_way(entry):
                 continue
             stored = message.parse(self._index.line_of(entry) or b"") or {}
             if not message.is_question(stored) or is_for_service(stored):
@@ -111,14 +111,16 @@ class OpenQuestions:
             may_be_expected = not may_be_ask or bool(message.expiry(stored))
             has_sent = may_be_expected and self._is_answered_by_send(record, shown_id, stored)
             if may_be_ask or not has_sent:
-                has_response = has_sent or ACKED in states
-                yield _Unanswered(shown_id, entry, stored, is_read=SHOWN in states, has_response=has_response)
+                has_response = has_sent or ReceiptState.ACKED in states
+                yield _Unanswered(
+                    shown_id, entry, stored, is_read=ReceiptState.SHOWN in states, has_response=has_response
+                )
 
     def _is_for(self, session: RegisteredSession, mailboxes: Collection[tuple[str, str]], entry: Indexed) -> bool:
         """Check whether a message is for a session, one of its subagents, or a conversation that it has replaced."""
         if (entry.kind, entry.mailbox) in mailboxes:
             return True
-        if entry.kind not in (INSTANCE, SUBAGENT):
+        if entry.kind not in (RecipientKind.INSTANCE, RecipientKind.SUBAGENT):
             return False
         addressed = entry.mailbox.partition("/")[0]
         return str(session.instance) in (addressed, self._successors.current(addressed))
@@ -149,10 +151,12 @@ class OpenQuestions:
         asker = read_text(origin, "id")
         names = {asker, asker.partition("/")[0], read_text(origin, "label"), read_text(origin, "handle")} - {""}
         for handle in filter(is_handle, names):
-            self._index.update_mailbox(HANDLE, handle)
+            self._index.update_mailbox(RecipientKind.HANDLE, handle)
 
         for entry in self._index.sent_by(instance, self._receipts.node, MAX_SENT):
-            may_be_asker = entry.kind == HANDLE or node == self._receipts.node  # several hosts may share the inboxes
+            may_be_asker = (
+                entry.kind == RecipientKind.HANDLE or node == self._receipts.node
+            )  # several hosts may share the inboxes
             if may_be_asker and entry.mailbox in names and entry.ts >= since:
                 yield self._index.line_of(entry) or b""
         for sent in self._receipts.crossings.sent_by(instance, MAX_SENT):
@@ -166,7 +170,7 @@ class OpenQuestions:
 
 def _describe(question: _Unanswered) -> OpenQuestion:
     entry = question.entry
-    is_with_subagent = entry.kind == SUBAGENT and question.shown_id == entry.message_id
+    is_with_subagent = entry.kind == RecipientKind.SUBAGENT and question.shown_id == entry.message_id
     return OpenQuestion(
         id=question.shown_id,
         sender=entry.label or str(question.stored.get("from")),

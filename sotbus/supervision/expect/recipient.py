@@ -17,16 +17,16 @@ from sotbus.client.session.status import BUDGET, CLEARED, DONE, ENDED, PARKED, P
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links import folder_nodes
-from sotbus.state.messages.receipts import SHOWN
 from sotbus.state.standstill import PastTimes
 from sotbus.state.status_fields import add_status
 from sotbus.state.values import in_thread
 from sotbus.supervision.expect import request_stage
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import DOWN, UP
 from sotbus.wire.message import stamp
 from sotbus.wire.peer_operations import PeerHolder
+from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.resolve.errors import UnknownNode
-from sotbus.wire.resolve.local import HANDLE, SERVICE
 from sotbus.wire.results import Fact, RecipientState
 
 if TYPE_CHECKING:
@@ -112,7 +112,7 @@ class RecipientStates:
 
         :param last: the previous result. It stands once the agent has left, since that host may still hold its answer.
         """
-        if filed.kind != HANDLE:
+        if filed.kind != RecipientKind.HANDLE:
             return last
         entry = Entry.find(snapshot.agents, filed.mailbox)
         if entry is None:
@@ -142,7 +142,9 @@ class RecipientStates:
     def _add_request_stage(self, state: RecipientState, filed: Indexed) -> None:
         """Add how far a service has come with a request. A pause is no obstacle to one that has begun."""
         request = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
-        sees_record = bool(state.state) and (filed.kind != HANDLE or self._deadlines.sees_record(filed.mailbox))
+        sees_record = bool(state.state) and (
+            filed.kind != RecipientKind.HANDLE or self._deadlines.sees_record(filed.mailbox)
+        )
         stage = request_stage.UNFINISHED
         if request is not None:
             with suppress(SotbusError, OSError):
@@ -156,9 +158,9 @@ class RecipientStates:
     def _describe_reader(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         if self._instances.is_moving(filed.mailbox):
             return RecipientState()  # the state is unknown until its copy has started
-        if filed.kind == HANDLE:
+        if filed.kind == RecipientKind.HANDLE:
             return self._describe_holder(filed, snapshot)
-        if filed.kind == SERVICE:
+        if filed.kind == RecipientKind.SERVICE:
             return self._describe_service(filed.mailbox)
         return self._describe_instance(filed, snapshot)
 
@@ -198,7 +200,7 @@ class RecipientStates:
             if snapshot.trouble:  # the registry could not be read, so the state is unknown
                 return RecipientState()
             return _gone("", ENDED)
-        spawn_status = judge_spawn(self._receipts.index.clients[HANDLE], filed.mailbox, entry)
+        spawn_status = judge_spawn(self._receipts.index.clients[RecipientKind.HANDLE], filed.mailbox, entry)
         if spawn_status:
             return _describe_spawn(spawn_status)
 
@@ -234,7 +236,7 @@ class RecipientStates:
         if not read_at or began_at <= read_at:
             return False
         # A conversation that came from another host is older than it seems.
-        other_hosts = list_other_hosts(self._receipts.index.clients[HANDLE], str(session.instance))
+        other_hosts = list_other_hosts(self._receipts.index.clients[RecipientKind.HANDLE], str(session.instance))
         return not other_hosts
 
     def _describe_session(
@@ -318,13 +320,13 @@ class RecipientStates:
 
     def _read_at(self, filed: Indexed) -> str:
         """Return a time stamp by which a message had been read, or ``""`` if it is unread."""
-        return next((fact.at for fact in self.facts(filed) if fact.state == SHOWN), "")
+        return next((fact.at for fact in self.facts(filed) if fact.state == ReceiptState.SHOWN), "")
 
 
 def _find_session_id(filed: Indexed, snapshot: RegistrySnapshot) -> str:
     """Return the ID of a handle's holder, or of a subagent's parent. For other mail, return the mailbox's name."""
     name = filed.mailbox
-    if filed.kind == HANDLE:
+    if filed.kind == RecipientKind.HANDLE:
         entry = Entry.find(snapshot.agents, filed.mailbox)
         if entry is not None:
             name = entry.instance

@@ -9,7 +9,7 @@ from sotbus.folder.mailbox import served
 from sotbus.folder.mailbox.results import ResultFolder
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.wire import message
-from sotbus.wire.resolve.local import SERVICE
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -52,7 +52,7 @@ def find_stage(receipts: Receipts, request: Indexed, *, is_up: bool, sees_record
     state = find_recorded_state(steps, request.number)
     if state == served.DONE or receipts.was_shown(request):
         return TAKEN
-    may_poll = request.kind == SERVICE and not steps
+    may_poll = request.kind == RecipientKind.SERVICE and not steps
     if may_poll or not sees_record:
         return UNFINISHED
     if state == served.RUNNING and is_up:

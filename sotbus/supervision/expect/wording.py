@@ -11,15 +11,15 @@ from sotbus.folder.registry.handles import is_handle
 from sotbus.links.public import SHARED
 from sotbus.machine.text import duration
 from sotbus.machine.times import local_minute
-from sotbus.state.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.status_fields import read_status
 from sotbus.supervision.expect import request_stage
-from sotbus.supervision.notices import OVERDUE, OwnWords
+from sotbus.supervision.notices import OwnWords
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import shown, shown_line
-from sotbus.wire.questions import TURN_ENDED
-from sotbus.wire.resolve.local import HANDLE
-from sotbus.wire.results import HELD, RecipientState
+from sotbus.wire.notices import NoticeKind
+from sotbus.wire.receipts import ReceiptState
+from sotbus.wire.results import RecipientState
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -99,16 +99,16 @@ def describe(
     """
     if receipt is None:
         recipient = RecipientState()
-        facts = {UNKNOWN: NO_RECEIPT}
+        facts: dict[str, str] = {ReceiptState.UNKNOWN: NO_RECEIPT}
     else:
         recipient = receipt.recipient or RecipientState()
         facts = {fact.state: fact.by for fact in receipt.facts}
-    state = recipient.state if recipient.state in STATES else UNKNOWN
+    state = recipient.state if recipient.state in STATES else ReceiptState.UNKNOWN
     node = _node(expected)
     waited_s = max(0, round(now_s - expected.at))
     reading = _describe_reading(facts, recipient)
     doing, advice = _describe_recipient(expected, recipient, state, is_read=reading.is_read)
-    if reason == TURN_ENDED:
+    if reason == ReceiptState.TURN_ENDED:
         doing = "It ended its turn without replying."
         advice = AFTER_TURN
     stage = request_stage.EXPIRED if reason == NOT_RUN else recipient.request
@@ -116,8 +116,8 @@ def describe(
         reading = reading._replace(is_read=True)
 
     headline = f"No reply from {_name(expected, recipient)} after {duration(waited_s)} to {_quote(expected)}"
-    if HELD in facts and not reading.is_read:
-        state = HELD
+    if ReceiptState.HELD in facts and not reading.is_read:
+        state = ReceiptState.HELD
         text = f"{headline}\n{_explain_hold(node, needs_person=needs_person)}\n{STILL_HELD}"
     elif stage == request_stage.EXPIRED:
         text = f"{headline}\n{REQUEST_STAGES[stage]}."
@@ -129,7 +129,9 @@ def describe(
         text = f"{headline}\n{reading.sentence} {doing}\n{advice} {LATER}"
 
     # Only a text that has nothing from a peer or a job may come with a wake.
-    may_name_successor = (state == CLEARED and expected.kind != HANDLE) or bool(_survivor_address(expected, recipient))
+    may_name_successor = (state == CLEARED and expected.kind != RecipientKind.HANDLE) or bool(
+        _survivor_address(expected, recipient)
+    )
     has_name_from_peer = node != here and (not expected.name or may_name_successor)
     has_foreign_detail = reading.detail not in ("", NO_RECEIPT)
     has_job_names = advice == AFTER_JOB
@@ -166,7 +168,7 @@ def report(expected: Expectation, recipient: RecipientState, asker: str, target:
         f'"{expected.excerpt}"\n{doing}{asker} was sent a notice of that, and may have stopped there. '
         f"To tell it how to go on, run 'sotbus send {target} TEXT' on its box."
     )
-    return text, {"kind": OVERDUE, "message": expected.message_id, "to": expected.address, "name": asker}
+    return text, {"kind": NoticeKind.OVERDUE, "message": expected.message_id, "to": expected.address, "name": asker}
 
 
 def kept_reply(expected: Expectation, author: str, reply: str) -> str:
@@ -195,16 +197,16 @@ def _describe_reading(facts: Mapping[str, str], recipient: RecipientState) -> Re
 
     :param facts: the ``by`` field of each entry of the message's receipt, by the entry's state.
     """
-    if ACKED in facts:
+    if ReceiptState.ACKED in facts:
         return Reading("It has read and acknowledged the message.", is_read=True)
     # The hook after the recipient's current tool call will confirm that it has seen an offered message.
     is_offered_in_turn = recipient.offered and recipient.state in (WORKING, BLOCKED)
-    if SHOWN in facts or is_offered_in_turn:
+    if ReceiptState.SHOWN in facts or is_offered_in_turn:
         return Reading("It has read the message.", is_read=True)
-    if UNKNOWN in facts:
-        detail = _line(facts[UNKNOWN], DETAIL_CHARACTERS)
+    if ReceiptState.UNKNOWN in facts:
+        detail = _line(facts[ReceiptState.UNKNOWN], DETAIL_CHARACTERS)
         return Reading(f"Whether it has read the message is unknown: {detail}.", is_read=None, detail=detail)
-    if EXPIRED in facts:
+    if ReceiptState.EXPIRED in facts:
         return Reading("It has not read the message, which has expired.", is_read=False)
     return Reading("It has not read the message.", is_read=False)
 
@@ -229,7 +231,7 @@ def _describe_recipient(
         noun = "jobs" if len(recipient.jobs) > 1 else "job"
         jobs = ", ".join(excerpt(job) for job in recipient.jobs[:LISTED_JOBS])
         return f"It is waiting for its {noun} {jobs}.", AFTER_JOB
-    if state == UNKNOWN:
+    if state == ReceiptState.UNKNOWN:
         return "What it is doing is unknown.", usual_advice
     return f"It is {STATES[state]}.", usual_advice
 
@@ -263,7 +265,7 @@ def _name(expected: Expectation, recipient: RecipientState) -> str:
 
 def _resend_address(expected: Expectation, recipient: RecipientState) -> str:
     """Return the address at which to ask again. A cleared session's successor keeps its handle, but has a new ID."""
-    if recipient.state == CLEARED and expected.kind != HANDLE:
+    if recipient.state == CLEARED and expected.kind != RecipientKind.HANDLE:
         successor = parse_instance(recipient.successor)
         if successor:
             return f"{successor}@{_node(expected)}"

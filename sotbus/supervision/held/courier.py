@@ -33,16 +33,14 @@ from sotbus.state.filing.unread_limit import MailboxFull
 from sotbus.state.messages.fates import is_withdrawn
 from sotbus.state.messages.held_table import NO_ATTEMPT, Attempt
 from sotbus.state.messages.lines import new_ulid
-from sotbus.state.messages.receipts import FILED
 from sotbus.state.tasks import CRASH_RETRY_S, Step
 from sotbus.state.values import FEDERATED_S, Dispatch, Outgoing, Sender
-from sotbus.supervision.held import wording
 from sotbus.wire import message
 from sotbus.wire.address import Name, parse
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import ANONYMOUS as ANON
+from sotbus.wire.receipts import ReceiptState, ReturnReason, UnknownReason
 from sotbus.wire.resolve.errors import Unavailable
-from sotbus.wire.resolve.local import REMOTE
-from sotbus.wire.results import NOT_WITHDRAWN, OUTCOME_UNKNOWN
 
 if TYPE_CHECKING:
     from sotbus.core.send.held import HeldMail, HeldQueue, HeldWithdrawal
@@ -187,7 +185,9 @@ class Courier:
                 if is_linked:
                     await self._expire(queue, letters)
                 else:
-                    await self._returns.give_back(queue, letters, wording.UNLINKED, f"{queue.peer} is no longer linked")
+                    await self._returns.give_back(
+                        queue, letters, ReturnReason.UNLINKED, f"{queue.peer} is no longer linked"
+                    )
 
     async def _expire(self, queue: HeldQueue, letters: list[HeldLetter]) -> None:
         """Return overdue messages, except those that their node turns out to have."""
@@ -198,7 +198,7 @@ class Courier:
             else:
                 left.append(letter)
         detail = f"its time ran out ({queue.why or f'{queue.node} was unreachable'})"
-        await self._returns.give_back(queue, left, wording.EXPIRED, detail)
+        await self._returns.give_back(queue, left, ReturnReason.EXPIRED, detail)
 
     async def _send_all(self, queue: HeldQueue, progress: _Progress) -> None:
         """Send a queue's messages in order. *Errors*: SotbusError if the rest of the queue must wait."""
@@ -256,7 +256,7 @@ class Courier:
             self._end_withdrawal(queue, withdrawal, is_done=True)
         elif NO_ANSWER in reasons:
             raise Unavailable(reasons[NO_ANSWER])
-        elif NOT_WITHDRAWN in reasons:
+        elif UnknownReason.NOT_WITHDRAWN in reasons:
             progress.wait_s = RETRY_MIN_S
         elif trio.current_time() - withdrawal.since > self._store.kept_s:  # until then, its question may still arrive
             self._end_withdrawal(queue, withdrawal, is_done=False)
@@ -281,7 +281,7 @@ class Courier:
             if is_filed is None:
                 raise Unavailable(f"{queue.node} cannot be asked whether it has {letter.crossing.message_id}")
             detail = f"{queue.node} did not confirm it, and might no longer recognise a repeat"
-            await self._returns.give_back(queue, [letter], OUTCOME_UNKNOWN, detail)
+            await self._returns.give_back(queue, [letter], ReturnReason.OUTCOME_UNKNOWN, detail)
             return
         new, sent = _rebuild(letter)
         try:
@@ -316,7 +316,7 @@ class Courier:
             return
         if is_invalid(error):
             await self._send_error_instead(letter, error)
-        reason = wording.UNKNOWN_RECIPIENT if error.code in NO_RECIPIENT else wording.REFUSED
+        reason = ReturnReason.UNKNOWN_RECIPIENT if error.code in NO_RECIPIENT else ReturnReason.REFUSED
         await self._returns.give_back(queue, [letter], reason, str(error))
 
     async def _send_error_instead(self, letter: HeldLetter, refusal: SotbusError) -> None:
@@ -338,7 +338,7 @@ class Courier:
             receipt = await self._remote.ask_receipt(letter.crossing, trio.current_time() + FEDERATED_S)
         except SotbusError as error:
             return None if is_unanswered(error, record.peer, record.node) else False
-        if receipt.state == FILED or any(fact.state == FILED for fact in receipt.facts):
+        if receipt.state == ReceiptState.FILED or any(fact.state == ReceiptState.FILED for fact in receipt.facts):
             return True
         return None if any(fact.reason == NO_ANSWER for fact in receipt.facts) else False
 
@@ -364,7 +364,9 @@ def _rebuild(letter: HeldLetter) -> tuple[Outgoing, Dispatch]:
     new.written_at, new.is_first = record.at, record.attempt is None
     if crossing.re:
         new.replied_to = crossing.indexed(record.got)._replace(message_id=crossing.re)
-    return new, Dispatch(crossing.message_id, REMOTE, "", record.address, "", value["from"], node=record.peer)
+    return new, Dispatch(
+        crossing.message_id, RecipientKind.REMOTE, "", record.address, "", value["from"], node=record.peer
+    )
 
 
 def _without_outcome(error: SotbusError) -> str:

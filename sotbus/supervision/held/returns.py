@@ -14,7 +14,7 @@ from sotbus.state.sessions.directory import parse_instance
 from sotbus.supervision.held import wording
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.message import shown
-from sotbus.wire.results import OUTCOME_UNKNOWN
+from sotbus.wire.receipts import ReturnReason
 
 if TYPE_CHECKING:
     import sqlite3
@@ -93,7 +93,7 @@ class Returns:
 def _record(letter: HeldLetter, reason: str, detail: str) -> ReturnRecord:
     record, crossing = letter.record, letter.crossing
     if record.attempt is not None:
-        reason, detail = OUTCOME_UNKNOWN, f"an attempt to send it got no answer, and then: {detail}"
+        reason, detail = ReturnReason.OUTCOME_UNKNOWN, f"an attempt to send it got no answer, and then: {detail}"
     return ReturnRecord(
         record.link_id, crossing.message_id, crossing.sender, record.address, reason, detail, time.time()
     )

@@ -9,21 +9,20 @@ from sotbus.supervision.expect.wording import excerpt
 from sotbus.supervision.notices import OwnWords
 from sotbus.wire import message
 from sotbus.wire.label import ANONYMOUS
-from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
+from sotbus.wire.notices import NoticeKind
+from sotbus.wire.receipts import ReturnReason
 
 if TYPE_CHECKING:
     from sotbus.state.messages.held_table import HeldLetter, ReturnRecord
 
-UNKNOWN_RECIPIENT, REFUSED, EXPIRED = "unknown recipient", "refused", "expired"
-UNLINKED, CANCELLED = "unlinked", "cancelled"
 
-ADVICE = {
-    UNKNOWN_RECIPIENT: "Run 'sotbus recipients' to find the right address.",
-    REFUSED: "Sending it again unchanged will probably fail too.",
-    EXPIRED: "Send it again only if it still matters.",
-    UNLINKED: "Do not send it again; tell your user if it matters.",
-    CANCELLED: "Do not send it again, unless your user asks for that.",
-    OUTCOME_UNKNOWN: "If you send it again, say that it may be a repeat.",
+ADVICE: dict[str, str] = {
+    ReturnReason.UNKNOWN_RECIPIENT: "Run 'sotbus recipients' to find the right address.",
+    ReturnReason.REFUSED: "Sending it again unchanged will probably fail too.",
+    ReturnReason.EXPIRED: "Send it again only if it still matters.",
+    ReturnReason.UNLINKED: "Do not send it again; tell your user if it matters.",
+    ReturnReason.CANCELLED: "Do not send it again, unless your user asks for that.",
+    ReturnReason.OUTCOME_UNKNOWN: "If you send it again, say that it may be a repeat.",
 }
 
 
@@ -44,14 +43,25 @@ def describe_return(letter: HeldLetter, returned: ReturnRecord) -> tuple[str, di
     """Return the text and the fields of the notice about a returned message."""
     waited_s = max(0, round(returned.at - letter.record.at))
     message_id, address = message.shown(returned.message_id), message.shown(returned.address)
-    end = "may or may not have been delivered" if returned.reason == OUTCOME_UNKNOWN else "was not delivered"
+    end = (
+        "may or may not have been delivered" if returned.reason == ReturnReason.OUTCOME_UNKNOWN else "was not delivered"
+    )
     lines = (
         f'Returned after {duration(waited_s)}: your message {message_id} to {address} {end}: "{start_of(letter)}"',
         f"{returned.reason.capitalize()}: {returned.detail}.",
         f"{ADVICE[returned.reason]} {_where_text_is(letter)}",
     )
-    fields = {"kind": RETURNED, "message": returned.message_id, "to": returned.address, "reason": returned.reason}
+    fields = {
+        "kind": NoticeKind.RETURNED,
+        "message": returned.message_id,
+        "to": returned.address,
+        "reason": returned.reason,
+    }
     # Any other reason quotes a peer or its link, and the address of a reply was chosen by a peer.
-    is_own = returned.reason in (UNLINKED, CANCELLED) and not letter.crossing.re and letter.crossing.sender != ANONYMOUS
+    is_own = (
+        returned.reason in (ReturnReason.UNLINKED, ReturnReason.CANCELLED)
+        and not letter.crossing.re
+        and letter.crossing.sender != ANONYMOUS
+    )
     text = OwnWords("\n".join(lines)) if is_own else "\n".join(lines)
     return text, {**fields, "detail": returned.detail, "waited_s": waited_s}

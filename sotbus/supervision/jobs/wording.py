@@ -12,6 +12,7 @@ from sotbus.machine.text import counted, duration
 from sotbus.protocols import JobOutcome
 from sotbus.supervision.jobs.job import MAX_NAME, MAX_TEXT, RUN, describe, one_line
 from sotbus.wire.message import shown
+from sotbus.wire.notices import NoticeKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -20,11 +21,7 @@ if TYPE_CHECKING:
 
 Notice = tuple[str, dict[str, object]]
 
-ENDED = "job"
-LATE = "job_late"
-STUCK = "job_stuck"
-SUMMARY = "job_summary"
-KINDS = (ENDED, LATE, STUCK, SUMMARY)
+KINDS = (NoticeKind.JOB, NoticeKind.JOB_LATE, NoticeKind.JOB_STUCK, NoticeKind.JOB_SUMMARY)
 
 OUTPUT_LINES = 20
 OUTPUT_CHARACTERS = 2000
@@ -61,7 +58,7 @@ def ended(job: TrackedJob, output: str = "", notes: Sequence[str] = ()) -> Notic
     """
     described = describe(job)
     lines = [f"{_title(job)} {_how_it_ended(job)}.", *_facts(job, notes), *_quoted(output)]
-    fields = _fields(ENDED, job, tracked_s=job.ended - job.started)
+    fields = _fields(NoticeKind.JOB, job, tracked_s=job.ended - job.started)
     for name in ("state", "outcome", "exit_status", "signal", "duration_s", "log", "detail"):
         fields[name] = described[name]
     if job.search:
@@ -175,7 +172,7 @@ def summary(command: TrackedJob, jobs: Sequence[TrackedJob], search: Search) -> 
     elif search.unasked:
         lines.append(f"No answer has come from {_unasked(search)}; if it left jobs there too, no notice covers them.")
     worst_outcome = next(outcome for outcome in VERBS if outcomes[outcome])
-    fields = _fields(SUMMARY, command, tracked_s=time.time() - command.started)
+    fields = _fields(NoticeKind.JOB_SUMMARY, command, tracked_s=time.time() - command.started)
     fields["outcome"] = worst_outcome.value
     for outcome in VERBS:
         fields[outcome.value] = outcomes[outcome]
@@ -198,7 +195,7 @@ def stuck(job: TrackedJob, submitted_jobs: Sequence[TrackedJob] = ()) -> Notice:
     else:
         to_cancel = " ".join(str(stuck_job.id) for stuck_job in stuck_jobs[:LISTED])
     lines.append(f"It stays pending until that changes. Remove the cause, or cancel: sotbus jobs cancel {to_cancel}")
-    fields = _fields(STUCK, job, tracked_s=time.time() - job.started, is_news=True)
+    fields = _fields(NoticeKind.JOB_STUCK, job, tracked_s=time.time() - job.started, is_news=True)
     fields["reason"] = reason
     return "\n".join(lines), fields
 
@@ -229,7 +226,7 @@ def late(job: TrackedJob, submitted_jobs: Sequence[TrackedJob], notes: Sequence[
         f"To be told again: sotbus track --expect DURATION {job.id}"
     )
     described = describe(job)
-    fields = _fields(LATE, job, tracked_s=job.expect_s, is_news=True)
+    fields = _fields(NoticeKind.JOB_LATE, job, tracked_s=job.expect_s, is_news=True)
     for name in ("state", "log", "detail"):
         fields[name] = described[name]
     return "\n".join(lines), fields

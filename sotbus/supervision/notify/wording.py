@@ -6,13 +6,11 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.session.budget import PAUSE_REASONS, SPENT
 from sotbus.machine.text import bounded
-from sotbus.state.values import ANONYMOUS
-from sotbus.supervision.notices import OVERDUE
 from sotbus.supervision.notify.digest import BLOCKED, MAIL, PAUSED, STALLED, Alert, make_alert
+from sotbus.wire.kinds import SenderKind
 from sotbus.wire.message import shown
-from sotbus.wire.quotations import ANSWER
-from sotbus.wire.resolve.directory import SUBAGENT
-from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
+from sotbus.wire.notices import NoticeKind
+from sotbus.wire.receipts import ReturnReason
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -53,15 +51,15 @@ def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: boo
         count, why = notice.get("count"), shown(str(notice.get("why"))[:MAX_WHY])
         others = f" (and {count - 1} more)" if isinstance(count, int) and count > 1 else ""
         return stall(str(notice.get("cause")), name, why + others)
-    if kind == OVERDUE:
-        return stall(OVERDUE, name, "has had no answer by its deadline")
+    if kind == NoticeKind.OVERDUE:
+        return stall(NoticeKind.OVERDUE, name, "has had no answer by its deadline")
     place = f" on {sender.node}" if sender.is_remote else ""
     if not notice:
-        name = "" if sender.kind == ANONYMOUS else sender.label or sender.handle
-        if name and sender.kind == SUBAGENT:  # its session chose that name, which need not be unique
+        name = "" if sender.kind == SenderKind.ANONYMOUS else sender.label or sender.handle
+        if name and sender.kind == SenderKind.SUBAGENT:  # its session chose that name, which need not be unique
             name = f"the subagent {name}"
         who, why = name + place if name else sender.name, "sent you a message"
-    elif is_own and kind == ANSWER:
+    elif is_own and kind == NoticeKind.ANSWER:
         who, why = str(notice.get("name"))[:MAX_SUBJECT], f"answered you{place}"
     elif is_own and (event := _event(kind, notice, with_text=bool(text))):
         who, why = event[0] + place, event[1]
@@ -76,8 +74,8 @@ def _event(kind: str, notice: Mapping[str, object], *, with_text: bool) -> tuple
     """Return the subject of a notice and what happened to it, or None for an unknown kind."""
     if kind == "unanswered":
         return "a question", "has had no answer"
-    if kind == RETURNED:
-        is_unsure = notice.get("reason") == OUTCOME_UNKNOWN
+    if kind == NoticeKind.RETURNED:
+        is_unsure = notice.get("reason") == ReturnReason.OUTCOME_UNKNOWN
         return "a held message", "may not have been delivered" if is_unsure else "was not delivered"
     name = str(notice.get("name"))
     if notice.get("source") == "run" and " " in name and not with_text:

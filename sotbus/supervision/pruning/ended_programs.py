@@ -22,7 +22,7 @@ from sotbus.folder.registry.entry import LIVE_S, Entry
 from sotbus.folder.registry.handles import is_handle
 from sotbus.state.filing import removal
 from sotbus.state.sessions.directory import own_entry
-from sotbus.wire.resolve.local import INSTANCE
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -114,7 +114,7 @@ class EndedPrograms:
 
     def _must_stay(self, session: RegisteredSession, agents: Mapping[str, Any]) -> bool:
         """Check whether a program is a service, or may have unread mail."""
-        mailboxes = [(self._pruner.index.clients[INSTANCE].folder, str(session.instance))]
+        mailboxes = [(self._pruner.index.clients[RecipientKind.INSTANCE].folder, str(session.instance))]
         entry = self._find_entry(session, agents)
         if entry is not None:
             if entry.is_service:

@@ -8,8 +8,8 @@ import stat
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.supervision.notices import READ, SENT
 from sotbus.supervision.pruning.leftovers import TEMPORARY_FILES
+from sotbus.wire.notices import NoticeState
 
 if TYPE_CHECKING:
     from sotbus.bus.jobs.folder import JobFolder
@@ -46,7 +46,9 @@ class JobLogs:
         old = [number for number in sorted(stored) if number not in jobs or 0 < jobs[number].ended < before_s]
         notices = self._notices.find([jobs[number].notice for number in old if number in jobs])
         unread = {
-            job.id for job in jobs.values() if (sent := notices.get(job.notice)) and sent.state not in (READ, SENT)
+            job.id
+            for job in jobs.values()
+            if (sent := notices.get(job.notice)) and sent.state not in (NoticeState.READ, NoticeState.SENT)
         }
         found = []
         for number in old:

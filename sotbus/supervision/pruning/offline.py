@@ -23,7 +23,7 @@ from sotbus.supervision.jobs.table import JobTable
 from sotbus.supervision.notices import Notices
 from sotbus.supervision.pruning.job_logs import JobLogs
 from sotbus.supervision.pruning.pruner import Pruner
-from sotbus.wire.resolve.local import HANDLE
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -49,7 +49,9 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
         successors = Successors(instances, store)
         for table in (instances, successors, children, mutes, wakes):
             table.load()
-        clients = {kind: client.with_folder(StateMail(state, kind)) for kind in FOLDERS} | {HANDLE: client}
+        clients = {kind: client.with_folder(StateMail(state, kind)) for kind in FOLDERS} | {
+            RecipientKind.HANDLE: client
+        }
         index = opened.enter_context(closing(MessageIndex(state, clients)))
         receipts = Receipts(index, store, mutes, time.time, "")
         notices = Notices(store, receipts, successors, client.settings.max_text_bytes)

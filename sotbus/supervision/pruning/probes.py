@@ -12,8 +12,8 @@ from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.machine.files import error_reason
 from sotbus.state.filing import removal
 from sotbus.state.messages.index import Writes
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.operations import PROBE
-from sotbus.wire.resolve.local import INSTANCE
 
 if TYPE_CHECKING:
     from sotbus.machine.processes import ProcessId
@@ -65,13 +65,13 @@ class Probes:
         return [session for session in self._instances.labels.get(PROBE, ()) if is_probe(session.handle)]
 
     def _remove_mail(self, session: RegisteredSession) -> None:
-        folder, key = self._index.clients[INSTANCE].folder, str(session.instance)
+        folder, key = self._index.clients[RecipientKind.INSTANCE].folder, str(session.instance)
         assert folder.own_manager is not None
         try:
             with folder.own_manager.hold(folder.inbox_lock(key), True, LOCK_WAIT_S), ExitStack() as opened:
                 if isinstance(writes := getattr(folder, "manager", None), Writes):
                     writes.done(key, dict(writes.pending()).get(key, -1))  # indexing it would recreate its lock file
-                self._index.drop(INSTANCE, [key])
+                self._index.drop(RecipientKind.INSTANCE, [key])
                 removal.remove(folder, [removal.examine(folder, key, None, opened)])
         except LockTimeoutError as error:
             raise InboxBusy(f"cannot remove {folder.inbox(key)}: it is in use") from error

@@ -30,7 +30,7 @@ from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.store.store import KEPT_S
 from sotbus.supervision.pruning.leftovers import RECORDS, Leftovers, old_entries
 from sotbus.wire.address import without_subagent
-from sotbus.wire.resolve.local import HANDLE, INSTANCE, SUBAGENT
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.results import Pruned, PrunedMailbox
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from sotbus.supervision.pruning.job_logs import JobLogs
     from sotbus.wire.operations import PruneRequest
 
-KINDS = (INSTANCE, HANDLE, SUBAGENT)
+KINDS = (RecipientKind.INSTANCE, RecipientKind.HANDLE, RecipientKind.SUBAGENT)
 
 BATCH = 50
 """Number of mailboxes that are locked together, so that they share one commit and one sync."""
@@ -119,7 +119,9 @@ class Pruner:
 
     def expire(self, older_s: float) -> None:
         """Forget the sessions not seen for ``older_s`` seconds, but keep their mail. *Errors*: SotbusError, OSError."""
-        self.index.update(INSTANCE)  # index now: the mailboxes of forgotten sessions are not scanned again
+        self.index.update(
+            RecipientKind.INSTANCE
+        )  # index now: the mailboxes of forgotten sessions are not scanned again
         self.instances.forget()
         self.drop_orphans()
         client, before_s = self.client, time.time() - older_s
@@ -167,9 +169,9 @@ class _Page:
             self._counts["registry entries"] = len(self._old)
 
     def run(self, kind: str, after: str) -> Pruned:
-        note = self._why_no_inboxes() if kind == HANDLE else ""
+        note = self._why_no_inboxes() if kind == RecipientKind.HANDLE else ""
         keys = [] if note else sorted({key for key in self._keys(kind, after) if key > after})
-        if kind == INSTANCE:
+        if kind == RecipientKind.INSTANCE:
             self._find_copies()
         done = self._prune_some(kind, keys)
         if done < len(keys):
@@ -212,10 +214,10 @@ class _Page:
     def _keys(self, kind: str, after: str) -> Iterable[str]:
         index = self._pruner.index
         keys = removal.keys_in(index.clients[kind].folder)
-        if kind == SUBAGENT:
+        if kind == RecipientKind.SUBAGENT:
             return keys
         keys = chain(keys, index.mailboxes(kind, after))  # also those whose files are gone
-        if kind == HANDLE:
+        if kind == RecipientKind.HANDLE:
             return filter(is_handle, keys)
         recorded = (os.path.basename(path).removesuffix(".json") for path in paths_in(self._leftovers.records.by_id))
         return chain(keys, recorded, (str(session.instance) for session in self._pruner.instances))
@@ -228,9 +230,11 @@ class _Page:
             found = {key: removal.examine(folder, key, lock, held) for key in keys}
             # Again under the locks: a session announces itself before it reads, so it never sees half of a removal.
             going = [found[key] for key in self._ended(kind, keys) if self._may_go(kind, found[key])]
-            if kind == INSTANCE:
+            if kind == RecipientKind.INSTANCE:
                 going = self._forget([mailbox for mailbox in going if not self._has_unread_handle(mailbox.key)])
-            if kind != SUBAGENT:  # a subagent's index rows point to the parent's copies, and are removed with those
+            if (
+                kind != RecipientKind.SUBAGENT
+            ):  # a subagent's index rows point to the parent's copies, and are removed with those
                 self._drop_messages(kind, [mailbox.key for mailbox in going])
             if request.apply:
                 removal.remove(folder, going)
@@ -239,17 +243,19 @@ class _Page:
             self._counts["cursors, locks and hints"] += len(mailbox.files) - bool(mailbox.written_at)
             if mailbox.unread:
                 self._mailboxes.append(PrunedMailbox(kind=kind, key=mailbox.key, unread=mailbox.unread, removed=True))
-            if kind == INSTANCE and os.path.lexists(record := self._leftovers.records.path_of_id(mailbox.key)):
+            if kind == RecipientKind.INSTANCE and os.path.lexists(
+                record := self._leftovers.records.path_of_id(mailbox.key)
+            ):
                 self._remove(RECORDS, record)
 
     def _ended(self, kind: str, keys: Sequence[str]) -> list[str]:
         """Return those of the mailbox ``keys`` whose session has not run recently, and awaits no job."""
         leftovers, instances = self._leftovers, self._pruner.instances
         keys = [key for key in keys if key not in leftovers.in_use]
-        if kind == HANDLE:
+        if kind == RecipientKind.HANDLE:
             listed = self._agents()
             return [key for key in keys if key not in listed]
-        if kind == SUBAGENT:
+        if kind == RecipientKind.SUBAGENT:
             return keys
         awaiting = self._pruner.jobs.awaiting()
         return [
@@ -270,7 +276,7 @@ class _Page:
         """
         if mailbox.written_at >= min(self._before_s, self._now_s - KEPT_S) or mailbox.read_at >= self._before_s:
             return False
-        if mailbox.problem or (mailbox.unread and (kind == SUBAGENT or not self._request.unread)):
+        if mailbox.problem or (mailbox.unread and (kind == RecipientKind.SUBAGENT or not self._request.unread)):
             stays = PrunedMailbox(
                 kind=kind, key=mailbox.key, unread=mailbox.unread, removed=False, problem=mailbox.problem[:100]
             )
@@ -303,7 +309,7 @@ class _Page:
         instances, ids = self._pruner.instances, [mailbox.key for mailbox in going]
         known = [found for key in ids for found in instances.with_id(key)]
         self._counts["addresses"] += instances.drop(known) if self._request.apply else len(known)
-        still = set(self._ended(INSTANCE, ids))
+        still = set(self._ended(RecipientKind.INSTANCE, ids))
         return [mailbox for mailbox in going if mailbox.key in still]
 
     def _drop_messages(self, kind: str, keys: list[str]) -> None:
@@ -334,8 +340,10 @@ class _Page:
         index = self._pruner.index
         if self._request.apply:
             self._pruner.drop_orphans()
-            index.drop_missing(SUBAGENT)
-        for kind, path in self._leftovers.files(*(index.clients[kind].folder.root for kind in (INSTANCE, SUBAGENT))):
+            index.drop_missing(RecipientKind.SUBAGENT)
+        for kind, path in self._leftovers.files(
+            *(index.clients[kind].folder.root for kind in (RecipientKind.INSTANCE, RecipientKind.SUBAGENT))
+        ):
             self._remove(kind, path)
 
     def _remove_job_files(self) -> str:

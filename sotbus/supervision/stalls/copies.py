@@ -10,9 +10,9 @@ from sotbus.protocols import JobOutcome
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.tasks import Step
 from sotbus.supervision.jobs.job import RUN
-from sotbus.supervision.jobs.wording import ENDED
-from sotbus.supervision.notices import GONE, PASSED_ON, PENDING, TURN_FAILED, UNDELIVERED, UNREAD
+from sotbus.supervision.notices import PASSED_ON
 from sotbus.supervision.stalls.links import link_subject, peer_for
+from sotbus.wire.notices import NoticeKind, NoticeState
 
 if TYPE_CHECKING:
     import sqlite3
@@ -103,11 +103,11 @@ class NoticeCopies:
         why_stuck = cache(partial(self._why_stuck, stuck_ids=stuck_ids))  # many notices share a target
         due = []
         for notice in notices:
-            is_dismissed = notice.state == UNREAD and notice.at <= dismissed_at.get(notice.target, 0.0)
+            is_dismissed = notice.state == NoticeState.UNREAD and notice.at <= dismissed_at.get(notice.target, 0.0)
             if is_dismissed:
                 continue
             waited_s = clock.now - self._added_at[notice.id]
-            patience_s = OVERDUE_S if notice.state in (PENDING, UNREAD) else SETTLED_S
+            patience_s = OVERDUE_S if notice.state in (NoticeState.PENDING, NoticeState.UNREAD) else SETTLED_S
             if waited_s < patience_s:
                 continue
             with Step(f"notice {notice.id}"):
@@ -119,7 +119,7 @@ class NoticeCopies:
         """Check whether a notice answers the person, and needs no copy because it is here or will reach their box."""
         fields = json.loads(notice.fields)
         is_own_job = self._person.is_own_address(notice.target) and fields.get("own") is True
-        return PASSED_ON in fields or (is_own_job and notice.state == PENDING)
+        return PASSED_ON in fields or (is_own_job and notice.state == NoticeState.PENDING)
 
     def _copy_batch(self, numbers: Collection[int], covered: Collection[str], stuck_ids: Collection[str]) -> int:
         """Copy those of these notices that are still stuck, in one transaction. Return how many those are."""
@@ -141,7 +141,7 @@ class NoticeCopies:
         """Store the person's copy of a notice in the caller's transaction. Neither will be copied again."""
         name = self._router.recipients.names.of(_reader(notice.target))
         address = self._notices.address(notice)
-        if notice.why and notice.state != UNREAD:
+        if notice.why and notice.state != NoticeState.UNREAD:
             why += f" ({notice.why})"
         text = f"Copy of a notice for {name or address}, {why}:\n{notice.text}"
 
@@ -165,11 +165,11 @@ class NoticeCopies:
 
     def _why_stuck(self, state: str, target: str, stuck_ids: Collection[str]) -> str:
         """Say why a notice in this state does not reach its target, or return ``""`` if it does."""
-        if state == PENDING:
+        if state == NoticeState.PENDING:
             return "which could not be delivered yet"
-        if state in (UNDELIVERED, GONE):
+        if state in (NoticeState.UNDELIVERED, NoticeState.GONE):
             return "which could not be delivered"
-        if state != UNREAD:
+        if state != NoticeState.UNREAD:
             return ""
         sessions = self._readers(target)
         if not sessions:
@@ -201,12 +201,12 @@ def _is_news(notice: UncopiedNotice) -> bool:
     """
     fields = json.loads(notice.fields)
     reader = parse_instance(notice.target)
-    waits_for_program = notice.state == UNREAD and reader is not None and reader.is_program
+    waits_for_program = notice.state == NoticeState.UNREAD and reader is not None and reader.is_program
     if waits_for_program and fields.get("outcome") == JobOutcome.SUCCEEDED.value:
         return False
     is_cancelled = fields.get("outcome") == JobOutcome.CANCELLED.value
-    is_command_end = fields.get("kind") == ENDED and fields.get("source") == RUN
-    return fields.get("kind") != TURN_FAILED and not (is_command_end and is_cancelled)
+    is_command_end = fields.get("kind") == NoticeKind.JOB and fields.get("source") == RUN
+    return fields.get("kind") != NoticeKind.TURN_FAILED and not (is_command_end and is_cancelled)
 
 
 def _reader(target: str) -> str:

@@ -33,7 +33,8 @@ from sotbus.supervision.notify.digest import STALLED
 from sotbus.supervision.stalls.stall import Stall
 from sotbus.supervision.stalls.wording import REPLY, list_counts
 from sotbus.wire import message
-from sotbus.wire.resolve.local import HERE, INSTANCE, SERVICE
+from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
@@ -87,7 +88,7 @@ class Summary(NamedTuple):
             document = json.loads(read_file(path))
             unread = {}
             for kind, key, name in document["unread"]:
-                if kind in (INSTANCE, SERVICE):
+                if kind in (RecipientKind.INSTANCE, RecipientKind.SERVICE):
                     unread[kind, str(key)] = str(name)
             return cls(str(document["stored"]), unread)
         return cls("", {})
@@ -203,7 +204,7 @@ class OpenWork:
 
     def filed(self, _new: Outgoing, sent: Dispatch) -> None:
         """Follow the mailbox that has got a message, if it is in the state folder."""
-        if sent.node == HERE and sent.kind in (INSTANCE, SERVICE):
+        if sent.node == HERE and sent.kind in (RecipientKind.INSTANCE, RecipientKind.SERVICE):
             self._filed[sent.kind, sent.mailbox] = None
 
     def look_now(self, held: HeldMail) -> None:
@@ -271,7 +272,7 @@ class OpenWork:
         for expected in list(self._expected.open.values()):
             session_id, _, _subagent = expected.asker.partition("/")
             keys.add(session_id)
-        names = {self._name(INSTANCE, key) for key in keys if self._instances.knows(key)}
+        names = {self._name(RecipientKind.INSTANCE, key) for key in keys if self._instances.knows(key)}
         return sorted(names)
 
     def _write(self, stored: str) -> bool:
@@ -322,7 +323,7 @@ class OpenWork:
 
     def _name(self, kind: str, key: str) -> str:
         """Return the name of a mailbox's session, or else the mailbox's key."""
-        if kind != INSTANCE:
+        if kind != RecipientKind.INSTANCE:
             return key
         sessions = self._instances.with_id(key)
         return name_or_id(sessions[-1], self._instances) if sessions else key

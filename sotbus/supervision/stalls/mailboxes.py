@@ -9,7 +9,7 @@ from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.files import file_version
 from sotbus.supervision.stalls.unread import filed_at
-from sotbus.wire.resolve.local import HANDLE, SUBAGENT
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -34,13 +34,15 @@ class SessionMailboxes:
         """Return a session's mailboxes, including that of a handle which it released by ending."""
         boxes = self._mail.mailboxes(session, agents)
         if handle := self._released_handle(session, agents):
-            boxes.append(Mailbox(self._mail.clients[HANDLE], handle))
+            boxes.append(Mailbox(self._mail.clients[RecipientKind.HANDLE], handle))
         return boxes
 
     def for_subagents(self, session: RegisteredSession) -> list[Mailbox]:
         """Return the mailboxes of the subagents that are in a turn. The others' mail moves to the session."""
         active = (child for child in self._children.get(session.instance, ()) if child.active)
-        return [Mailbox(self._mail.clients[SUBAGENT], f"{child.parent}/{child.agent_id}") for child in active]
+        return [
+            Mailbox(self._mail.clients[RecipientKind.SUBAGENT], f"{child.parent}/{child.agent_id}") for child in active
+        ]
 
     def left_behind(self, session: RegisteredSession, agents: Mapping[str, Any]) -> Iterator[Mailbox]:
         """Yield the mailboxes that stayed here when a conversation moved to another node.

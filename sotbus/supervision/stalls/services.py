@@ -43,8 +43,8 @@ from sotbus.supervision.stalls.stall import Stall
 from sotbus.supervision.stalls.unread import filed_at
 from sotbus.supervision.stalls.wording import INTERRUPTED, UNSENT_REPLY, list_counts
 from sotbus.wire import message
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import DOWN
-from sotbus.wire.resolve.directory import HANDLE, INSTANCE, SERVICE
 from sotbus.wire.resolve.errors import ServiceDown
 
 if TYPE_CHECKING:
@@ -186,14 +186,14 @@ class ServiceStalls:
             if registration is None or services.is_inbox(service.name):
                 continue
             if not (service.is_live and registration.process in agents):
-                box = Mailbox(self._clients[SERVICE], service.name.lower())
+                box = Mailbox(self._clients[RecipientKind.SERVICE], service.name.lower())
                 yield _Found(
                     service.name, [box], ServiceRun(is_up=service.up, is_paused=service.is_paused), registration.process
                 )
 
     def _marked(self, snapshot: RegistrySnapshot, now: float) -> Iterator[_Found]:
         """Yield the marked handles of this host. The comm folder's owner adds those of hosts that run no node."""
-        client = self._clients[HANDLE]
+        client = self._clients[RecipientKind.HANDLE]
         for handle, entry in Entry.items(snapshot.agents):
             run = read_run(entry, self._processes, now)
             if run is None or not is_handle(handle):
@@ -202,7 +202,7 @@ class ServiceStalls:
             if is_here or not (snapshot.guest or NodePresence(client, entry.host).runs):
                 boxes = [Mailbox(client, handle)]
                 if is_here and self._recipients.instances.knows(entry.instance):
-                    boxes.append(Mailbox(self._clients[INSTANCE], entry.instance))
+                    boxes.append(Mailbox(self._clients[RecipientKind.INSTANCE], entry.instance))
                 yield _Found(handle, boxes, run, entry.slot)
 
 

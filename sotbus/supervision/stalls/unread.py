@@ -15,9 +15,9 @@ from sotbus.protocols import JobOutcome
 from sotbus.state.messages.passed import make_token
 from sotbus.supervision.expect.answers import make_awaited_check
 from sotbus.supervision.jobs.wording import KINDS as JOB_KINDS
-from sotbus.supervision.notices import TURN_FAILED
 from sotbus.supervision.stalls.wording import REPLY
 from sotbus.wire import message
+from sotbus.wire.notices import NoticeKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -162,7 +162,7 @@ def _classify(
 ) -> str | None:
     """Return the kind under which an unread message is counted, or None if it is left out."""
     notice_kind = letter.notice.get("kind")
-    if notice_kind == TURN_FAILED:
+    if notice_kind == NoticeKind.TURN_FAILED:
         return None
     if notice_kind in JOB_KINDS:
         return RESULT

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from sotbus.errors import NoLiveSession, SotbusError
 from sotbus.machine.text import bounded
 from sotbus.wire.address import Address, AtHandle, Instance, Name, Recipient, Subagent, Target
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.resolve.directory import HANDLE as HANDLE
 from sotbus.wire.resolve.directory import INSTANCE as INSTANCE
@@ -73,11 +74,11 @@ def _rule(wanted: Instance | Name, claim: Claim) -> str:
             return LIVE if claim.live else PARKED if claim.parked else ""
         is_fork = isinstance(recipient, Instance) and recipient.uuid == wanted.uuid and wanted.fork == 1
         return FORKS if is_fork and claim.live else ""
-    if claim.kind == SERVICE and str(recipient).lower() == wanted.text.lower():
+    if claim.kind == RecipientKind.SERVICE and str(recipient).lower() == wanted.text.lower():
         return BY_SERVICE
-    if claim.kind == HANDLE and recipient == wanted:
+    if claim.kind == RecipientKind.HANDLE and recipient == wanted:
         return LIVE_HANDLE if claim.live else PARKED_HANDLE if claim.parked else ENDED_HANDLE
-    return BY_LABEL if claim.kind == INSTANCE and claim.label == wanted.text and claim.live else ""
+    return BY_LABEL if claim.kind == RecipientKind.INSTANCE and claim.label == wanted.text and claim.live else ""
 
 
 def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
@@ -85,18 +86,21 @@ def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
     node = directory.node
 
     def claims(sessions: Iterable[RegisteredSession], label: str = "") -> list[Claim]:
-        return [Claim(INSTANCE, session.instance, node, True, False, label, session.harness) for session in sessions]
+        return [
+            Claim(RecipientKind.INSTANCE, session.instance, node, True, False, label, session.harness)
+            for session in sessions
+        ]
 
     if isinstance(wanted, Instance):
         found = claims(filter(directory.is_live, directory.sessions.get(wanted.uuid, ())))
         if not found and is_resumable(wanted, directory):  # a conversation with a live fork is not parked
-            return [Claim(INSTANCE, wanted, node, live=False, parked=True)]
+            return [Claim(RecipientKind.INSTANCE, wanted, node, live=False, parked=True)]
         return found
     labelled = directory.labels.get(wanted.text, ())
     moving = (session for session in labelled if directory.is_moving(str(session.instance)))
     found = claims(filter(directory.is_live, labelled), wanted.text) or claims(moving, wanted.text)
     if (service := directory.services.get(wanted.text.lower())) is not None:
-        found.append(Claim(SERVICE, Name(service.name), node, service.is_live))
+        found.append(Claim(RecipientKind.SERVICE, Name(service.name), node, service.is_live))
     if (handle := directory.handles.get(wanted.text)) is not None:
         is_parked = handle.dead is not None and is_resumable(handle.dead, directory)
         found.append(handle._replace(parked=True) if is_parked else handle)
@@ -152,10 +156,10 @@ class ResolvedTarget:
         """
         if isinstance(self.address, AtHandle):
             return self.address.name
-        if self.kind == SUBAGENT and self.child is not None:
+        if self.kind == RecipientKind.SUBAGENT and self.child is not None:
             return f"{self.child.parent}/{self.child.agent_id}"
         key = str(self.address.recipient)
-        return key.lower() if self.kind == SERVICE else key
+        return key.lower() if self.kind == RecipientKind.SERVICE else key
 
 
 @dataclass
@@ -232,7 +236,7 @@ class _Search:
             raise Ambiguous(f"{wanted} is running in {len(best)} agents", [self._at(subagent or wanted)])
         if rule == LIVE:
             self._note("ID", f"a live {best[0].harness} session")
-            return ResolvedTarget(INSTANCE, self._at(wanted))
+            return ResolvedTarget(RecipientKind.INSTANCE, self._at(wanted))
         if rule == FORKS and not self._exact and subagent is None:
             self._note("ID", f"not running; live forks: {len(best)}")
             forks = [self._at(fork.recipient) for fork in best]
@@ -245,7 +249,9 @@ class _Search:
         # A reply proves that its program has run here, even if that has left since.
         if wanted.is_program and (self._exact or is_resumable(wanted, self._in)):
             self._note("seen before", "a parked program")
-            return ResolvedTarget(INSTANCE, self._at(wanted), "the program is not running; its next run gets the mail")
+            return ResolvedTarget(
+                RecipientKind.INSTANCE, self._at(wanted), "the program is not running; its next run gets the mail"
+            )
         if not seen:
             self._note("seen before", "no")
             raise NotFound(
@@ -255,7 +261,7 @@ class _Search:
         last = seen[-1]
         if self._exact and self._has_next_run(last):
             self._note("seen before", "a script with its own self file")
-            return ResolvedTarget(INSTANCE, self._at(wanted), NEXT_RUN)
+            return ResolvedTarget(RecipientKind.INSTANCE, self._at(wanted), NEXT_RUN)
         if wanted.fork > 1:
             self._note("seen before", "a fork that has ended")
             raise Gone(f"the fork {wanted} has ended and cannot be resumed")
@@ -266,8 +272,10 @@ class _Search:
             raise Gone(f"{wanted} was {what} that has ended and cannot be resumed", hint=hint)
         self._note("seen before", f"a parked {last.harness} conversation")
         if self._in.is_moving(str(wanted)):
-            return ResolvedTarget(INSTANCE, self._at(wanted), MOVING)
-        return ResolvedTarget(INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it")
+            return ResolvedTarget(RecipientKind.INSTANCE, self._at(wanted), MOVING)
+        return ResolvedTarget(
+            RecipientKind.INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it"
+        )
 
     def _has_next_run(self, session: RegisteredSession) -> bool:
         """Check whether a script still has its handle, so that its next shell is the same session."""
@@ -287,7 +295,9 @@ class _Search:
             raise NotFound(f"{wanted.parent} has no subagent {bounded(wanted.child)}")
         if child.active:
             self._note("subagent", "in a turn")
-            return ResolvedTarget(SUBAGENT, self._at(wanted), "the subagent will read it during its turn", child)
+            return ResolvedTarget(
+                RecipientKind.SUBAGENT, self._at(wanted), "the subagent will read it during its turn", child
+            )
         self._note("subagent", "not in a turn, so its parent gets the mail")
         return replace(self._instance(wanted.parent, wanted), child=child)
 
@@ -329,7 +339,7 @@ class _Search:
             name = best[0].recipient
             if best[0].live:
                 self._note("service", "up")
-                return ResolvedTarget(SERVICE, self._at(name))
+                return ResolvedTarget(RecipientKind.SERVICE, self._at(name))
             self._note("service", "registered, but down")
             raise ServiceDown(str(name))
         self._note("service", "none")
@@ -343,16 +353,18 @@ class _Search:
     def _handle(self, text: str, claim: Claim) -> ResolvedTarget:
         if claim.live:
             self._note("handle", "a service that is down, but still accepts mail" if claim.is_up is False else "live")
-            return ResolvedTarget(HANDLE, self._at(Name(text)))
+            return ResolvedTarget(RecipientKind.HANDLE, self._at(Name(text)))
         if (dead := claim.dead) is not None:
             self._note("handle", f"its process has exited; its session was {dead}")
             return self._instance(dead)
         if claim.parked and not claim.harness:
             self._note("handle", "its process has exited, but it still accepts mail")
-            return ResolvedTarget(HANDLE, self._at(Name(text)), NEXT_RUN)
+            return ResolvedTarget(RecipientKind.HANDLE, self._at(Name(text)), NEXT_RUN)
         if claim.parked:
             self._note("handle", "its conversation is parked")
-            return ResolvedTarget(HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed")
+            return ResolvedTarget(
+                RecipientKind.HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed"
+            )
         if claim.is_up is not None:
             self._note("handle", "a service that is down")
             raise ServiceDown(text)
@@ -363,7 +375,7 @@ class _Search:
         if len(live) == 1:
             self._note("label", "one live session")
             waits = MOVING if self._in.is_moving(str(live[0].recipient)) else ""
-            return ResolvedTarget(INSTANCE, self._at(live[0].recipient), waits)
+            return ResolvedTarget(RecipientKind.INSTANCE, self._at(live[0].recipient), waits)
         self._note("label", f"{len(live)} live sessions" if live else "none")
         if live:
             candidates = [self._at(claim.recipient) for claim in live]

@@ -8,9 +8,10 @@ from typing import NamedTuple
 from sotbus.errors import SotbusError
 from sotbus.machine.text import bounded
 from sotbus.wire.address import Address, Instance, Name, Recipient, Subagent
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.directory import Claim
 from sotbus.wire.resolve.errors import Ambiguous, NotFound, Unavailable
-from sotbus.wire.resolve.local import BY_SERVICE, ENDED_HANDLE, FORKS, HANDLE, LIVE_HANDLE, PARKED, PARKED_HANDLE, rank
+from sotbus.wire.resolve.local import BY_SERVICE, ENDED_HANDLE, FORKS, LIVE_HANDLE, PARKED, PARKED_HANDLE, rank
 
 OWN_USER = ""
 
@@ -122,7 +123,9 @@ def decide_beyond(name: Name, here: str, view: Sequence[Answer], beyond: Sequenc
     rule, best = _rank(name, beyond)
     is_missing_holder = bool(_possible_holders(beyond))
     if rule in (LIVE_HANDLE, PARKED_HANDLE) or (is_missing_holder and rule != BY_SERVICE):
-        handles = [answer._replace(claims=[c for c in answer.claims if c.kind == HANDLE]) for answer in beyond]
+        handles = [
+            answer._replace(claims=[c for c in answer.claims if c.kind == RecipientKind.HANDLE]) for answer in beyond
+        ]
         return decide(name, here, [*view, *handles])
     decision = decide(name, here, view)
     if isinstance(decision.outcome, SotbusError) and rule not in ("", ENDED_HANDLE):

@@ -13,9 +13,9 @@ from sotbus.client.session.status import Status
 from sotbus.node.handlers.recipient_note import RecipientNotes
 from sotbus.state.values import Dispatch, Outgoing, anonymous
 from sotbus.wire.address import Instance
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.operations import SendRequest
 from sotbus.wire.resolve.directory import RegisteredSession
-from sotbus.wire.resolve.local import INSTANCE
 
 X = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 Y = "4f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
@@ -48,7 +48,7 @@ class Agents:
     async def note(self, to):
         new = Outgoing.of_send(SendRequest(to, "text"), anonymous("ci", "u.vm"), math.inf, None)
         result = {}
-        await self.notes.add_to(result, new, Dispatch("", INSTANCE, to, "", "", ""))
+        await self.notes.add_to(result, new, Dispatch("", RecipientKind.INSTANCE, to, "", "", ""))
         self.found.append((to, result["recipient"]["state"]))
 
 

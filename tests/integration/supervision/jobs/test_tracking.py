@@ -28,6 +28,7 @@ from sotbus.supervision.jobs.scheduled import ScheduledJobs
 from sotbus.supervision.jobs.table import MAX_JOBS, JobTable
 from sotbus.supervision.notices import Notices
 from sotbus.testing import FakeScheduler
+from sotbus.wire.notices import NoticeKind
 from sotbus.wire.operations import FileRequest
 
 pytestmark = pytest.mark.quick
@@ -173,7 +174,7 @@ def test_notice_follows_a_clear_that_the_node_learns_of_while_sending_it(node):
 
 
 def test_notice_of_a_failed_turn_stays_with_its_conversation_and_can_be_withdrawn(node):
-    fields = {"kind": notices_module.TURN_FAILED}
+    fields = {"kind": NoticeKind.TURN_FAILED}
     number = node.store.change(lambda database: node.notices.add(database, U, "go on", fields))
     send_notices(node, [])
     node.instances.park(node.instances.sessions[U][0])
