@@ -11,7 +11,7 @@ import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
-from sotbus.cli.commands import COMMANDS, GROUPS, whole_tree
+from sotbus.cli.commands import COMMANDS, Group, whole_tree
 from sotbus.cli.parser import Parser
 
 PAGE = Path(__file__).with_name("commands.md")
@@ -96,7 +96,7 @@ USUAL_STATUS = re.compile(r"[012]\b|75 (?:the inbox is locked; )?try again|\D")
 
 def page() -> str:
     root, parsers = whole_tree()
-    groups = {group: [name for name, command in COMMANDS.items() if command.group == group] for group in GROUPS}
+    groups = {group: [name for name, command in COMMANDS.items() if command.group == group] for group in Group}
     index = [(group, ", ".join(f"[`{name}`](#{name})" for name in names)) for group, names in groups.items()]
     statuses = str(root.epilog).splitlines()[-1] + ". A command's section lists only special cases"
     blocks = [INTRODUCTION, prose(statuses), table(("group", "commands"), index)]

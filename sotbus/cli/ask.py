@@ -7,9 +7,10 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from sotbus.bus.mailer import Mailer
-from sotbus.cli import output, poll_page
+from sotbus.cli import arguments, output, poll_page
 from sotbus.cli.context import open_client
-from sotbus.cli.conversations import format_line, print_body
+from sotbus.cli.message import format_line, print_body
+from sotbus.cli.message_arguments import ALL_HELP, add_audience, add_message, check_one_sender, not_sent, read_message
 from sotbus.cli.orphan import exit_if_orphaned
 from sotbus.cli.send import Results, build_request, choose_sender, read_text, send_request
 from sotbus.cli.watchdog import watchdog
@@ -30,6 +31,7 @@ from sotbus.wire.results import HELD
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
     from sotbus.wire.results import Receipt, SendResult
 
@@ -86,6 +88,40 @@ class ReplyRoom:
     def has_room_for_notes(self, count: int) -> bool:
         """Check that the replies which were taken still fit beside this many lines about other recipients."""
         return self._size is None or self._used + count * NOTE_LINE_BYTES <= self._size.room
+
+
+def declare_ask(parser: Parser) -> None:
+    parser.describe(
+        "Send a message, wait for the first reply, and print it. A service does not begin a request after its wait "
+        "has ended or was interrupted. A reply that arrives after the timeout is delivered "
+        "as ordinary mail. The wait ends early if an agent has finished without replying. In a coding agent's "
+        "session, it also ends if the recipient is waiting for that agent's reply; 'sotbus send --expect' does not "
+        "wait at all. At a terminal that has not joined, you ask as 'human'. A script is anonymous.\n\n"
+        "With --all or --topic in place of the target, it prints each recipient's reply as it comes, and at the "
+        "timeout names those that have not answered.",
+        "  sotbus ask --wait 10m guard 'may I deploy?'\n"
+        "  sotbus ask --all --wait 5m 'which files are you changing?'\n"
+        "  position=$(sotbus ask --body --wait 10s stage@rig where)\n\n"
+        "exit status: 0 every reply received, 1 failure or an error reply, 75 no reply in time, or none can return",
+    )
+    parser.add(
+        "--wait", "give up after this time, such as 10m (default: no limit)", type=arguments.seconds, metavar="DURATION"
+    )
+    add_message(parser, "TARGET", arguments.TARGET_HELP, "handle")
+    parser.flag("--body", "print only the reply's text; if it reports a failure, print it on standard error")
+    parser.add("--from", "ask anonymously under this name, without joining", dest="sender", metavar="NAME")
+    parser.flag("--all", ALL_HELP)
+    add_audience(parser)
+    parser.usage = "%(prog)s [OPTION ...] TARGET TEXT ...\n       %(prog)s [OPTION ...] --all|--topic TOPIC TEXT ..."
+    parser.read = _read_ask
+
+
+def _read_ask(parser: Parser, words: list[str]) -> Namespace:
+    given = read_message(parser, words)
+    if given.body and given.json:
+        raise not_sent(parser, "give --body or --json, not both")
+    check_one_sender(parser, given)
+    return given
 
 
 def run_ask(given: Namespace) -> int:

@@ -7,6 +7,7 @@ from argparse import Namespace
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client, this_box
+from sotbus.cli.parser import Parser
 from sotbus.client.connection import NoDaemonError, NodeConnection
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient
 from sotbus.client.served_folder import OtherFolderError
@@ -23,6 +24,23 @@ LOOK_S = 1.0
 
 START_S = 10.0
 """Seconds that the bridge waits for the node to start, and ``--transport`` then for its answer."""
+
+
+def declare_bridge(parser: Parser) -> None:
+    parser.describe(
+        "Connect standard input and output to this box's node, and copy bytes until either side closes. A node that "
+        "was set up is started if needed. sot-comm's clients, and its daemons that link over ssh, run this as "
+        "'sotd stdio-bridge'. 'sotbus init' installs a 'sotd' wrapper for them if there is no such command.",
+        "  sotbus bridge                                  connect to this box's node\n"
+        "  sotbus bridge --endpoint unix:/run/x/n.sock    connect to another socket that you own\n"
+        "  sotbus bridge --print socket                   print the node's socket\n\n"
+        "exit status: 0 the connection or input was closed, 1 cannot connect, 2 usage error,\n"
+        "68 with --transport: this box is not --host",
+    )
+    parser.add("--endpoint", "the socket to connect to (default: that of this box's node)", metavar="unix:PATH")
+    parser.add("--host", "fail unless this box has this host name")
+    parser.add("--transport", "connect to this plugin's transport", metavar="PLUGIN")
+    parser.add("--print", "print the node's socket or the hub's endpoint, then exit", choices=("socket", "relay"))
 
 
 def run_bridge(given: Namespace) -> int:

@@ -12,6 +12,7 @@ from argparse import Namespace
 
 from sotbus.cli import commands, output
 from sotbus.cli.context import open_client
+from sotbus.cli.parser import Parser
 from sotbus.config.document_cache import DocumentCache
 from sotbus.config.loader import cache_folder
 from sotbus.folder.registry.handles import is_handle
@@ -39,6 +40,16 @@ _sotbus() {
 complete -F _sotbus sotbus"""
 
 
+def declare_completion(parser: Parser) -> None:
+    parser.describe(
+        "Print a completion script for a shell.",
+        '  eval "$(sotbus completion bash)"        in ~/.bashrc\n'
+        '  eval "$(sotbus completion zsh)"         in ~/.zshrc\n'
+        "  sotbus completion fish | source         in ~/.config/fish/config.fish",
+    )
+    parser.add("shell", "your shell; 'handles' is for the scripts' own use", choices=("bash", "zsh", "fish", "handles"))
+
+
 def run_completion(given: Namespace) -> int:
     if given.shell == "handles":
         for handle in filter(is_handle, open_client().registry.agents()):
@@ -51,10 +62,12 @@ def run_completion(given: Namespace) -> int:
 def _cached_script(shell: str) -> str:
     """Return the completion script, from the cache if possible.
 
-    Every new shell asks for it, and generating it takes three times as long as the rest of this command.
+    Every new shell asks for it, and generating it imports the module of every command.
     """
     cache = DocumentCache(cache_folder(os.environ), f"completion.{shell}")
-    installation = repr([__version__, *map(os.path.getctime, (__file__, commands.__file__))])
+    with os.scandir(os.path.dirname(__file__)) as files:
+        changed_at = max(file.stat().st_ctime for file in files if file.name.endswith(".py"))
+    installation = repr([__version__, changed_at])
     if lines := (cache.read(installation) or {}).get("lines"):
         return "\n".join(lines)
     text = _script(shell)

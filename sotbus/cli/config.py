@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Collection, Iterator, Mapping
 
+    from sotbus.cli.parser import Parser
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
     from sotbus.machine.box import Box
@@ -86,6 +87,49 @@ class SettingRow:
         if self.source == ENVIRONMENT:
             return f"environment variable {self.where}"
         return self.where if self.source == MACHINE else DEFAULT
+
+
+def declare_config(parser: Parser) -> None:
+    parser.describe(
+        "Validate the config file, show the effective settings, or show which file is used.",
+        "  sotbus config check                    report every error with its line number\n"
+        "  sotbus config check conf/*.toml        check other files\n"
+        "  sotbus config show                     show each setting's value and source\n"
+        "  sotbus config show --json | jq .config\n"
+        "  sotbus config path --all               show the search path\n"
+        "  sotbus config server > nats.conf       write a NATS server config for this node and its peers\n\n"
+        "exit status: 0 success, 1 invalid or unreadable file, 2 usage error",
+    )
+    actions = parser.add_subparsers(dest="action", required=True, metavar="{check,show,path,server}")
+    check = actions.add_parser(
+        "check",
+        allow_abbrev=True,
+        help="validate the config files; files that they refer to are not read",
+    )
+    check.add("file", "the files to validate (default: the config file in use)", "file", nargs="*", default=())
+    show = actions.add_parser(
+        "show", allow_abbrev=True, help="show each setting's value and source; secrets are hidden"
+    )
+    path = actions.add_parser("path", allow_abbrev=True, help="print the path of the config file in use")
+    path.flag("--all", "print every path that is searched, in order")
+    for action, form in ((check, "one JSON array"), (show, "one JSON object"), (path, "one JSON array")):
+        action.flag("--json", f"print {form}")
+    server = actions.add_parser("server", help="print the server config for a transport, such as NATS")
+    server.describe(
+        "Print a config for nats-server that admits this node and its peers, and restricts each to its own subjects.",
+        "  sotbus config server > nats.conf\n"
+        "  sotbus config server --folder . --server nats2:4223 desk.peers.toml lab.peers.toml\n\n"
+        "Check the exit status before you install the output: a server with an empty config admits any client.",
+    )
+    server.add(
+        "file", "the peers files that list the nodes to admit (default: this box's)", "file", nargs="*", default=()
+    )
+    server.add(
+        "--server", "the server to configure, if the servers use different ports", metavar="HOST:PORT", default=""
+    )
+    server.add(
+        "--folder", "the folder of the server's certificate files (default: /etc/nats)", metavar="DIR", default=""
+    )
 
 
 def run_config(given: Namespace) -> int:

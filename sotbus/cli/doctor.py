@@ -14,8 +14,9 @@ from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check
 from sotbus.admin.doctor.checks.box import loadable
 from sotbus.admin.doctor.place import Place
 from sotbus.admin.doctor.prove import peer, probe, round_trip
-from sotbus.cli import layout, output
+from sotbus.cli import arguments, layout, output, sandbox
 from sotbus.cli.context import this_box
+from sotbus.cli.parser import Parser
 from sotbus.cli.watchdog import watchdog
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, SotbusError, UsageError
@@ -38,7 +39,31 @@ BRIEF = ("node",)
 COLOURS = {OK: output.GREEN, WARNING: output.YELLOW, SKIPPED: output.DIM, FAULT: output.RED}
 
 
+def declare_doctor(parser: Parser) -> None:
+    parser.describe(
+        "Check this box's installation, and print a remedy for each fault. The checks change nothing and do not wait "
+        "for locks. --probe also tests file locking with real processes, on temporary files. --peer tests locking "
+        "between two boxes that share the comm folder; run it on both at the same time. --all asks each of your "
+        "linked boxes whether it can file mail and reply.",
+        "  sotbus doctor\n"
+        "  sotbus doctor --all              one line for each of your boxes\n"
+        "  sotbus doctor --probe\n"
+        "  sotbus doctor --probe --peer     run on both boxes within a minute\n"
+        "  sotbus doctor --json | jq '.[] | select(.status == \"fault\")'\n\n"
+        "exit status: 0 no faults, 1 at least one fault",
+    )
+    parser.flag("--all", "check all your linked boxes instead, through this box's node")
+    parser.flag("--json", "print one JSON array of {name, status, text, remedy}, or with --all of the boxes")
+    parser.flag("--verbose", "at a terminal, also list the checks that passed; a pipe always gets all")
+    parser.flag("--probe", "test file locking with real processes, and mail through the node; takes about 3 s")
+    parser.flag("--peer", "test file locking against another box; implies --probe")
+    parser.add(
+        "--wait", "how long --peer waits for the other box (default: 1m)", type=arguments.seconds, metavar="DURATION"
+    )
+
+
 def run_doctor(given: Namespace) -> int:
+    sandbox.refuse_diagnosis()
     if given.wait is not None and not given.peer:
         raise UsageError("sotbus doctor: --wait requires --peer")
     if given.all and (given.probe or given.peer):

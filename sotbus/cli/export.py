@@ -20,6 +20,7 @@ from sotbus.bus.feed.sent import build_sent_filter
 from sotbus.bus.values import parse_message
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_caller
+from sotbus.cli.parser import Parser
 from sotbus.cli.reading import MailView
 from sotbus.client.session.node_presence import has_run, is_contained
 from sotbus.errors import EX_FAILED, SotbusError
@@ -40,6 +41,21 @@ It covers tables, strikethrough, math, underlined headings and indented code.
 """
 
 LIST_NUMBER = re.compile(r"^\d+(?=[.)](\s|$))")
+
+
+def declare_export(parser: Parser) -> None:
+    parser.describe(
+        "Write what this session has received and sent, or one thread, to a new file. The file is synced to disk "
+        "before the message count is printed.",
+        "  sotbus export mail.jsonl\n"
+        "  sotbus export --thread 01JFN0X5ZC8Q4T2V7W9YKMB3AD --format md decision.md\n\n"
+        "exit status: 0 success, 1 failure, 75 the inbox is locked; try again",
+    )
+    parser.add("file", "the file to create; it must not exist", "file")
+    parser.add("--thread", "export only this message's thread, including what others wrote in it", metavar="ID")
+    parser.add(
+        "--format", "jsonl for the stored lines (default), or md for Markdown", choices=("jsonl", "md"), default="jsonl"
+    )
 
 
 def run_export(given: Namespace) -> int:

@@ -21,8 +21,25 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Iterator
 
+    from sotbus.cli.parser import Parser
     from sotbus.client.node import NodeClient
     from sotbus.wire.results import HeldEntry
+
+
+def declare_held(parser: Parser) -> None:
+    parser.describe(
+        "List the messages of all sessions on this node that wait for another node, oldest first, and the last ones "
+        "that were returned. Cancelling a message returns it: its sender gets a notice.",
+        "  sotbus held\n"
+        "  sotbus held cancel 01JFN0X5ZC8Q4T2V7W9YKMB3AD\n"
+        "  sotbus held cancel --all --node laptop\n\n"
+        "exit status: 0 success, 1 the message is not held or the node is not running, 2 usage error",
+    )
+    parser.add("action", "the action (default: list the messages)", nargs="?", choices=("cancel",))
+    parser.add("ids", "the IDs of the messages", nargs="*", metavar="ID")
+    parser.flag("--all", "cancel every held message")
+    parser.add("--node", "only mail for this node, given by name, nickname or host", default="")
+    parser.flag("--json", "print one JSON object per message")
 
 
 def run_held(given: Namespace) -> int:

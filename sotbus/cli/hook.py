@@ -25,7 +25,21 @@ from sotbus.wire.hook_events import BOUNDS_S
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.cli.parser import Parser
     from sotbus.machine.box import Box
+
+
+def declare_hook(parser: Parser) -> None:
+    parser.describe(
+        "Called by the hooks that 'sotbus hooks install' sets up. Reads the hook's JSON on standard input, and prints "
+        "the response for the agent. The event 'wait' waits for mail, and exits with 2 to wake the session.",
+        "  echo '{}' | sotbus hook turn-end --harness claude\n\n"
+        "SOT_COMM_HOOKS=off disables all hooks; SOT_COMM_HOOKS=quiet disables only the greeting at session start.\n"
+        "exit status: 0, except for a wake; errors go to standard error and to state/hooks.log in the comm folder",
+    )
+    parser.usage_status = 0  # Claude Code treats a hook's exit status 2 as a refusal
+    parser.add("event", f"one of {', '.join(BOUNDS_S)}, wait", metavar="EVENT")
+    parser.add("--harness", "the calling agent, such as claude", metavar="NAME", required=True)
 
 
 def run_hook(given: Namespace) -> int:

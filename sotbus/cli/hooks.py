@@ -10,15 +10,37 @@ from sotbus.admin.setup import agent_steps, libraries, mcp_steps
 from sotbus.admin.setup.plan import SetupPlan
 from sotbus.admin.setup.record import SetupRecord
 from sotbus.agents.hook.presence import last_event
-from sotbus.cli import output
+from sotbus.cli import arguments, output
 from sotbus.cli.context import open_client, this_box
+from sotbus.cli.parser import Parser
 from sotbus.cli.setup import AGAIN, apply
 from sotbus.cli.watchdog import watchdog
 from sotbus.config import loader
+from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.text import quoted
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
+
+
+def declare_hooks(parser: Parser) -> None:
+    parser.describe(
+        "Manage the hooks that make an agent's sessions join and leave automatically, and read waiting mail before "
+        "they end a turn. 'sotbus setup' installs them too, and also starts the node, which is needed to wake idle "
+        "sessions.",
+        "  sotbus hooks install claude\n"
+        "  sotbus hooks status\n"
+        "  sotbus hooks remove claude\n\n"
+        "exit status: 0 success, 1 failure, 2 usage error",
+    )
+    parser.add("action", "the action", choices=("install", "status", "remove"))
+    parser.add(
+        "harness",
+        "the agent; 'status' shows all agents by default",
+        nargs="?",
+        choices=arguments.AgentNames(AGENT_PLUGINS),
+    )
+    parser.flag("--yes", "do not ask for confirmation")
 
 
 def run_hooks(given: Namespace) -> int:

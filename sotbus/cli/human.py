@@ -6,15 +6,26 @@ import json
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from sotbus.cli import caller, other_boxes, output
+from sotbus.cli import arguments, caller, other_boxes, output
 from sotbus.cli.context import open_client
+from sotbus.cli.message_arguments import (
+    FAN_OUT,
+    MESSAGE_FORMS,
+    add_audience,
+    find_selections,
+    is_quoted_text,
+    not_sent,
+    read_addressed,
+    read_many,
+    split_targets,
+)
 from sotbus.cli.messages import CONTINUATION, Ages, as_json
 from sotbus.cli.screen.needs import dismissal_line, pasteable_text
 from sotbus.cli.send import choose_sender, format_result, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.inbox import InboxClient
 from sotbus.client.session.autostart import make_node_client
-from sotbus.errors import BadRequest, SotbusError
+from sotbus.errors import BadRequest, SotbusError, UsageError
 from sotbus.machine.times import local_stamp
 from sotbus.wire.boxes import command_on
 from sotbus.wire.label import ANONYMOUS
@@ -22,9 +33,137 @@ from sotbus.wire.message import shown_text
 from sotbus.wire.operations import DismissRequest
 
 if TYPE_CHECKING:
+    from sotbus.cli.parser import Parser
     from sotbus.client.node import NodeClient
     from sotbus.client.session.client import Client
     from sotbus.wire.results import InboxMessage
+
+FEED_OPTIONS = {
+    "--all": "all",
+    "--grep": "grep",
+    "--from": "sender",
+    "--since": "since",
+    "--thread": "thread",
+    "--follow": "follow",
+    "--unfold": "unfold",
+}
+"""The options of ``human`` that only ``feed`` takes, each with its attribute."""
+
+
+def declare_human(parser: Parser) -> None:
+    parser.describe(
+        "Show the new mail in your inbox, which agents reach as 'human', and mark it as read. You can also answer it, "
+        "or write to an agent, whose reply then arrives in the inbox. 'feed' shows the mail of all your boxes, "
+        "also of ended sessions, and marks nothing as read. At a terminal that has not joined, 'send', "
+        "'poll' and 'reply' act as you too; this command also does in a script or a joined terminal. It is for you, so "
+        "setup gives agents no permission to run it.",
+        "  sotbus human                            read what is new\n"
+        "  sotbus human reply 3 'yes, go ahead'    answer the message #3\n"
+        "  sotbus human send api-vm 'stop at six'  write to an agent\n"
+        "  sotbus human send --all 'stop now'      write to all your agents, on every box\n"
+        "  sotbus human dismiss train              take an ended agent off the list in 'top'; its mail stays\n"
+        "  sotbus human log                        show the last 20 messages; '*' marks unread ones\n"
+        "  sotbus human feed --since 8h            see who said what to whom\n"
+        "  sotbus human feed api-vm --grep 8080    search what api-vm has sent or received\n"
+        "  sotbus human feed --thread Q4T2V7W      show a question with its replies\n"
+        "  sotbus human feed --node gpu            show only what one box has filed or sent away\n\n"
+        "exit status: 0 success (even with no mail, or without some box), 1 failure, 2 usage error, 75 try again",
+    )
+    parser.usage = (
+        "%(prog)s [--json] [log [-n COUNT]]\n"
+        "       %(prog)s [--json] feed [NAME] [OPTION ...]\n"
+        "       %(prog)s [--json] reply NUMBER|ID TEXT ...\n"
+        "       %(prog)s [--json] send TARGET|--all|--topic TOPIC TEXT ...\n"
+        "       %(prog)s [--json] dismiss NAME ..."
+    )
+    parser.read = _read_human
+    parser.set_defaults(id=None, key=None, child=None, expires=None, expect=None)
+    parser.set_defaults(quiet=False, no_hold=False, body=False)
+    actions = ("reply", "send", "log", "dismiss", "feed")
+    parser.add("action", "the action (default: read new mail)", nargs="?", choices=actions)
+    parser.add("target", "a message's number or ID, or a name", "handle", nargs="?", metavar="NUMBER|NAME")
+    parser.add("text", "the message; '-' reads standard input", nargs="*", default=[], metavar="TEXT")
+    about = "log, feed: show the last COUNT messages (default: 20, or all with --since or --thread)"
+    parser.add("-n", about, type=arguments.count, metavar="COUNT")
+    parser.flag("--all", "send: to each running agent on your boxes; feed: show all stored messages")
+    add_audience(parser, "send: ", node_scope="with feed, --all or --topic")
+    arguments.add_filters(parser, "feed: ")
+    parser.add("--thread", "feed: show only the thread of this message", metavar="ID")
+    parser.flag("--follow", "feed: then print each new message")
+    parser.flag("--unfold", "feed: show each request of a run between two programs, as in a pipe")
+    parser.flag("--json", "print each message or result as one JSON object")
+
+
+def _read_human(parser: Parser, words: list[str]) -> Namespace:
+    """Parse ``[OPTION ...] [log | feed [NAME] | dismiss NAME ... | send TARGET TEXT ... | reply NUMBER TEXT ...]``."""
+    before, rest = parser.split_options(words)
+    between, after = parser.split_options(rest[1:])
+    if rest[:1] == ["feed"]:
+        return _read_feed(parser, words)
+    if rest[:1] == ["send"] and find_selections(parser, [*before, *between]):
+        given = read_many(parser, "human send", [*before, *between], after)
+    elif rest[:1] not in (["send"], ["reply"]):
+        given = parser.parse([*before, *between, *rest[:1], *after] if rest[:1] == ["dismiss"] else words)
+        if given.action == "dismiss" and given.target is None:
+            raise UsageError("sotbus human dismiss: missing name", hint="run 'sotbus top --once' to see the commands")
+        if given.action != "dismiss" and given.target is not None:
+            raise UsageError(f"sotbus human: unexpected argument {given.target!r}")
+    elif not after or after[0].startswith("-") or is_quoted_text(after):
+        parser.parse(words)  # prints the help, or names an unknown option
+        target = "a target" if rest[0] == "send" else "the number of a message"
+        raise not_sent(parser, f"give {target} and a text", MESSAGE_FORMS[f"human {rest[0]}"])
+    elif rest[0] == "reply":
+        given = read_addressed(parser, "human reply", [*before, *between], after[:1], after[1:])
+    else:
+        given = read_addressed(parser, "human send", [*before, *between], *split_targets(after))
+        if len(given.targets) > 1:
+            given.module = "send"
+    if given.n is not None and given.action != "log":
+        raise UsageError("sotbus human: -n works only with log and feed", hint="run 'sotbus human log -n COUNT'")
+    _check_only_for_many(given)
+    for option, name in FEED_OPTIONS.items():
+        if getattr(given, name) not in (None, False) and not (given.module == FAN_OUT and option == "--all"):
+            raise UsageError(f"sotbus human: {option} works only with feed", hint=f"run 'sotbus human feed {option}'")
+    if given.action == "reply":
+        given.target = _read_message_number(parser, given.target)
+    return given
+
+
+def _check_only_for_many(given: Namespace) -> None:
+    if given.module == FAN_OUT:
+        return
+    if given.topic is not None or given.colleagues:
+        hint = "run 'sotbus human send --topic TOPIC TEXT'"
+        raise UsageError("sotbus human: --topic and --colleagues work only with send", hint=hint)
+    if given.node is not None and given.action != "feed":
+        hint = "run 'sotbus human feed --node NODE' or 'sotbus human send --all --node NODE TEXT'"
+        raise UsageError("sotbus human: --node works only with feed, --all or --topic", hint=hint)
+
+
+def _read_feed(parser: Parser, words: list[str]) -> Namespace:
+    given = parser.parse_intermixed(words)
+    _check_only_for_many(given)
+    if given.text:
+        hint = "give one name; to search the texts, use --grep PATTERN"
+        raise UsageError(f"sotbus human feed: unexpected argument {given.text[0]!r}", hint=hint)
+    if given.all and given.n:
+        raise UsageError("sotbus human feed: give -n or --all, not both")
+    if given.node == "":
+        raise UsageError("sotbus human feed: --node needs the name of a box", hint="run 'sotbus peers' to list them")
+    return given
+
+
+def _read_message_number(parser: Parser, word: str) -> int | str:
+    """Return the number of a message in the person's inbox, or the text of what may be its ID."""
+    from sotbus.wire.id_endings import SHOWN_ENDING
+
+    digits = word.removeprefix("#")
+    is_number = digits.isascii() and digits.isdigit() and len(digits) < 16 and int(digits) > 0
+    if is_number and len(word) != SHOWN_ENDING:
+        return int(digits)
+    if len(word) >= SHOWN_ENDING and word.isascii() and word.isalnum():
+        return word
+    raise not_sent(parser, f"{word!r} is not the number of a message", MESSAGE_FORMS["human reply"])
 
 
 def run_human(given: Namespace) -> int:

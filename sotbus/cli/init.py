@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
+from sotbus.cli.parser import Parser
 from sotbus.client.session import former_hosts
 from sotbus.client.session.client import Client
 from sotbus.config import editing
@@ -64,6 +65,19 @@ esac
 echo "sotd: the sotbus shim supports only stdio-bridge, session-socket-path, topology relay-endpoint and comm" >&2
 exit 2
 """
+
+
+def declare_init(parser: Parser) -> None:
+    parser.describe(
+        "Create this box's config file, the comm folder with its lock record, and the wrapper scripts (comm-send.sh "
+        "and others) in its bin folder. If there is no 'sotd' command, install one in ~/.local/bin, so that sot-comm's "
+        "clients and boxes can reach the node.\n\n"
+        "If the machine has no /etc/machine-id, an ID is generated and stored in this host's config file. If the "
+        "config names another box as the hub, only that box writes the lock record. Existing files are kept, so it "
+        "is safe to run this again.",
+        "  sotbus init\n  sotbus init --rename OLD     keep the sessions, config and key after a host name change",
+    )
+    parser.add("--rename", "first migrate this machine's files from its old host name", metavar="OLD")
 
 
 def run_init(given: Namespace) -> int:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.scope import is_agent
 from sotbus.bus.jobs import source
-from sotbus.cli import output
+from sotbus.cli import arguments, output
 from sotbus.cli.context import open_client
 from sotbus.cli.job_ids import JobIds
 from sotbus.cli.watchdog import watchdog
@@ -19,8 +19,39 @@ if TYPE_CHECKING:
     from argparse import Namespace
 
     from sotbus.bus.jobs.cancellation import Canceller
+    from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
     from sotbus.wire.results import Job
+
+
+def declare_jobs(parser: Parser) -> None:
+    parser.describe(
+        "List the running and recent jobs on all of your boxes, and any notice that has not been read or could not be "
+        "delivered. A job of another box has an ID such as gpu:7, and an action on it uses your ssh. An agent gets "
+        "only this box's jobs, and only the logs of its own commands.",
+        "  sotbus jobs\n"
+        "  sotbus jobs log gpu:7 --follow    print the job's output, until it ends\n"
+        "  sotbus jobs cancel 7              end the job; its notice follows\n"
+        "  sotbus jobs forget 7              stop tracking the job without ending it, and remove it from the list\n\n"
+        "exit status: 0 success, even if a box could not be listed; 1 unknown job, no log or node not running; "
+        "2 usage error; 255 ssh failed",
+    )
+    parser.add("action", "the action (default: list the jobs)", nargs="?", choices=("log", "cancel", "forget"))
+    parser.add("ids", "the jobs' IDs, or their names such as slurm:4711", nargs="*", type=_job_id, metavar="ID")
+    parser.add("--node", "list only this box, given by name, nickname or host", metavar="NODE", default="")
+    parser.flag("--follow", "log: go on printing until the job has ended")
+    parser.add("--task", "log: the task of an array", metavar="INDEX", default="")
+    parser.flag("--json", "print one JSON object per job")
+
+
+@arguments.checked
+def _job_id(text: str) -> str:
+    *boxes, job = text.split(":")
+    digits = text.removeprefix("#")
+    is_number = digits.isascii() and digits.isdigit() and len(digits) < 16
+    if not (is_number or (boxes and all(boxes) and job)):
+        raise ValueError(f"{text!r} is not a job ID; run 'sotbus jobs' to list them")
+    return text
 
 
 def run_jobs(given: Namespace) -> int:

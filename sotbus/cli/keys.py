@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+from argparse import BooleanOptionalAction
 from dataclasses import asdict, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -15,8 +16,9 @@ from typing import TYPE_CHECKING, Any
 from sotbus.admin.link import oversight
 from sotbus.admin.link.planning import GRANTS
 from sotbus.admin.setup.rights import apply_rights
-from sotbus.cli import output
+from sotbus.cli import arguments, output
 from sotbus.cli.context import this_box
+from sotbus.cli.parser import LITERAL
 from sotbus.cli.watchdog import watchdog
 from sotbus.config import all_boxes, documents, editing, key_file, peers, peers_edit, roaming
 from sotbus.config import loader as configuration
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Iterator
 
+    from sotbus.cli.parser import Parser
     from sotbus.machine.box import Box
     from sotbus.plugin.manager import Plugins
 
@@ -146,6 +149,65 @@ class NodeKeyContext:
         mounts = box.mountinfo()
         identity = identity_of(find_mount(inboxes, mounts), box.machine_id or config.machine_id) if mounts else None
         return LINKED if topology.at(inboxes, box).is_linked(identity, self.host) else GUEST
+
+
+def declare_keys(parser: Parser) -> None:
+    parser.describe(
+        "Manage the key pair that authenticates this node, and the list of nodes that it trusts. For a link, each "
+        "side must trust the other's public key. Each host has its own key file and peers file, even if several "
+        "boxes share a home folder. 'sotbus link' does all of this for you.",
+        "  sotbus keys new                            generate this node's key pair\n"
+        "  sotbus keys show                           print the public key, and the command for the other box\n"
+        "  sotbus keys show --json | jq -r .public_key\n"
+        "  sotbus keys trust bob.box2 'KEY' --allow send,reply,list    trust a peer that connects to this box\n"
+        "  sotbus keys trust bob.box2 --nickname bob  change an entry; '' removes a value\n"
+        "  sotbus keys trust ann.labhost 'KEY' --role hub --address tcp://labhost:7710\n"
+        "  sotbus keys trust bob.lab --address nats:spiffe://DOMAIN/host/lab/user/bob --allow send,reply,list\n"
+        "  sotbus keys trust ann.gpu --via ssh --address ssh:gpu --role hub    no key is needed\n"
+        "  sotbus keys trust a.b.box3 'KEY' --user a.b    specify the user part of an ambiguous name\n"
+        "  sotbus keys trust bob.box2 --remove        stop trusting a node\n\n"
+        "A running node has applied each change when the command returns.\n\n"
+        "exit status: 0 success, 1 refused or not confirmed by the node, 2 usage error",
+    )
+    actions = parser.add_subparsers(dest="action", required=True, metavar="{new,show,trust}")
+    new = actions.add_parser("new", help="generate the key pair and print the public key")
+    new.flag("--if-missing", "keep an existing key pair instead of failing, for scripts that run again")
+    new.flag("--replace", "replace the key pair, also in a running node, and print what its peers must do")
+    show = actions.add_parser(
+        "show", help="print the public key, its fingerprint, and the command to run on the other box"
+    )
+    show.flag("--json", "print one JSON object")
+    trust = actions.add_parser("trust", help="add or remove a trusted key")
+    trust.add("name", "the node's name, USER.HOST, as printed by 'sotbus keys show' on that box", metavar="NAME")
+    trust.add("public_key", peers.KEYS["public_key"].about, metavar="PUBLIC_KEY", nargs="?")
+    for name, key in peers.KEYS.items():
+        if name in ("user", "role", "address"):
+            choices = peers.ROLES if name == "role" else None
+            trust.add(f"--{name}", key.about, choices=choices)
+        elif isinstance(getattr(peers.Peer, name, None), bool):
+            trust.add(f"--{name.replace('_', '-')}", key.about, action=BooleanOptionalAction)
+        elif name == "allow":
+            trust.add("--allow", key.about, metavar="LIST", type=_rights_to_grant)
+        elif name != "public_key":
+            metavar = {"nickname": "NAME", "hold": "TIME", "via": "PLUGIN"}.get(name, "LIST")
+            trust.add(f"--{name}", key.about, metavar=metavar, type=arguments.peer_value(name))
+    trust.add("--roaming", "the colleague's node is often offline, so report no outage", action=BooleanOptionalAction)
+    trust.flag("--replace", "replace the key of a trusted node, and cut connections with the old one")
+    trust.flag("--remove", "remove the node from the peers file")
+    # A key may begin with a hyphen.
+    trust.read = lambda _, words: trust.parse_intermixed(
+        [LITERAL + word if word[:1] == "-" and peers.is_public_key(word) else word for word in words]
+    )
+
+
+def _rights_to_grant(text: str) -> object:
+    """Read the value of ``keys trust --allow``. The prefix of a list that adds rights becomes its first item."""
+    from sotbus.config.peers import ADD
+
+    rights = arguments.peer_value("allow")(text.removeprefix(ADD) or text)
+    if isinstance(rights, tuple) and text.startswith(ADD):
+        return (ADD, *rights)
+    return rights
 
 
 def run_keys(given: Namespace) -> int:

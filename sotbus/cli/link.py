@@ -6,19 +6,20 @@ import os
 import signal
 import stat
 import sys
-from argparse import Namespace
+from argparse import SUPPRESS, BooleanOptionalAction, Namespace
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import fields
 from functools import partial
 
-from sotbus.admin.link import ssh
+from sotbus.admin.link import endpoints, ssh
 from sotbus.admin.link.inviting import Inviting
 from sotbus.admin.link.pairing import Pairing
 from sotbus.admin.link.planning import Options
 from sotbus.admin.link.pool import open_box
-from sotbus.cli import hints, output
+from sotbus.cli import arguments, hints, output
 from sotbus.cli.context import this_box
+from sotbus.cli.parser import Parser
 from sotbus.cli.watchdog import watchdog
 from sotbus.config.config_edit import DEFAULT
 from sotbus.config.schema import await_plugins
@@ -35,6 +36,81 @@ NOT_FOR = {
 
 ALL_BOXES_QUESTION = "Link all your boxes with all of theirs? Then answer 'all'; 'y' keeps to this plan."
 """Part of the one confirmation, because a script that types a single ``y`` would hang at a second prompt."""
+
+
+def declare_link(parser: Parser) -> None:
+    parser.describe(
+        "Link this box with another of yours over ssh, or with another person's by invitation. Shows the rights that "
+        "each side grants and the port that will be opened, asks for confirmation, updates the nodes and checks the "
+        "link. If neither box can connect to a port of the other, the link itself runs over ssh. Running it again "
+        "keeps your edits.",
+        "  sotbus link gpu                   link your own box; both then use the same hub\n"
+        "  sotbus link gpu --roaming         link from a laptop that is often offline\n"
+        "  sotbus link gpu --via ssh         open no port; the node keeps an ssh login open\n"
+        "  sotbus link --invite              print a command for another person to run, then run theirs\n"
+        "  sotbus link --invite --via redis  invite over a plugin's transport\n"
+        "  sotbus link --invite >> lab.txt   add your hub to a lab's list\n"
+        "  sotbus link --accept-file lab.txt --all-boxes\n"
+        "  sotbus link bob@lab --peer --allow reply\n\n"
+        "exit status: 0 success, 1 declined or failed, 2 usage error",
+    )
+    form = parser.add_mutually_exclusive_group(required=True)
+    parser.add("destination", "the other box's ssh destination", metavar="[USER@]HOST", nargs="?", group=form)
+    parser.flag("--invite", "print a command for the other person to run; it contains no secret", group=form)
+    parser.add(
+        "--accept", "link with the node that printed this invitation", metavar="INVITATION", nargs="+", group=form
+    )
+    parser.add("--accept-file", "link with everybody new in this list of invitations", metavar="FILE", group=form)
+    parser.flag("--stdio", SUPPRESS, group=form)
+    _add_remote(parser)
+    parser.flag("--peer", "the other node belongs to another person", default=None)
+    parser.flag("--all-boxes", "let all the other person's boxes reach all of yours; both hubs need it", default=None)
+    parser.add("--nickname", "a short name for the other node", metavar="NAME", type=arguments.peer_value("nickname"))
+    parser.add(
+        "--allow",
+        "grant the other node only these rights, such as send,reply",
+        metavar="RIGHTS",
+        type=lambda text: arguments.peer_value("allow")(text) or (),
+    )
+    parser.add("--view", "look up bare names on the other node", action=BooleanOptionalAction)
+    roaming = "the accepted or joining box is often offline; over ssh without a hub, that is this box"
+    parser.flag("--roaming", roaming, default=None)
+    parser.flag("--inbox", "keep your one inbox on this box: the other sends its mail for 'human' here", default=None)
+    parser.add("--via", "the transport: zmq, ssh, or another installed plugin", metavar="PLUGIN")
+    parser.add("--address", "the name or IP address of the box that listens", metavar="HOST", type=_host)
+    parser.add("--port", "the TCP port to open (default: a free one from 7710 to 7809)", type=_port)
+    parser.add("--no-listen", "do not open a port on this box", action="store_false", dest="listen")
+    parser.flag("--replace", "accept a new key or transport for a known node", default=None)
+    parser.read = _read_link
+
+
+def _add_remote(parser: Parser) -> None:
+    parser.flag("--yes", "do not ask for confirmation")
+    parser.add(
+        "--remote-command", "the command that runs sotbus on the other box (default: detected)", metavar="COMMAND"
+    )
+
+
+@arguments.checked
+def _port(text: str) -> int:
+    if not (text.isascii() and text.isdecimal() and 0 < int(text) < 1 << 16):
+        raise ValueError(f"{text!r} is not a valid port; expected 1 to 65535")
+    return int(text)
+
+
+@arguments.checked
+def _host(text: str) -> str:
+    host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
+    if not endpoints.can_dial(endpoints.join(host, 1)) or (":" in host and not endpoints.is_ip(host)):
+        raise ValueError(f"{text!r} is not a host name or an IP address; give the port with --port")
+    return host
+
+
+def _read_link(parser: Parser, words: list[str]) -> Namespace:
+    if set(words) - {"--yes"} == {"--inbox"}:
+        hint = "run 'sotbus link HOST --inbox' for each of your other boxes, also if it is linked already"
+        raise UsageError("sotbus link: --inbox needs the other box", hint=hint)
+    return parser.parse_intermixed(words)
 
 
 def run_link(given: Namespace) -> int:
@@ -79,6 +155,21 @@ def run_link(given: Namespace) -> int:
         else:
             inviting.accept_file(given.accept_file, options)
     return 0
+
+
+def declare_unlink(parser: Parser) -> None:
+    parser.describe(
+        "Remove a link and the settings that only this link needs. If ssh reaches the other box, remove it there "
+        "too. Filed mail and keys are kept; held mail is returned to its senders.",
+        "  sotbus unlink gpu\n"
+        "  sotbus unlink bob.lab --local --yes\n\n"
+        "exit status: 0 success on this box, 1 declined or failed, 2 usage error",
+    )
+    parser.add("node", "the node's name, nickname or host, or the destination that 'link' took", metavar="NODE")
+    _add_remote(parser)
+    where = parser.add_mutually_exclusive_group()
+    parser.add("--ssh", "the other box's ssh destination", metavar="[USER@]HOST", group=where)
+    parser.flag("--local", "change only this box", group=where)
 
 
 def run_unlink(given: Namespace) -> int:

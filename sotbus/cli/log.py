@@ -1,21 +1,21 @@
-"""``sotbus log`` and ``sotbus thread``: the mail that a session has received, and one conversation."""
+"""``sotbus log``: show the mail that a session has received."""
 
 from __future__ import annotations
 
 import json
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.reader import SessionReader
 from sotbus.bus.feed.scope import NODE_WAIT_S, ask_for_bearers
-from sotbus.cli import feed_hints, messages, output
+from sotbus.cli import arguments, feed_hints, messages, output
 from sotbus.cli.context import open_caller
 from sotbus.cli.reading import MailView, choose_count, format_since
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.mailboxes import INSTANCE
 from sotbus.client.state_folder import StateMail, find_state_folder
-from sotbus.errors import GateRefused, NotHere, NotJoined, Refused, SotbusError
+from sotbus.errors import GateRefused, NotHere, NotJoined, SotbusError
 from sotbus.wire.boxes import command_on
 from sotbus.wire.sending import NameRequest
 
@@ -24,7 +24,29 @@ if TYPE_CHECKING:
 
     from sotbus.bus.feed.entry import FeedEntry
     from sotbus.bus.feed.scope import Scope
+    from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
+
+
+def declare_log(parser: Parser) -> None:
+    parser.describe(
+        "Show the messages that a session has received, newest last, without marking them as read. '*' marks unread "
+        "mail. '+' marks messages that the next poll will show but that do not count as unread: broadcasts, a "
+        "handle's plain mail to itself, and messages addressed to another handle. At a terminal that has not "
+        "joined, this is your inbox. To see what all sessions sent and received, run 'sotbus human feed'.",
+        "  sotbus log                 the last 20 messages of this session\n"
+        "  sotbus log -n 5 api-vm     the last five of another session\n"
+        '  sotbus log --all --json    all messages, as {"unread": ..., "new": ..., "message": {...}}\n\n'
+        "exit status: 0 success, 1 not joined, no such handle or refused, 75 the inbox is locked; try again",
+    )
+    much = parser.add_mutually_exclusive_group()
+    about = "show the last N messages (default: 20, or all with --since or --thread)"
+    parser.add("-n", about, type=arguments.count, metavar="N", group=much)
+    parser.flag("--all", "show all messages that have not been pruned", group=much)
+    parser.add("handle", arguments.NAMED_HELP, "handle", nargs="?", metavar="NAME")
+    arguments.add_filters(parser)
+    parser.add("--thread", "show only the thread of this message", metavar="ID")
+    arguments.add_form(parser)
 
 
 def run_log(given: Namespace) -> int:
@@ -95,34 +117,3 @@ def _note_other_sessions(client: Client, given: Namespace, scope: Scope) -> None
     if any(os.path.exists(folder.inbox(instance)) for instance in others):
         advice = feed_hints.format_advice(name, *feed_hints.list_log_options(given))
         output.err(output.shown(f"note: earlier sessions called {name} have more mail; to see it, {advice}"))
-
-
-def run_thread(given: Namespace) -> int:
-    view = MailView(open_caller())
-    try:
-        thread = view.read_thread(given.id)
-    except Refused as error:
-        feed_hints.add_thread_hint(view.client, error, given.id)
-        raise
-    ages = messages.Ages(view.client.clock())
-    for entry in thread:
-        if entry is not None and given.json:
-            output.out(messages.as_json(entry.line))
-        elif entry is not None:
-            output.out(view.format(entry.value, raw=given.raw, ages=ages, state=entry.state))
-        elif not given.json:
-            output.out(messages.PRUNED)
-    if thread and thread[0] is not None and not given.json:
-        _note_whole_thread(thread[0].value)
-    return 0
-
-
-def _note_whole_thread(first: dict[str, Any]) -> None:
-    """Name the box that has the rest of a thread, if this one has only an answer that it has passed on."""
-    from sotbus.wire.boxes import command_on, is_plain_word
-    from sotbus.wire.quotations import find_notice
-
-    answer_id = str(find_notice(first).get("passed_on", ""))
-    if is_plain_word(answer_id):
-        command = command_on(str(first["sotbus"]["origin"].get("node")), f"thread {answer_id}")
-        output.err(f"note: this thread began on another box; for all of it, run '{command}'")

@@ -1,13 +1,16 @@
-"""Run one command: parse the line, import the command's module, call it, and report its error."""
+"""Run one command: import its module, parse its arguments, call it, and report its error."""
 
 from __future__ import annotations
 
 import gc
 import os
 import sys
+from contextlib import contextmanager
+from importlib import import_module
 from typing import TYPE_CHECKING
 
-from sotbus.cli import commands, context
+from sotbus.cli import commands, context, output
+from sotbus.cli.commands import Command, Group
 from sotbus.cli.message_text import check_first_word
 from sotbus.cli.piped_input import check_no_input
 from sotbus.cli.watchdog import interrupts, watchdog
@@ -16,27 +19,9 @@ from sotbus.machine import system
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from sotbus.machine.box import Box
-
-UNBOUNDED = ("serve", "bridge", "hook", "mcp")
-"""Commands that run without the watchdog, the thread that exits the process if a file system hangs.
-
-They run indefinitely or have their own deadline. ``watch`` is not listed, because it stops the watchdog itself.
-"""
-
-BRIEF = ("send", "poll", "hook")
-"""Modules whose commands are so short that they run without the garbage collector.
-
-Such a command enables the collector before a long wait.
-"""
-
-WITH_TEXT = ("send", "ask", "reply", "ack", "status", "human", "spawn", "on")
-"""Commands whose arguments may hold a private text. They erase them from ``ps``."""
-
-LOCK_WAITS = {"send": "inbox_lock_wait_s", **dict.fromkeys(("poll", "unread", "inbox"), "inbox_read_wait_s")}
-"""The setting that limits each command's wait for a lock. Other commands use the registry's ``lock_wait_s``."""
 
 
 def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
@@ -51,11 +36,18 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
     # A guess before parsing, which selects the format of usage errors.
     as_json = "--json" in words[: words.index("--") if "--" in words else None]
     try:
-        given = commands.parse(words)
-        name, as_json, is_script = given.subcommand, getattr(given, "json", False), given.script
-        if argv is None and name in WITH_TEXT:
-            system.hide_arguments(words[1:])
-        return _run(given, box, as_json=as_json)
+        selected = commands.select(words)
+        command = selected.command
+        name = command.name
+        if argv is None and command.has_text:
+            system.hide_arguments(words[1:])  # before the import, which may be slow
+        with _watched(command):
+            watchdog.on_timeout = output.json_error if as_json else None
+            given = commands.read_arguments(selected)
+            is_script = given.script
+            as_json = getattr(given, "json", False)
+            watchdog.on_timeout = output.json_error if as_json else None
+            return _run(command, given, box)
     except (SotbusError, OSError) as error:
         status = _failed(name, error, as_json=as_json, is_script=is_script)
         return 0 if name == "hook" else status  # Claude Code treats a hook's exit status 2 as a refusal
@@ -67,54 +59,47 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
         interrupts.end()
 
 
-def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
-    """Import and run the parsed command, and return its exit status.
+@contextmanager
+def _watched(command: Command) -> Iterator[None]:
+    """Exit the process if a file system hangs in this block. That includes the one from which the code is imported."""
+    if command.has_watchdog:
+        watchdog.start(command.lock_wait)
+    try:
+        yield
+    finally:
+        watchdog.stop()
 
-    Most commands run under the watchdog, which exits the process if a file system hangs. The value of ``--config`` is
-    exported as ``$SOTBUS_CONFIG`` meanwhile, so that child processes use it too. A command that manages the node
-    ignores the ``$SOT_SOCKET`` that sot-comm's daemon sets in its rows.
+
+def _run(command: Command, given: Namespace, box: Box | None) -> int:
+    """Run the parsed command, and return its exit status.
+
+    The value of ``--config`` is exported as ``$SOTBUS_CONFIG`` meanwhile, so that child processes use it too. A command
+    that manages the node ignores the ``$SOT_SOCKET`` that sot-comm's daemon sets in its rows.
     """
-    name, before = (
-        given.subcommand,
-        {variable: os.environ.get(variable) for variable in ("SOTBUS_CONFIG", "SOT_SOCKET")},
-    )
-    if name not in UNBOUNDED:
-        from sotbus.cli import output
-
-        watchdog.on_timeout = output.json_error if as_json else None
-        watchdog.start(LOCK_WAITS.get(name, "lock_wait_s"))
+    before = {variable: os.environ.get(variable) for variable in ("SOTBUS_CONFIG", "SOT_SOCKET")}
     try:
         context.box, context.is_script = box, given.script
-        if given.config and name != "config":  # "config" reads the option itself, to show how the file was found
+        if given.config and command.name != "config":  # which reads the option itself, to show how it found the file
             os.environ["SOTBUS_CONFIG"] = os.path.abspath(given.config)
-        if before["SOT_SOCKET"] and _manages_node(name) and _is_served_by_sotd(before["SOT_SOCKET"]):
+        manages_node = command.group is Group.ADMINISTRATION
+        if before["SOT_SOCKET"] and manages_node and _is_served_by_sotd(before["SOT_SOCKET"]):
             del os.environ["SOT_SOCKET"]
-        if name == "doctor":
-            from sotbus.cli import sandbox
-
-            sandbox.refuse_diagnosis()
         check_first_word(given)
         check_no_input(given)
-        run = getattr(__import__(f"sotbus.cli.{given.module}", fromlist=["run"]), f"run_{name}")
-        if given.module not in BRIEF:
+        run = getattr(import_module(f"sotbus.cli.{given.module}"), f"run_{command.name}")
+        if not command.is_brief or given.module != command.module:  # a message to many has its own module
             gc.enable()
         status: int = run(given)
         if sys.stdout is not None:
             sys.stdout.flush()
         return status
     finally:
-        watchdog.stop()
         context.box, context.is_script = None, False
         for variable, value in before.items():
             if value is None:
                 os.environ.pop(variable, None)
             else:
                 os.environ[variable] = value
-
-
-def _manages_node(name: str) -> bool:
-    group: str = commands.COMMANDS[name].group
-    return group == commands.ADMINISTRATION
 
 
 def _is_served_by_sotd(endpoint: str) -> bool:
@@ -128,7 +113,7 @@ def _is_served_by_sotd(endpoint: str) -> bool:
 
 def _failed(name: str, error: SotbusError | OSError, *, as_json: bool, is_script: bool) -> int:
     """Print the error that ended a command, and return the exit status. A broken pipe is not reported."""
-    from sotbus.cli import output, sandbox
+    from sotbus.cli import sandbox
 
     shown = (
         error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.describe_os_error(error)}")

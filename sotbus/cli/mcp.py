@@ -6,15 +6,33 @@ import gc
 import os
 import signal
 import sys
-from argparse import Namespace
+from argparse import SUPPRESS, Namespace
 
 from sotbus.agents.mcp import relay
-from sotbus.cli import context, output
+from sotbus.cli import arguments, context, output
 from sotbus.cli.context import open_client
+from sotbus.cli.parser import Parser
+from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import SotbusError
 from sotbus.machine.installation import install_hint
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import RELAY_OPTIONS
+
+
+def declare_mcp(parser: Parser) -> None:
+    parser.describe(
+        "Run a Model Context Protocol server on standard input and output, with tools to read and send this "
+        "session's mail. With 'config', print the settings that an MCP client needs to start the server.",
+        "  sotbus mcp config claude     print the entry for Claude Code's .mcp.json\n"
+        "  sotbus mcp config codex      print the entry for Codex's config.toml\n\n"
+        "exit status: 0 standard input was closed, 1 failure",
+    )
+    parser.add("action", "print client settings instead of running the server", nargs="?", choices=("config",))
+    parser.add(
+        "program", "the client to print settings for", nargs="?", choices=arguments.AgentNames((*AGENT_PLUGINS, "json"))
+    )
+    parser.flag("--reply-only", "omit the tools that start a conversation (send, ask and track), and topics")
+    parser.flag("--relayed", SUPPRESS)  # how sotbus.agents.mcp.relay runs the server
 
 
 def run_mcp(given: Namespace) -> int:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.cli.parser import InvalidArguments
+from sotbus.cli.parser import LITERAL, InvalidArguments
 from sotbus.errors import EX_FAILED, SotbusError
 
 if TYPE_CHECKING:
@@ -77,6 +77,18 @@ def split_text(parser: Parser, command: str, words: list[str]) -> tuple[list[str
         if name in (*SELECTING, *HELP):
             raise _refusal(parser, command, f"{name} cannot follow the text", name)
     return words[:1], options
+
+
+def read_note(parser: Parser, words: list[str]) -> Namespace:
+    """Parse the arguments of ``status`` or ``ack``: a work state or message ID, then an optional text."""
+    options, rest = parser.split_options(words)
+    if not rest or rest[0].startswith("-"):
+        return parser.parse(words)
+    name = parser.get_default("subcommand")
+    text, later = split_text(parser, name, rest[1:])
+    given = parser.parse([*options, *later, rest[0], *(LITERAL + word for word in text)])
+    defer_name_check(given, parser, name, rest[1:], text)
+    return given
 
 
 def defer_name_check(given: Namespace, parser: Parser, command: str, words: list[str], text: list[str]) -> None:

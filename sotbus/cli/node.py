@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from argparse import SUPPRESS
 from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import caller, output
@@ -24,8 +25,23 @@ from sotbus.wire.operations import StatusRequest
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.cli.parser import Parser
     from sotbus.machine.box import Box
     from sotbus.wire.results import NodeStatus
+
+
+def declare_node(parser: Parser) -> None:
+    parser.describe(
+        "Show the status of this box's node: its links with their state and round-trip time, message rates, filings "
+        "by outcome, and queue depths. With an action, stop or restart the node.",
+        "  sotbus node             show a summary\n"
+        "  sotbus node --json      print the full status\n"
+        "  sotbus node stop        stop it until the next restart, setup or reboot\n"
+        "  sotbus node restart     stop it if it is running, then start it as 'sotbus setup' did",
+    )
+    parser.add("action", "the action (default: status)", nargs="?", choices=("status", "stop", "restart"))
+    parser.flag("--json", "print one JSON object")
+    parser.flag("--revive", SUPPRESS)  # for sotbus.node.keeper
 
 
 def run_node(given: Namespace) -> int:

@@ -19,8 +19,27 @@ from sotbus.wire.operations import NotifyRequest
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.cli.parser import Parser
+
 WAIT_S = 40.0
 """Seconds to wait for the node, which gives each notifier 30."""
+
+
+def declare_notify(parser: Parser) -> None:
+    parser.describe(
+        "Have the node send a test notification, and report what failed. The node notifies you of mail in your inbox, "
+        "and of work that is stuck. It uses the plugin 'apprise', or else the config's [wake] command. A URL is a "
+        "secret, so --add reads it from a prompt or from standard input.",
+        "  sotbus notify --add       ask for an Apprise URL, such as ntfys://ntfy.sh/TOPIC, test it and store it\n"
+        "  sotbus notify             send a test\n"
+        "  sotbus notify --remove    undo --add\n\n"
+        "exit status: 0 success, 1 not sent to every destination or not changed, 2 usage error",
+    )
+    change = parser.add_mutually_exclusive_group()
+    parser.flag("--add", "store a URL, enable the plugin and send a test", group=change)
+    parser.flag("--remove", "remove a URL; with the last one, disable the plugin", group=change)
+    parser.flag("--all-boxes", "do the same on your linked boxes, over ssh, without asking")
+    parser.flag("--json", "print one JSON array of {name, sent, problem, warning, hint}; after a change, one object")
 
 
 def run_notify(given: Namespace) -> int:

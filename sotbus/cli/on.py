@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+from argparse import SUPPRESS
 from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
@@ -12,7 +13,8 @@ from sotbus.admin.link.remote_command import Call, Route, decode, ssh_line
 from sotbus.admin.setup.record import SetupRecord
 from sotbus.cli import caller, commands, context
 from sotbus.cli.bridge import own_node
-from sotbus.cli.main import WITH_TEXT, main
+from sotbus.cli.main import main
+from sotbus.cli.parser import LITERAL
 from sotbus.cli.piped_input import check_no_input
 from sotbus.cli.watchdog import watchdog
 from sotbus.config.loader import load_own, setup_record
@@ -23,7 +25,29 @@ from sotbus.plugin.own_node import own_node_name
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.cli.parser import Parser
     from sotbus.machine.box import Box
+
+
+def declare_on(parser: Parser) -> None:
+    parser.describe(
+        "Run sotbus on one of your own boxes, over your ssh, with the destination and path that 'sotbus link' found. "
+        "Everything after BOX is passed on unchanged, as are standard input and the terminal. It is for you, so setup "
+        "gives agents no permission to run it.",
+        "  sotbus on login1 poll                    read the inbox of that box\n"
+        "  sotbus on login1 run -- python train.py\n"
+        "  sotbus on login1 spawn --resume train\n\n"
+        "exit status: that of the command; 1 no ssh destination, 2 usage error, 127 no sotbus there, 255 ssh failed",
+    )
+    parser.usage, parser.read = "%(prog)s BOX COMMAND [ARGUMENT ...]", _read_on
+    parser.add("box", "the node's name, nickname or host, or the destination that 'link' took", metavar="BOX")
+    parser.add("command", "a sotbus command and its arguments", nargs="+", metavar="COMMAND")
+    parser.flag("--encoded", SUPPRESS)
+
+
+def _read_on(parser: Parser, words: list[str]) -> Namespace:
+    options, rest = parser.split_options(words)
+    return parser.parse([*options, *rest[:1], *(LITERAL + word for word in rest[1 + (rest[1:2] == ["--"]) :])])
 
 
 def run_on(given: Namespace) -> int:
@@ -43,7 +67,8 @@ def _withhold_unused_input(words: list[str]) -> None:
 
     ssh would use up the list of a ``while read`` loop, and only this box can tell that from input for the command.
     """
-    has_own_text = words[0] in WITH_TEXT and words[0] != "on" and "-" not in words
+    command = commands.COMMANDS.get(words[0])
+    has_own_text = command is not None and command.has_text and command.name != "on" and "-" not in words
     if not has_own_text or os.isatty(0):
         return
     if standard_input.is_supplied():

@@ -34,10 +34,6 @@ class InvalidArguments(UsageError):
         self.exit_status, self.usage = status, usage
 
 
-# sotbus is in English. Looking for translations of argparse's own words would slow down every command.
-vars(argparse)["_"] = str
-
-
 def help_width() -> int:
     columns = os.environ.get("COLUMNS", "")
     return ((columns.isdecimal() and int(columns)) or output.terminal_width(1) or 120) - 2
@@ -58,7 +54,7 @@ class Parser(argparse.ArgumentParser):
 
     The attribute ``read`` is the function that turns the command's words into arguments. A command replaces it if
     argparse would misread its words, such as message text that looks like an option. The replacement reorders the words
-    or marks them as plain text, and then calls :meth:`parse`.
+    or marks them as plain text, and then calls :meth:`parse`. ``read_script`` takes its place in ``sotbus comm NAME``.
     """
 
     usage_status = EX_USAGE
@@ -68,10 +64,12 @@ class Parser(argparse.ArgumentParser):
     """The options whose last value counts. Two different values of any other are a usage error, unless it appends."""
 
     read: Callable[[Parser, list[str]], argparse.Namespace]
+    read_script: Callable[[Parser, list[str]], argparse.Namespace]
 
     def __init__(self, *, allow_abbrev: bool = False, **settings: Any) -> None:
         super().__init__(formatter_class=Formatter, allow_abbrev=allow_abbrev, **settings)
         self.read = Parser.parse_intermixed
+        self.read_script = Parser.parse
         self._stored: list[tuple[argparse.Action, object]] = []  # each value of an option that keeps only one
         self.add(
             "--config", "read this config file", "file", metavar="FILE", type=self._file, default=argparse.SUPPRESS

@@ -15,9 +15,39 @@ from sotbus.plugin.own_node import own_node_name
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.cli.parser import Parser
+
+
+def declare_pause(parser: Parser) -> None:
+    parser.describe(
+        "Pause an agent or a service on any of your boxes. An agent finishes its current turn. Its mail is still "
+        "filed, but only yours wakes it, until you type into it or run 'sotbus resume'. A service finishes its running "
+        "requests, and begins no other until you run 'sotbus resume', even if it is restarted.",
+        "  sotbus pause lead\n"
+        "  sotbus pause --all\n"
+        "  sotbus pause --all --node gpu\n\n"
+        "exit status: 0 success, 1 no such running session, or a box could not be asked (the others are paused)",
+    )
+    parser.add("name", "the session's name or address", "handle", nargs="?")
+    parser.flag("--all", "pause every agent that is running on your boxes")
+    parser.add("--node", "only on this box, given by name, nickname or host", metavar="BOX", default="")
+
 
 def run_pause(given: Namespace) -> int:
     return _change("pause", given)
+
+
+def declare_resume(parser: Parser) -> None:
+    parser.describe(
+        "End an agent's pause, and restore its whole wake budget. It is woken if it has unread mail. "
+        "A service must be resumed by name, and then begins its waiting requests.",
+        "  sotbus resume lead\n"
+        "  sotbus resume --all\n\n"
+        "exit status: 0 success, 1 no such running session, or a box could not be asked (the others are resumed)",
+    )
+    parser.add("name", "the session's name or address", "handle", nargs="?")
+    parser.flag("--all", "resume every agent that is running on your boxes")
+    parser.add("--node", "only on this box, given by name, nickname or host", metavar="BOX", default="")
 
 
 def run_resume(given: Namespace) -> int:

@@ -16,7 +16,18 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Iterator
 
+    from sotbus.cli.parser import Parser
     from sotbus.wire.results import PeerStatus
+
+
+def declare_peers(parser: Parser) -> None:
+    parser.describe(
+        "Contact each node in the peers file, and show its state, version and round-trip time, the rights in each "
+        "direction, and whether it blocks the lookup of bare names.",
+        "  sotbus peers\n  sotbus peers gpu --json\n\nexit status: 0 success, 1 refused, 2 usage error",
+    )
+    parser.add("node", "show only this node, given by name, nickname or host", metavar="NODE", nargs="?", default="")
+    parser.flag("--json", "print one JSON object per peer")
 
 
 def run_peers(given: Namespace) -> int:

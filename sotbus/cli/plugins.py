@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Sequence
 
+    from sotbus.cli.parser import Parser
     from sotbus.machine.box import Box
     from sotbus.plugin.loading import LoadedPlugin
 
@@ -39,6 +40,19 @@ def _row(name: str, distribution: str = "", version: str = "", module: str = "")
         "error": None,
         "note": None,
     }
+
+
+def declare_plugins(parser: Parser) -> None:
+    parser.describe(
+        "List the configured plugins in order, each with its distribution, version, module and hooks. A plugin that "
+        "fails to load is reported as an error, and the others are still listed.",
+        "  sotbus plugins\n"
+        "  sotbus plugins --all                             include installed plugins that are not enabled\n"
+        "  sotbus plugins --json | jq -r '.[].distribution'\n\n"
+        "exit status: 0 success, 1 a plugin failed to load, 2 usage error",
+    )
+    parser.flag("--json", "print one JSON array")
+    parser.flag("--all", "also list installed plugins that the config does not enable")
 
 
 def run_plugins(given: Namespace) -> int:

@@ -1,12 +1,11 @@
-"""``sotbus poll``, ``inbox`` and ``unread``: read or count new messages."""
+"""``sotbus poll`` and ``sotbus inbox``: read the new messages of a session or of a subagent."""
 
 from __future__ import annotations
 
 import gc
-import json
 from typing import TYPE_CHECKING
 
-from sotbus.cli import context, messages, output, poll_again, poll_page
+from sotbus.cli import arguments, messages, output, poll_again, poll_page
 from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.foreground import Foreground
@@ -20,12 +19,37 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from sotbus.bus.long_texts import TextPart
+    from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
     from sotbus.folder.mailbox.reader import Snapshot
     from sotbus.machine.output_limits import PageSize
     from sotbus.wire.results import InboxPage
 
 UNWATCHED = "note: this command may be in the background by now, so its mail stays unread until you run it again"
+
+
+def declare_poll(parser: Parser) -> None:
+    parser.describe(
+        "Show new messages, oldest first, and mark them as read. At a terminal that has not joined, that is your "
+        "inbox. A coding agent gets one page, which fits what it passes on to its model: further messages stay "
+        "unread, and so does a longer message until its last part. --raw and --json have no limit if their output goes "
+        "to a file or another program.",
+        "  sotbus poll                show new mail\n"
+        "  sotbus poll --wait 1m      wait up to a minute if there is none\n"
+        "  sotbus poll --json | jq    print one JSON object per message\n\n"
+        "exit status: 0 success (even with no mail), 1 not joined, 75 the inbox is locked or --wait timed out",
+    )
+    _add_wait(parser)
+    parser.flag("--ack", "acknowledge the messages shown")
+    named = parser.add_mutually_exclusive_group()
+    parser.add("--rest", "show this part of a long message; the previous part names it", metavar="PART", group=named)
+    parser.add("--again", "repeat a page of an agent's poll; its first line names it", metavar="PAGE", group=named)
+    arguments.add_form(parser)
+
+
+def _add_wait(parser: Parser) -> None:
+    about = "if there is no new message, wait for one, for at most DURATION (such as 90s or 10m)"
+    parser.add("--wait", about, nargs="?", type=arguments.seconds, const=float("inf"), metavar="DURATION")
 
 
 def run_poll(given: Namespace) -> int:
@@ -89,6 +113,18 @@ def _show_named(client: Client, given: Namespace) -> int:
     if given.rest is not None and foreground.is_watched():
         long_texts.note_rest(client, part)
     return 0
+
+
+def declare_inbox(parser: Parser) -> None:
+    parser.describe(
+        "Show the new messages of one of this session's subagents, as 'sotbus poll' does for the session. Messages "
+        "that are still unread at the end of the subagent's turn are handed over to the session.",
+        "  sotbus inbox --for reviewer\n\n"
+        "exit status: 0 success (even with no mail), 1 no such subagent, 75 the inbox is locked or --wait timed out",
+    )
+    parser.add("--for", "the subagent's name, ID or address", dest="child", required=True, metavar="CHILD")
+    _add_wait(parser)
+    arguments.add_form(parser)
 
 
 def run_inbox(given: Namespace) -> int:
@@ -359,27 +395,3 @@ def _touch(client: Client, handle: str | None) -> None:
         touch(client, handle)
     except KeyboardInterrupt:
         return
-
-
-def _find_counted(client: Client, named: str | None) -> Mailboxes:
-    if named is not None and not context.is_script:
-        from sotbus.bus.feed.scope import find_service_mailbox  # slow to import
-
-        if service := find_service_mailbox(client, named):
-            return Mailboxes([service])
-    return messages.named_mailboxes(client, named)
-
-
-def run_unread(given: Namespace) -> int:
-    """Print ``<total> <unread>`` for a mailbox, without marking anything as read.
-
-    If counting fails, nothing is printed on standard output.
-    """
-    client = open_caller() if given.handle is None else open_client()
-    boxes = _find_counted(client, given.handle)
-    total, count = boxes.totals(output.err)
-    if given.json:
-        output.out(json.dumps({"handle": boxes[0].key, "total": total, "unread": count}))
-    else:
-        output.out(f"{total} {count}")
-    return 0

@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.values import parse_message
-from sotbus.cli import layout, messages, output
+from sotbus.cli import arguments, layout, messages, output
 from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable
 
+    from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
     from sotbus.client.session.mail import Mailboxes
     from sotbus.folder.mailbox.prune import Plan, Progress
@@ -74,6 +75,50 @@ NODE_WAIT_S = 20.0
 
 OFFLINE_PAUSE_S = 0.05
 """Pause before each batch that is pruned without a node, so that a node that is starting can lock the database."""
+
+
+def declare_prune(parser: Parser) -> None:
+    parser.describe(
+        "Free disk space by replacing read messages that are older than a day with empty lines. Without --yes, only "
+        "report what would be removed. Unread messages, the last message read, messages without a valid timestamp "
+        "and all cursors are kept. The comm folder must be on a local disk.\n\n"
+        "--addresses prunes the mailboxes of all session IDs and services on this box, which --all leaves out. They "
+        "hold the replies that programs get. Your own inbox is kept.\n\n"
+        "--rows removes the registry entries of sessions, from any box, that have not been seen for a week. Their "
+        "mailboxes and cursors are kept, and so are the entries of sessions that are still running on this box.\n\n"
+        "--ended removes all of this box's data about sessions that ended over a week ago: mailboxes, addresses, "
+        "receipts and records. Sessions with unread mail are kept and listed. It also removes the logs of jobs that "
+        "ended over a week ago, unless their notice is unread.",
+        "  sotbus prune                  preview pruning this session's inbox\n"
+        "  sotbus prune --all            preview pruning every inbox\n"
+        "  sotbus prune --all --yes      prune every inbox\n"
+        "  sotbus prune --addresses      preview pruning the mail of every session ID and service\n"
+        "  sotbus prune --message ID     preview removing one message, such as a leaked secret\n"
+        "  sotbus prune --rows           preview removing old registry entries\n"
+        "  sotbus prune --ended --yes    remove the data of ended sessions\n\n"
+        "exit status: 0 success or nothing to do, 1 failure, 75 an inbox is locked (1 with --ended); try again",
+    )
+    whose = parser.add_mutually_exclusive_group()
+    parser.add("handle", "the handle (default: this session's)", "handle", nargs="?", group=whose)
+    parser.flag("--all", "prune every inbox in the comm folder", group=whose)
+    parser.flag("--addresses", "prune the mailbox of every session ID and service on this box", group=whose)
+    parser.add(
+        "--message",
+        "remove one message that you have read, of any age, with your subagents' copies",
+        metavar="ID",
+        group=whose,
+    )
+    parser.flag("--rows", "remove old registry entries instead of messages", group=whose)
+    parser.flag("--ended", "remove the mailboxes and other data of ended sessions, and old job logs", group=whose)
+    parser.flag("--unread", "with --ended, also remove mailboxes with unread mail, and logs with unread notices")
+    parser.add(
+        "--older",
+        "with --rows or --ended, select sessions not seen for this long (default: 7 days)",
+        type=arguments.days,
+        metavar="DAYS",
+    )
+    parser.flag("--yes", "remove the data instead of only reporting it")
+    parser.flag("--json", "print one JSON array, with an object per inbox or entry; with --ended, one object")
 
 
 def run_prune(given: Namespace) -> int:

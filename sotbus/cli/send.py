@@ -12,8 +12,24 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.bus.mailer import Mailer, may_be_plain
-from sotbus.cli import context, output
+from sotbus.cli import arguments, context, output
 from sotbus.cli.context import open_client
+from sotbus.cli.message_arguments import (
+    ALL_HELP,
+    MESSAGE_FORMS,
+    add_audience,
+    add_expect,
+    add_message,
+    check_one_sender,
+    check_target_first,
+    find_selections,
+    is_quoted_text,
+    not_sent,
+    read_addressed,
+    read_many,
+    split_targets,
+)
+from sotbus.cli.parser import InvalidArguments
 from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.errors import (
     EX_FAILED,
@@ -25,6 +41,7 @@ from sotbus.errors import (
     Refused,
     RegistryUnreadable,
     SotbusError,
+    UsageError,
 )
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import UndecodableTextError, decode_text, did_you_mean, quoted, similar_names
@@ -34,6 +51,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Sequence
 
+    from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
     from sotbus.client.session.outbox import Outbox
     from sotbus.wire.sending import RecipientNote, SendRequest, SendResult
@@ -66,6 +84,116 @@ COUNT_AT_MOST = 1 << 26
 Input that is too large for a message is read up to this limit only to report its size.
 """
 
+NO_TARGET = "no target; use @name or --broadcast"
+"""The wording of sot-comm, which scripts may look for."""
+
+
+def declare_send(parser: Parser) -> None:
+    parser.describe(
+        "Send a message, and print one result line per recipient: 'delivered' (it is on disk), 'queued' (the "
+        "recipient is parked), 'held' (its node is unreachable; see 'sotbus held') or 'FAILED'. At a terminal that "
+        "has not joined, you send as 'human', and 'sotbus poll' shows the answer. A script is anonymous. "
+        "To send to several recipients, list them before --. "
+        "Options go before the target, or after a text of one argument, so quote the text.\n\n"
+        "@handle is sot-comm's form of a target. Its result is 'filed' or 'FAILED', and it is never queued or held. "
+        "It also works without a node, for a sender that has joined or gives --from; the message then has no ID.",
+        "  sotbus send api-vm 'the build is red'\n"
+        "  sotbus send --expect 10m guard@gpu 'may I deploy?'\n"
+        "  sotbus send guard api-vm -- 'the build is green again'\n"
+        "  sotbus send --all 'stop and commit'\n"
+        "  sotbus send --topic cryostat 'above 4 K'\n"
+        "  git diff | sotbus send review-vm -\n"
+        "  sotbus send --from cron @api-vm 'the backup is done'\n\n"
+        "exit status: 0 on disk for every recipient, 1 failure, 2 --id with --broadcast, 75 try again",
+    )
+    add_message(parser, "TARGET", arguments.TARGET_HELP, "handle")
+    add_expect(parser)
+    parser.add("--from", "send anonymously under this name, without joining", dest="sender", metavar="NAME")
+    parser.flag("--all", ALL_HELP)
+    add_audience(parser)
+    parser.flag("--broadcast", "send a copy to every other live handle in this comm folder; it wakes nobody")
+    parser.usage = (
+        "%(prog)s [OPTION ...] TARGET TEXT ...\n"
+        "       %(prog)s [OPTION ...] TARGET TARGET ... -- TEXT ...\n"
+        "       %(prog)s [OPTION ...] --all|--topic TOPIC TEXT ...\n"
+        "       %(prog)s [--json] --broadcast TEXT ..."
+    )
+    parser.read = _read_send
+    parser.read_script = _read_comm_send
+
+
+def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Namespace:
+    """Parse the arguments of ``sotbus send``: options, a target and a text.
+
+    The target may also be an option that selects recipients, or several recipients before ``--``.
+
+    :param script: true for ``sotbus comm send``. In that case a leading ``--`` is not reported as a misplaced target,
+        because :func:`_read_comm_send` inserted it, not the user.
+    """
+    options, rest = parser.split_options(words)
+    if find_selections(parser, options):
+        given = read_many(parser, "send", options, rest)
+    else:
+        if not script:
+            check_target_first(parser, rest)
+        if rest in ([], [""]) or rest[0].startswith("-") or (is_quoted_text(rest) and not rest[0].startswith("@")):
+            parser.parse([*options, "", ""])  # prints the help, or names an invalid option
+            raise _no_target(parser, rest, script=script)
+        given = read_addressed(parser, "send", options, *split_targets(rest))
+    check_one_sender(parser, given)
+    return given
+
+
+def _no_target(parser: Parser, words: list[str], *, script: bool) -> UsageError:
+    from sotbus.folder.registry.handles import is_handle
+
+    word = [*words, "", ""][words[:1] == ["--"]]
+    if words and words[0].startswith("-") and words[0] not in ("-", "--"):
+        hint = "" if script else "run 'sotbus send NAME TEXT'; 'sotbus send --help' lists the options"
+        return not_sent(parser, f"unknown option {word.partition('=')[0]}", hint)
+    if not script:
+        return InvalidArguments(NO_TARGET, EX_FAILED, MESSAGE_FORMS["send"])
+    hint = "run 'sotbus send @handle TEXT' or 'sotbus send --broadcast TEXT'"
+    if word[:1] not in ("", "-", "@"):
+        hint = f"to send to the handle, write @{word}; " if is_handle(word) else ""
+        hint += "run 'sotbus list' to list handles, or 'sotbus recipients' to list addresses"
+    return InvalidArguments(NO_TARGET, EX_FAILED, hint)
+
+
+def _read_comm_send(parser: Parser, words: list[str]) -> Namespace:
+    at = 0
+    while words[at:] and parser.option(words[at]) == "--config":
+        at += 1 if "=" in words[at] else 2
+    options, text = _from_comm_send(words[at:])
+    if text[:1] == ["--file"] and len(text) != 2:
+        raise not_sent(parser, "--file takes one path, and no other text", "run 'sotbus comm send @HANDLE --file PATH'")
+    literal = text if text in ([], ["-"]) else ["--", *text]
+    given = _read_send(parser, [*parser.config_first(words[:at]), *options, *literal], script=True)
+    given.file = text[1] if text[:1] == ["--file"] else None
+    return given
+
+
+def _from_comm_send(words: list[str]) -> tuple[list[str], list[str]]:
+    """Split the arguments of sot-comm's ``comm-send.sh`` into the options and target of ``sotbus send``, and the text.
+
+    ``--broadcast`` is recognized anywhere. An ``@word`` before any text is the target. Every other word is text,
+    including ``--``.
+
+    ``--help`` and ``--id ID`` are recognized only as the first arguments. The original script has neither option, but
+    it sends nothing if one of them comes first. So no command line that works with that script changes its meaning.
+    """
+    if words[:1] in (["-h"], ["--help"]):
+        return words[:1], []
+    first = 2 if words[:1] == ["--id"] else 0
+    target: list[str] = []
+    text: list[str] = []
+    for word in words[first:]:
+        if word == "--broadcast" or (word.startswith("@") and not (target or text)):
+            target = [word]
+        elif word or text:
+            text.append(word)
+    return [*words[:first], *target], text
+
 
 def run_send(given: Namespace) -> int:
     """Send to each recipient, print the results, and only then refresh the sender's ``last_seen``.
@@ -81,6 +209,16 @@ def run_send(given: Namespace) -> int:
             _send_to_each(client, mailer, given, results)
         mailer.touch()
     return results.status
+
+
+def declare_reply(parser: Parser) -> None:
+    parser.describe(
+        "Reply to a message that you received. The reply goes to the session or subagent that sent it, even if its "
+        "handle has changed.",
+        "  sotbus reply 01JFN0X5ZC8Q4T2V7W9YKMB3AD 'it is fixed'\n\nexit status: 0 on disk, 1 failure, 75 try again",
+    )
+    add_message(parser, "ID", "the message ID from 'sotbus poll', or its ending")
+    add_expect(parser)
 
 
 run_reply = run_human = run_send

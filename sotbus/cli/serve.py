@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from argparse import SUPPRESS
 from typing import TYPE_CHECKING
 
 from sotbus.cli import output
@@ -18,6 +19,7 @@ from sotbus.state.process import Notifier
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.cli.parser import Parser
     from sotbus.state.config import Setup
 
 
@@ -26,6 +28,26 @@ GC_OBJECTS = 20_000
 
 The default, 700, took a fifth of the node's time under load, and found nothing to collect.
 """
+
+
+def declare_serve(parser: Parser) -> None:
+    parser.describe(
+        "Run this box's node. It listens on a private socket, files mail for sessions that cannot do so themselves, "
+        "keeps this box's sessions live, and maintains the links to other boxes. Only one node can run per user, box "
+        "and comm folder.",
+        "  sotbus serve            log one event per line to standard error\n"
+        "  sotbus serve --check    check that the node can start, and show its settings\n\n"
+        "signals: TERM and INT stop the node after it answers pending requests; HUP reloads the peers file",
+    )
+    parser.flag("--check", "check the config, plugins, keys, comm folder and socket, then exit")
+    parser.add("--log", "append events to this file instead of standard error", "file", metavar="FILE")
+    parser.add(
+        "--log-level",
+        "the minimum level to log (default: info)",
+        choices=("debug", "info", "warning", "error"),
+        default="info",
+    )
+    parser.add("--detached", SUPPRESS, metavar="LOG")  # how sotbus.client.session.autostart runs it
 
 
 def run_serve(given: Namespace) -> int:

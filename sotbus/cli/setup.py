@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from argparse import Namespace
+from argparse import SUPPRESS, BooleanOptionalAction, Namespace
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -27,7 +27,7 @@ from sotbus.admin.setup.control import NodeControl
 from sotbus.admin.setup.notifier import running_notifiers
 from sotbus.admin.setup.plan import SetupPlan
 from sotbus.admin.setup.record import SetupRecord
-from sotbus.cli import output
+from sotbus.cli import arguments, output
 from sotbus.cli.context import this_box
 from sotbus.cli.doctor import place_here
 from sotbus.cli.init import find_scripts, initialise
@@ -35,11 +35,13 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.autostart import hosts_set_up, stop_marker, uses_host_node
 from sotbus.config import loader
 from sotbus.config.documents import ManualEditError
+from sotbus.config.host_lists import to_shell_patterns
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.folder.folder import remove_quietly
 from sotbus.machine import system
 
 if TYPE_CHECKING:
+    from sotbus.cli.parser import Parser
     from sotbus.plugin.installer import Installer
 
 AGAIN = "fix that and run this command again; finished steps are kept"
@@ -58,6 +60,47 @@ class PlannedInstallation(NamedTuple):
     plan: SetupPlan
     agents: list[Installer]
     has_node: bool
+
+
+def declare_setup(parser: Parser) -> None:
+    parser.describe(
+        "Connect your coding agents to sotbus, and keep the node running. Shows its plan and asks before it changes "
+        "anything. Run it again after you upgrade or move sotbus, or install another agent.",
+        "  sotbus setup\n"
+        "  sotbus setup --yes --no-permissions\n"
+        "  sotbus setup --cluster hpc\n"
+        "  sotbus setup --pool 'login*'\n"
+        "  sotbus setup --remove\n\n"
+        "exit status: 0 success, 1 declined or failed, 2 usage error",
+    )
+    either = BooleanOptionalAction
+    parser.flag("--yes", "do not ask for confirmation")
+    parser.flag("--remove", "undo the setup; all mail is kept")
+    parser.add(
+        "--permissions", "let agents use mail without a permission prompt; later runs keep this choice", action=either
+    )
+    parser.add(
+        "--mcp", "give the MCP tools even to agents that can use the shell; later runs keep this choice", action=either
+    )
+    parser.add(
+        "--systemd", "run the node as a systemd user unit if possible; later runs keep this choice", action=either
+    )
+    parser.add(
+        "--state", "store the node's state in this folder, which must be on a local disk", "directory", metavar="DIR"
+    )
+    about = "check the login to this ssh destination, and follow Slurm jobs there; repeatable, and later runs keep it"
+    parser.add("--cluster", about, action="append", metavar="HOST")
+    parser.add("--no-cluster", "remove a cluster; repeatable", action="append", metavar="HOST")
+    pool = parser.add_mutually_exclusive_group()
+    about = "give a node to each matching host with this home, such as 'login*' or 'ln[1-12]'; later runs keep this"
+    parser.add("--pool", about, type=_host_patterns, metavar="PATTERN", group=pool)
+    parser.add("--no-pool", "end the login pool", action="store_const", const="", dest="pool", group=pool)
+    parser.flag("--enrol", SUPPRESS)
+
+
+@arguments.checked
+def _host_patterns(text: str) -> str:
+    return to_shell_patterns(text)
 
 
 def run_setup(given: Namespace) -> int:

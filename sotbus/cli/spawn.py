@@ -8,6 +8,8 @@ from argparse import Namespace
 
 from sotbus.cli import output
 from sotbus.cli.context import open_caller, open_client
+from sotbus.cli.message_text import AmbiguousText
+from sotbus.cli.parser import Parser
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.session import register
 from sotbus.client.session.autostart import make_node_client
@@ -16,7 +18,7 @@ from sotbus.client.session.job_identity import without_identity
 from sotbus.client.session.resume import Resumable
 from sotbus.client.session.session import find_project
 from sotbus.client.session.spawn import Spawn, Spawned
-from sotbus.errors import SotbusError, UsageError
+from sotbus.errors import EX_USAGE, SotbusError, UsageError
 from sotbus.machine import harnesses, terminals
 from sotbus.machine.installation import without_launcher
 from sotbus.wire.operations import StatusRequest
@@ -32,6 +34,46 @@ It is longer than ``START_S`` because agents load slowly.
 
 OUTPUT_LINES = 40
 """How many lines of a failed program's output are shown."""
+
+
+def declare_spawn(parser: Parser) -> None:
+    parser.usage = (
+        "%(prog)s [--name NAME] [--task TEXT] folder -- command ...\n"
+        "       %(prog)s --resume NAME [--name NAME] [--task TEXT] [-- ARGUMENT ...]"
+    )
+    parser.describe(
+        "Start a session in a project folder, in a new tmux window, in the configured terminal program, or else in a "
+        "detached tmux session. Its handle is reserved first, so it can receive mail before it has joined.\n\n"
+        "--resume brings back a closed or killed agent with its folder, conversation and handle, and tells it to go "
+        "on. The options that restricted it are repeated, and no others; arguments after -- are passed to the agent.",
+        "  sotbus spawn ~/src/api -- claude\n"
+        "  sotbus spawn ~/src/api --name reviewer --task 'review the last commit' -- claude\n"
+        "  sotbus spawn --resume reviewer\n"
+        "  sotbus spawn --resume reviewer -- --allowedTools 'Bash(make *)'\n\n"
+        "exit status: 0 started, 1 not started, 2 usage error, 3 the handle is held, or the conversation is running",
+    )
+    parser.add("folder", "the session's working directory", "directory")
+    parser.add("--name", "the session's handle (default: derived from the project)")
+    parser.add("--task", "send this text as its first message", metavar="TEXT")
+    parser.add("--resume", "resume the agent with this handle, label or ID", "handle", metavar="NAME")
+    parser.add("command", "the program and its arguments, after --", nargs="+")
+    parser.read = _read_spawn
+
+
+def _read_spawn(parser: Parser, words: list[str]) -> Namespace:
+    """Parse the words of ``spawn``, which has no folder and no program after ``--resume``."""
+    options, rest = parser.split_options(words)
+    if "--resume" in map(parser.option, options) and rest[:1] in ([], ["--"]):
+        given = parser.parse([*options, "--", "folder", "command"])
+        given.folder, given.command = None, rest[1:]
+        return given
+    if "--resume" in map(parser.option, options) or (given := parser.parse_intermixed(words)).resume is not None:
+        parser.error("--resume takes no folder and no program; put the agent's arguments after --")
+    after = words[words.index("--") + 1 :] if "--" in words else given.command
+    if len(given.command) > len(after):
+        hint = "give one folder before --, and quote a task: --task 'TEXT'"
+        raise AmbiguousText(f"sotbus spawn: unexpected argument {given.command[0]!r}", EX_USAGE, hint)
+    return given
 
 
 def run_spawn(given: Namespace) -> int:
@@ -186,6 +228,14 @@ def _has_node(client: Client) -> bool:
     except SotbusError:
         return False
     return True
+
+
+def declare_despawn(parser: Parser) -> None:
+    parser.describe(
+        "Stop a session that was spawned on this machine, and release its handle. Its mailbox is kept.",
+        "  sotbus despawn reviewer\n\nexit status: 0 stopped, 1 the session was not spawned on this machine",
+    )
+    parser.add("name", "the session's handle", "handle")
 
 
 def run_despawn(given: Namespace) -> int:

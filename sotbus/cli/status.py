@@ -7,10 +7,39 @@ from typing import TYPE_CHECKING
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
+from sotbus.cli.message_text import read_note
 from sotbus.client.session import work_state
 
 if TYPE_CHECKING:
     from argparse import Namespace
+
+    from sotbus.cli.parser import Parser
+
+
+def declare_status(parser: Parser) -> None:
+    parser.describe(
+        "Set this session's work state, which 'sotbus recipients' shows. The summary is one line of at most "
+        f"{work_state.MAX_SUMMARY_CHARACTERS} characters; its words are joined by spaces. Omitting it clears the "
+        "previous summary. --topics needs no state.",
+        "  sotbus status working 'moving the parser to its own crate'\n"
+        "  sotbus status blocked 'which database? see my mail'\n"
+        "  sotbus status idle\n"
+        "  sotbus status --topics 'parser, gpu'\n\n"
+        "exit status: 0 success, 1 failure or not joined, 2 usage error",
+    )
+    parser.add("state", "the new state", nargs="?", choices=work_state.STATES)
+    parser.add("summary", "a short description of the work", nargs="*", default=(), metavar="SUMMARY")
+    about = "replace this session's topics, at which 'sotbus send --topic' reaches it; '' removes them"
+    parser.add("--topics", about, metavar="LIST")
+    parser.flag("--json", "print the new state as one JSON object")
+    parser.read = _read_status
+
+
+def _read_status(parser: Parser, words: list[str]) -> Namespace:
+    given = read_note(parser, words)
+    if given.state is None and given.topics is None:
+        parser.error("the following arguments are required: state")
+    return given
 
 
 def run_status(given: Namespace) -> int:

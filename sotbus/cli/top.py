@@ -8,7 +8,7 @@ import sys
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from sotbus.cli import output
+from sotbus.cli import arguments, output
 from sotbus.cli.context import open_client
 from sotbus.cli.screen import needs
 from sotbus.cli.screen.tables import report
@@ -24,7 +24,25 @@ from sotbus.wire.message import as_written
 
 if TYPE_CHECKING:
     from sotbus.bus.values import Message
+    from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
+
+
+def declare_top(parser: Parser) -> None:
+    parser.describe(
+        "Show what needs you on all of your boxes, with a command for each: stalls, failed jobs and unread mail. Then "
+        "show the sessions and services with their state, unread mail and jobs, the latest messages, the links and "
+        "recent failures. You can read and answer your inbox, and pause agents. The screen lists its keys.",
+        "  sotbus top           the live screen; needs the extra 'top'\n"
+        "  sotbus top --once    print a plain table and exit\n\n"
+        "exit status: 1 if --once or --json finds no node",
+    )
+    parser.flag("--once", "print a plain table and exit; the default without a terminal")
+    parser.flag("--json", "print one JSON object and exit")
+    parser.add(
+        "--every", "time between refreshes (default: 2s)", type=arguments.seconds, default=2.0, metavar="DURATION"
+    )
+    parser.add("--name", "send as this handle (default: from your inbox, or as top-HOST without one)", metavar="NAME")
 
 
 def run_top(given: Namespace) -> int:

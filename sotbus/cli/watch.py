@@ -14,7 +14,7 @@ import trio
 from sotbus.bus.blocking import MailboxReader, keep_live
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, get_worker, read_when_free
-from sotbus.cli import feed_hints, messages, output
+from sotbus.cli import arguments, feed_hints, messages, output
 from sotbus.cli.context import open_caller
 from sotbus.cli.orphan import exit_if_orphaned
 from sotbus.cli.watchdog import watchdog
@@ -29,6 +29,7 @@ from sotbus.machine.threads import DISK_S, Worker, mount_limiter
 from sotbus.wire import message
 
 if TYPE_CHECKING:
+    from sotbus.cli.parser import Parser
     from sotbus.cli.reading import MailView
 
 SILENT_S = 10.0
@@ -36,6 +37,21 @@ SILENT_S = 10.0
 
 REMEMBERED = 1000
 """The number of printed messages that are not printed again when the node passes them on to a new conversation."""
+
+
+def declare_watch(parser: Parser) -> None:
+    parser.describe(
+        "Print each message as it is filed. Messages are not marked as read, so the next poll shows them too. "
+        "Watching does not keep the session live.",
+        "  sotbus watch               follow this session's mail\n"
+        "  sotbus watch --unread      show the pending messages first\n"
+        "  sotbus watch api-vm        follow another session's mail\n"
+        "  sotbus watch --json | jq --unbuffered .msg\n\n"
+        "exit status: 1 not joined, no such handle, refused or output closed, 130 interrupted (Ctrl-C)",
+    )
+    parser.add("handle", arguments.NAMED_HELP, "handle", nargs="?", metavar="NAME")
+    parser.flag("--unread", "first show the messages that the next poll would show")
+    arguments.add_form(parser)
 
 
 def run_watch(given: Namespace) -> int:

@@ -19,7 +19,7 @@ SOTBUS = shlex.join(OWN)
 
 ARRAY = """\
 import importlib, os, pkgutil, runpy, sys
-import sotbus.cli.commands, sotbus.cli.main, sotbus.cli.membership, sotbus.cli.send, sotbus.client.node, sotbus.comm
+import sotbus.cli.commands, sotbus.cli.main, sotbus.cli.join, sotbus.cli.send, sotbus.client.node, sotbus.comm
 import sotbus.config.document_cache, sotbus.plugin.assembly, sotbus.wire.operations
 for package in map(importlib.import_module, ("sotbus.folder", "sotbus.client.session")):
     for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):

@@ -5,6 +5,7 @@ import shlex
 import pytest
 
 from sotbus.cli import commands
+from sotbus.cli.message_arguments import FAN_OUT
 from sotbus.errors import UsageError
 
 
@@ -23,7 +24,7 @@ from sotbus.errors import UsageError
 )
 def test_an_option_replaces_the_target(line, text, node):
     given = commands.parse(shlex.split(line))
-    assert (given.module, given.text, given.node) == (commands.FAN_OUT, text, node)
+    assert (given.module, given.text, given.node) == (FAN_OUT, text, node)
 
 
 @pytest.mark.parametrize(

@@ -121,7 +121,7 @@ def test_only_the_command_line_imports_the_code_that_starts_and_cancels_jobs():
     users = {str(path.relative_to(ROOT)) for path in ROOT.glob("sotbus/**/*.py") if imports.search(path.read_text())}
     assert users == {
         "sotbus/cli/job_ids.py",
-        "sotbus/cli/job_start.py",
+        "sotbus/cli/run.py",
         "sotbus/cli/jobs.py",
         "sotbus/bus/jobs/control.py",
         "sotbus/bus/jobs/submission.py",

@@ -1,4 +1,4 @@
-"""The commands for replies, acknowledgements, receipts and threads (docs/conversations.md)."""
+"""``sotbus message``: show a message's receipt or its text (docs/conversations.md)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.cli import messages, output, poll_page
+from sotbus.cli import arguments, messages, output, poll_page
 from sotbus.cli.context import open_caller
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
@@ -18,19 +18,35 @@ from sotbus.machine.text import bounded
 from sotbus.machine.times import local_stamp
 from sotbus.wire import message
 from sotbus.wire.message import shown_text, stamp
-from sotbus.wire.operations import AckRequest, MessageRequest
+from sotbus.wire.operations import MessageRequest
 from sotbus.wire.results import WILL_NOT_RUN
 
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
 
 
-def run_ack(given: Namespace) -> int:
-    client = open_caller()
-    make_node_client(client).call(AckRequest([whole_id(client, given.id)], " ".join(given.note), given.child or ""))
-    return 0
+def declare_message(parser: Parser) -> None:
+    parser.describe(
+        "Show the receipt of a message that you sent or received: each state that it has reached, with the time and "
+        "details. --body prints its text instead: byte for byte, or with control characters escaped on a terminal.",
+        "  sotbus message 01JFN0X5ZC8Q4T2V7W9YKMB3AD\n"
+        "  sotbus message 01JFN0X5ZC8Q4T2V7W9YKMB3AD --body > fix.diff\n"
+        "  sotbus message 01JFN0X5ZC8Q4T2V7W9YKMB3AD --wait acked --within 10m\n\n"
+        "exit status: 0 success, 1 message not found or node not running, 75 timed out",
+    )
+    parser.add("id", "the message ID, or its ending")
+    parser.flag("--body", "print only the message's text")
+    parser.add("--wait", "wait until the message reaches this state", choices=("shown", "acked", "replied"))
+    parser.add(
+        "--within",
+        "give up after this time, such as 10m (default: no limit)",
+        type=arguments.seconds,
+        metavar="DURATION",
+    )
+    parser.flag("--json", "print one JSON object")
 
 
 def run_message(given: Namespace) -> int:

@@ -1,4 +1,4 @@
-"""``sotbus list`` and ``sotbus whoami``."""
+"""``sotbus list``: list the handles in the comm folder."""
 
 from __future__ import annotations
 
@@ -7,22 +7,33 @@ import os
 from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import layout, output
-from sotbus.cli.context import open_caller, open_client
-from sotbus.client.session.mail import own_mailboxes
-from sotbus.client.session.record import load_own_record
+from sotbus.cli.context import open_client
 from sotbus.client.session.selection import select
-from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
+from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.machine.text import ago
-from sotbus.wire.label import HUMAN
 
 if TYPE_CHECKING:
     from argparse import Namespace
 
+    from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
 
 WIDTHS = (19, 10, 14, 12)
 """Minimum widths of the columns handle, host, project and liveness. A longer value widens its column."""
+
+
+def declare_list(parser: Parser) -> None:
+    parser.describe(
+        "List the handles in this box's comm folder, with their host, project, liveness, expertise and work state. "
+        "This needs no node. 'sotbus recipients' also lists services and linked boxes.\n\n"
+        "Live handles come first. If more than ten are stale, they are only counted; '--status all' and --json "
+        "include them.",
+        "  sotbus list\n  sotbus list --status all\n  sotbus list --name api\n  sotbus list --status live --json",
+    )
+    parser.add("--status", "list only handles with this status", choices=("live", "stale", "all"))
+    parser.add("--name", "list only entries whose handle or project contains TEXT", metavar="TEXT", default="")
+    parser.flag("--json", "print one JSON array")
 
 
 def run_list(given: Namespace) -> int:
@@ -117,71 +128,3 @@ def _table(rows: list[dict[str, Any]]) -> None:
         summary = f" {output.shown(row['summary'])}" if row["summary"] else ""
         age = f" · {ago(row['state_age_s'])}" if row["state_age_s"] is not None else ""
         output.out(f"    [{state}]{summary}{age}")
-
-
-def run_whoami(given: Namespace) -> int:
-    client = open_caller()
-    problem: NotJoined | None = None
-    try:
-        # First, since it finds the project of an agent that has changed directory.
-        own = _person_facts(client) if client.as_person else _own_facts(client)
-    except NotJoined as error:
-        own, problem = {}, error
-    facts: dict[str, Any] = {
-        "handle": None,
-        "host": client.box.declared_host,
-        "project": client.project.root,
-        "comm_home": client.folder.root,
-        "self_file": client.session.own_path or None,
-        "harness": client.session.harness,
-        "row": client.session.row,
-        **own,
-        **_mail_facts(client),
-    }
-    if given.json:
-        output.out(json.dumps(facts | (output.error_fields(problem) if problem else {})))
-    else:
-        for name, value in facts.items():
-            if value not in (None, ""):
-                text = {True: "yes", False: "no"}[value] if isinstance(value, bool) else str(value)
-                output.out(f"{name.replace('_', ' ') + ':':<12} {output.shown(text)}")
-    return output.report(problem) if problem else 0
-
-
-def _person_facts(client: Client) -> dict[str, Any]:
-    """Return the ``whoami`` field that has the address of the person's inbox, or ``human`` if that is unknown."""
-    from sotbus.client.session.person_mail import find_inbox
-
-    try:
-        return {"person": find_inbox(client).address}
-    except SotbusError:  # the count of unread mail says why
-        return {"person": HUMAN}
-
-
-def _own_facts(client: Client) -> dict[str, Any]:
-    """Return the ``whoami`` fields that need a handle. *Errors*: NotJoined."""
-    handle = client.identity().handle
-    facts: dict[str, Any] = {"handle": handle, "inbox": client.folder.inbox(handle)}
-    try:
-        entry = Entry.find(client.registry.agents(), handle)
-        facts["live"] = entry.is_live(client.clock()) if entry else False
-        facts["listed"] = entry is not None
-    except RegistryUnreadable as error:
-        output.err(f"note: {output.shown(str(error))}")
-    return facts
-
-
-def _mail_facts(client: Client) -> dict[str, Any]:
-    """Return the ``whoami`` fields that are available even without a handle: the session's ID and unread count.
-
-    The result is empty if the session has no mailbox, or if its mail cannot be counted.
-    """
-    client.notify = lambda _: None  # notes about the identity have already been printed
-    try:
-        unread = own_mailboxes(client).totals(output.err)[1]
-    except NotJoined:
-        return {}
-    except SotbusError as error:
-        output.err(f"note: {output.shown(str(error))}")
-        return {}
-    return {"id": load_own_record(client).instance or None, "unread": unread}

@@ -1,4 +1,4 @@
-"""``sotbus join`` and ``sotbus leave``."""
+"""``sotbus join``: take a handle."""
 
 from __future__ import annotations
 
@@ -6,9 +6,48 @@ from argparse import Namespace
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
+from sotbus.cli.parser import Parser
 from sotbus.client.session import join, register
-from sotbus.client.session.client import NO_HANDLE, Client
-from sotbus.errors import NotJoined, SotbusError
+
+
+def declare_join(parser: Parser) -> None:
+    parser.describe(
+        "Take a handle: the name at which this session receives mail. By default it is derived from the project "
+        "folder and the host name; further sessions in the same folder get the suffix -2, -3 and so on.",
+        "  sotbus join\n"
+        "  sotbus join reviewer --expertise 'rust, databases'\n\n"
+        "exit status: 0 joined, 1 failure, 2 usage error, 3 another session holds the handle or self file (see "
+        "--repin)",
+    )
+    name = parser.add_mutually_exclusive_group()
+    about = "the handle to take: 1 to 64 characters from A-Za-z0-9._-"
+    parser.add("handle", about, "handle", nargs="?", metavar="NAME", group=name)
+    parser.add("--name", "the same as NAME", group=name)
+    parser.add("--expertise", "comma-separated topics; 'sotbus send --topic' then reaches this session", metavar="LIST")
+    parser.flag("--repin", "take the handle or self file even if another session holds it")
+    parser.flag("--fresh", "mark the mail that is already in the mailbox as read")
+    parser.add("--pid", "tie the session's lifetime to this process (default: detected)", type=int)
+    parser.read_script = _read_comm_join
+
+
+def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
+    """Parse the arguments of ``sotbus comm join`` as sot-comm does.
+
+    The first positional argument is the handle, unless ``--name`` is given. Further positional arguments are ignored.
+    """
+    options: list[str] = []
+    names: list[str] = []
+    rest = parser.config_first(words)
+    while rest:
+        leading, rest = parser.split_options(rest)
+        options += leading
+        if rest:
+            (options if rest[0].startswith("-") else names).append(rest.pop(0))
+    parser.overridable = ("--name", "--expertise")
+    given = parser.parse([*(f"--name={name}" for name in names[:1]), *options])
+    if given.handle is not None or "--" in options:  # argparse takes words such as "-5" for the name
+        parser.error(f"unrecognized arguments: {given.handle or '--'}")
+    return given
 
 
 def run_join(given: Namespace) -> int:
@@ -61,40 +100,3 @@ def _describe_inherited_mail(joined: join.Joined, *, fresh: bool) -> str:
         return f"note: skipped {lines}; run 'sotbus log' to see them"
     owner = f"the project {joined.before}" if joined.before else "an earlier session"
     return f"note: @{joined.handle} belonged to {owner}, and its mailbox still has {lines}"
-
-
-def run_leave(given: Namespace) -> int:
-    client = open_client()
-    if given.name is not None and _is_own(client, given.name):
-        given.name = None
-    if given.name is None:
-        try:
-            client.identity(check=False)
-        except NotJoined as error:
-            if error.subcode != NO_HANDLE:
-                raise
-            output.answer("Not joined — nothing to do.")
-            return 0
-    handle, found = register.leave(client, given.name, repin=given.repin)
-    handle = output.shown(handle)
-    if given.name is None:
-        if found == join.OTHERS_HANDLE:
-            output.answer(f"Left sot-comm (@{handle} now belongs to another session; its registry entry was kept).")
-        else:
-            output.answer(f"Left sot-comm (@{handle} removed).")
-    elif found == join.ABSENT:
-        output.answer(f"@{handle} not in registry — nothing to do.")
-    else:
-        output.answer(f"Removed @{handle} from the registry (row only; comm-despawn.sh does full teardown).")
-    return 0
-
-
-def _is_own(client: Client, name: str) -> bool:
-    """Return whether ``name`` is this session's own handle.
-
-    If it is, ``sotbus leave`` also removes the files in which the session remembers its handle.
-    """
-    try:
-        return client.identity().handle == name.removeprefix("@")
-    except SotbusError:
-        return False
