@@ -23,6 +23,7 @@ from sotbus.state.values import ANONYMOUS, Outgoing
 from sotbus.supervision.notices import MOVES
 from sotbus.wire import message, quotations
 from sotbus.wire.address import Address
+from sotbus.wire.message_fields import QUOTED_FIELDS, SENT_FIELDS, pick_fields
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -78,6 +79,7 @@ class PassingOn:
             fields = dict(notice)
         else:
             text, fields = _quote(new)
+        fields |= quotations.pack_fields(new.fields)
         fields[MOVES] = bool(typed_at)
         if new.fields.get("quiet") or (self._person.name and self._notifies()):
             fields[message.NOTIFIED] = True
@@ -126,7 +128,7 @@ class PassingOn:
         if quoted is None:
             return None
         sender = self._person.make_sender(reply.sender.identity)
-        options = quotations.pick_fields(reply.fields, quotations.SENT_FIELDS)
+        options = pick_fields(reply.fields, SENT_FIELDS)
         fields = Outgoing.fields_of(sender, quoted) | options
         new = Outgoing(sender, f"re:{quoted_id}", reply.text, fields, reply.deadline, replied_to=quoted, may_hold=True)
         new.key = reply.id or reply.assigned_id
@@ -149,7 +151,7 @@ def _quote(new: Outgoing) -> tuple[str, dict[str, object]]:
     """Build the notice for a message."""
     sender = new.sender
     name = sender.label or sender.handle or sender.remote_handle or str(sender.recipient)
-    fields = quotations.pick_fields(new.fields, quotations.QUOTED_FIELDS)
+    fields = pick_fields(new.fields, QUOTED_FIELDS)
     fields.update(kind=quotations.ANSWER, name=name)
     if sender.kind != ANONYMOUS:
         fields["author"] = str(Address(sender.recipient, sender.node))

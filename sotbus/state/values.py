@@ -20,7 +20,7 @@ from sotbus.wire.deadline import LONGEST_S, UNTIL, Moment
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.label import USER, clean, shown
 from sotbus.wire.message import ASK, FROM_SERVICE, TO_NAME
-from sotbus.wire.message_fields import expiry_after
+from sotbus.wire.message_fields import expiry_after, read_request_fields
 from sotbus.wire.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT, for_parent, subagent_header
 from sotbus.wire.results import HELD, Addressed, RecipientNote, SendResult
 
@@ -447,10 +447,7 @@ class Outgoing:
         fields = cls.fields_of(sender, replied_to)
         if request.expires_s:
             fields["exp"] = expiry_after(request.expires_s)
-        if request.quiet:
-            fields["quiet"] = True
-        if request.error:
-            fields["error"] = True
+        fields |= read_request_fields(request)
         if request.wait_s or request.expect_s:
             fields[ASK] = True
         if replied_to and sender.is_service:

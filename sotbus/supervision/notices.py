@@ -394,10 +394,7 @@ class Notices:
 
     def _outgoing(self, notice: Notice) -> Outgoing:
         to = self.address(notice)
-        structured = json.loads(notice.fields)
-        fields = {**Outgoing.fields_of(self._sender, None), "notice": structured}
-        if quotations.is_quotation(structured):
-            fields |= quotations.pick_fields(structured, quotations.SENT_FIELDS)
+        fields = Outgoing.fields_of(self._sender, None) | quotations.unpack_fields(json.loads(notice.fields))
         new = Outgoing(self._sender, to, notice.text, fields, trio.current_time() + FEDERATED_S)
         new.key = new.assigned_id = notice.message_id
         new.has_failed = bool(notice.why)

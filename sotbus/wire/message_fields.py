@@ -1,10 +1,13 @@
-"""The table of a message's optional fields, which are stored in its ``sotbus`` object, and their validators."""
+"""The table of a message's optional fields, which are stored in its ``sotbus`` object, and their validators.
+
+docs/adr/0032-fields-and-options.md says how a field travels, and how it relates to the options of a send.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
@@ -24,6 +27,9 @@ from sotbus.wire.message import (
     is_stamp,
     stamp,
 )
+
+if TYPE_CHECKING:
+    from sotbus.wire.sending import SendRequest
 
 
 def _message_id(given: object) -> str:
@@ -105,30 +111,74 @@ def _other_user(given: object) -> str:
     return given
 
 
-FIELDS: Mapping[str, Callable[[object], object]] = {
-    "id": _message_id,
-    "thread": _message_id,
-    "re": _message_id,
-    "origin": _origin,
-    "exp": _expiry,
-    "quiet": _quiet,
-    "error": _is_true,
-    ASK: _is_true,
-    FROM_SERVICE: _is_true,
-    "until": _until,
-    "notice": _notice,
-    "same_user": _is_true,
-    NOTIFIED: _is_true,
-    HELD_FOR: _held_for,
-    MANY: _is_true,
-    TOPIC: _topic,
-    OTHER_USER: _other_user,
-}
-"""The optional fields of a message, which are stored in its ``sotbus`` object, each with its validator.
+class MessageField(NamedTuple):
+    """The rules for one field of a message. A value that is false or empty is not stored.
 
-A validator returns the value to keep, or raises BadRequest. A field in this table is read from the request, forwarded
-with the message and stored in the mailbox.
-"""
+    :param check: returns the value to keep, or raises BadRequest. It gets any JSON value that a peer has sent.
+    :param crosses: a node files a peer's value, or forwards it. Otherwise each node sets the field itself. Another
+        user's node gets only the fields that :mod:`sotbus.links.public` lists.
+    :param from_request: the sender sets it, in the attribute of ``SendRequest`` that has the same name. It stays with
+        the message if that is passed on to the person's other box.
+    :param repeated: a retry must have the same value, or else it is refused as a different message.
+    :param quoted: the notice that passes on a message lists it among its own structured fields, which are flat.
+    :param shown_as: the type, such as ``str``, with which MCP and HTTP show it to the recipient as it is.
+    """
+
+    check: Callable[[object], object]
+    crosses: bool = True
+    from_request: bool = False
+    repeated: bool = False
+    quoted: bool = False
+    shown_as: Any = None
+
+
+FIELDS: Mapping[str, MessageField] = {
+    "id": MessageField(_message_id, crosses=False),
+    "thread": MessageField(_message_id, crosses=False, quoted=True, shown_as=str),
+    "re": MessageField(_message_id, crosses=False, quoted=True, shown_as=str),
+    "origin": MessageField(_origin, crosses=False),
+    "exp": MessageField(_expiry, quoted=True),
+    "until": MessageField(_until),
+    "quiet": MessageField(_quiet, from_request=True, quoted=True),
+    "error": MessageField(_is_true, from_request=True, quoted=True),
+    "notice": MessageField(_notice),
+    "same_user": MessageField(_is_true),
+    ASK: MessageField(_is_true, quoted=True),
+    FROM_SERVICE: MessageField(_is_true),
+    HELD_FOR: MessageField(_held_for, quoted=True),
+    NOTIFIED: MessageField(_is_true),
+    MANY: MessageField(_is_true, quoted=True),
+    TOPIC: MessageField(_topic, quoted=True),
+    OTHER_USER: MessageField(_other_user, crosses=False),
+}
+"""The fields that a node accepts from a sender or a peer, by their keys. It drops any other."""
+
+# The table's columns, so that a send need not search all rows.
+CROSSING_FIELDS = tuple(name for name, field in FIELDS.items() if field.crosses)
+REQUEST_FIELDS = tuple(name for name, field in FIELDS.items() if field.from_request)
+REPEATED_FIELDS = tuple(name for name, field in FIELDS.items() if field.repeated)
+SHOWN_FIELDS = {name: field.shown_as for name, field in FIELDS.items() if field.shown_as}
+
+SENT_FIELDS = ("exp", *REQUEST_FIELDS)
+"""The fields that a sender chooses. ``exp`` is computed from the request's ``expires_s``."""
+
+QUOTED_FIELDS = tuple(name for name in dict.fromkeys((*SENT_FIELDS, *FIELDS)) if FIELDS[name].quoted)
+"""The fields that a quotation lists, beginning with the sender's."""
+
+
+def pick_fields(fields: Mapping[str, object], names: Iterable[str]) -> dict[str, object]:
+    """Return those of a message's fields that have one of these names, in the order of the names."""
+    return {name: fields[name] for name in names if name in fields}
+
+
+def pick_repeated(fields: Mapping[str, object]) -> dict[str, object]:
+    """Return those of a message's fields that a retry must repeat."""
+    return {name: value for name in REPEATED_FIELDS if (value := fields.get(name))}
+
+
+def read_request_fields(request: SendRequest) -> dict[str, object]:
+    """Validate and return the fields that a sender has set in its request. *Errors*: BadRequest."""
+    return {name: FIELDS[name].check(value) for name in REQUEST_FIELDS if (value := getattr(request, name))}
 
 
 TIME_LEFT = "exp_in_s"
@@ -146,7 +196,11 @@ def check_fields(given: object) -> dict[str, Any]:
     if not isinstance(given, dict):
         raise BadRequest(f"'sotbus' must be an object, not {quoted(given)}; nothing was filed")
     is_notice = is_from_node(given)
-    fields = {key: read(given[key]) for key, read in FIELDS.items() if key in given and (key != "notice" or is_notice)}
+    fields = {
+        name: field.check(given[name])
+        for name, field in FIELDS.items()
+        if name in given and (name != "notice" or is_notice)
+    }
     if "exp" in fields and TIME_LEFT in given:
         from sotbus.machine.times import LAST_S
 

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from sotbus.wire import message
+from sotbus.wire.message_fields import QUOTED_FIELDS, SENT_FIELDS, pick_fields
 
 ANSWER = "answer"
 """The kind of notice that quotes a message. Its fields ``author``, ``name`` and ``same_user`` describe the sender."""
 
 QUOTE = "> "
 
-SENT_FIELDS = ("exp", "quiet", "error")
-"""The fields of a message that the notice which quotes it has too."""
-
-QUOTED_FIELDS = (*SENT_FIELDS, "thread", "re", message.ASK, message.MANY, message.TOPIC, message.HELD_FOR)
-"""The fields of a message that are kept among its notice's structured fields, where no node acts on them."""
+CARRIED = "carried"
+"""The key under which a stored notice has the sender's fields that are not ``quoted``. It is never sent."""
 
 
 def quote(heading: str, text: str) -> str:
@@ -38,8 +36,22 @@ def is_quotation(notice: object) -> bool:
     return isinstance(notice, dict) and notice.get("kind") == ANSWER
 
 
-def pick_fields(fields: Mapping[str, object], keys: Iterable[str]) -> dict[str, object]:
-    return {key: fields[key] for key in keys if key in fields}
+def pack_fields(fields: Mapping[str, object]) -> dict[str, object]:
+    """Return what a stored notice needs to pass on a message's other fields, which may be large or nested."""
+    carried = {name: fields[name] for name in SENT_FIELDS if name in fields and name not in QUOTED_FIELDS}
+    return {CARRIED: carried} if carried else {}
+
+
+def unpack_fields(structured: Mapping[str, object]) -> dict[str, object]:
+    """Turn a stored notice's structured fields into those of its message: ``notice``, and any that it passes on."""
+    notice = dict(structured)
+    fields: dict[str, object] = {"notice": notice}
+    if is_quotation(notice):
+        fields |= pick_fields(notice, (name for name in SENT_FIELDS if name in QUOTED_FIELDS))
+    if isinstance(carried := notice.get(CARRIED), dict):
+        del notice[CARRIED]
+        fields |= carried
+    return fields
 
 
 def find_notice(value: dict[str, Any]) -> dict[str, Any]:

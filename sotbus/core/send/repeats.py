@@ -11,6 +11,8 @@ one commit.
 from __future__ import annotations
 
 import hashlib
+import json
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -26,17 +28,17 @@ from sotbus.state.store.store import NOT_FILED, OPEN
 from sotbus.state.values import CLAIMED, Dispatch
 from sotbus.wire.address import parse_handle
 from sotbus.wire.message import check_message_id
+from sotbus.wire.message_fields import pick_repeated
 from sotbus.wire.resolve.local import HANDLE, HERE, INSTANCE
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import AsyncIterator, Callable, Sequence
 
     from sotbus.state.filing.writer import FolderWriter
     from sotbus.state.store.store import Store
     from sotbus.state.values import Outgoing
 
-    Read = Callable[[str, Sequence[object]], list[Any]]
+Read = Callable[[str, Sequence[object]], list[Any]]
 
 MAX_KEY = 128
 """Maximum length of an idempotency key, in characters."""
@@ -58,6 +60,7 @@ class IdempotencyKey:
     ``key`` is the sender's idempotency key. Two requests with the same ``key`` match only if they also have the same
     ``sender`` and ``target`` (the recipient's address as the sender wrote it). A ``message_id``, in contrast, must be
     unique across all senders. ``is_first`` spares the search for that ID in old mail, which takes longer than a send.
+    ``text_hash`` is from :func:`hash_content`.
     """
 
     sender: str
@@ -86,11 +89,22 @@ class IdempotencyKey:
         return cls(
             sender=sender.retry_owner,
             target=new.retry_to or new.to,
-            text_hash=hashlib.sha256(new.text.encode()).digest(),
+            text_hash=hash_content(new),
             key=new.key,
             message_id=new.id,
             is_first=new.is_first,
         )
+
+
+def hash_content(new: Outgoing) -> bytes:
+    """Hash what a retry must repeat: the text, and the fields that the table marks as ``repeated``.
+
+    The store keeps these hashes across upgrades, so a message without such fields has the hash of its text alone.
+    """
+    content = new.text.encode()
+    if repeated := pick_repeated(new.fields):
+        content += b"\xff" + json.dumps(repeated, sort_keys=True).encode()  # no UTF-8 text has that byte
+    return hashlib.sha256(content).digest()
 
 
 def _check_key(key: str) -> None:

@@ -28,10 +28,9 @@ from sotbus.state.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed
 from sotbus.supervision.expect.asks import CHECK_S
 from sotbus.wire import results
 from sotbus.wire.address import Name, Subagent, parse
-from sotbus.wire.deadline import UNTIL
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import ASK, FROM_SERVICE, HELD_FOR, MANY, NOTIFIED, TOPIC, check_sender, stamp
-from sotbus.wire.message_fields import check_fields
+from sotbus.wire.message import check_sender, stamp
+from sotbus.wire.message_fields import CROSSING_FIELDS, check_fields, pick_fields
 from sotbus.wire.resolve.errors import Gone, NotFound
 from sotbus.wire.resolve.local import HANDLE, REMOTE, SERVICE
 
@@ -64,22 +63,6 @@ if TYPE_CHECKING:
 
 THREADS = 4
 """Maximum number of threads that look up messages for peers. Local agents have a separate limit."""
-
-KEPT_FIELDS = (
-    "exp",
-    UNTIL,
-    "quiet",
-    "error",
-    "notice",
-    "same_user",
-    ASK,
-    FROM_SERVICE,
-    HELD_FOR,
-    NOTIFIED,
-    MANY,
-    TOPIC,
-)
-"""The fields of a peer's message that are filed or passed on as they are."""
 
 
 class PeerService:
@@ -196,8 +179,7 @@ class PeerService:
                 )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            options = {key: given[key] for key in KEPT_FIELDS if key in given}
-            fields = Outgoing.fields_of(sender, replied_to) | options
+            fields = Outgoing.fields_of(sender, replied_to) | pick_fields(given, CROSSING_FIELDS)
             hop = Hop(
                 peer.name,
                 forwarded=sender.node != peer.name,

@@ -18,7 +18,7 @@ from sotbus.plugin.link_delivery import file_request
 from sotbus.state.values import Dispatch, Outgoing
 from sotbus.wire import message
 from sotbus.wire.message import MAX_DEPTH, check_text, counts, encode, is_stamp, message_text, parse, stamp
-from sotbus.wire.message_fields import FIELDS
+from sotbus.wire.message_fields import FIELDS, MessageField
 from sotbus.wire.operations import FileRequest
 
 NOW_S = 1_780_077_840
@@ -377,7 +377,7 @@ def test_a_field_that_is_declared_travels_with_the_message_from_request_to_line(
             raise BadRequest("too long")
         return subject
 
-    monkeypatch.setattr("sotbus.wire.message_fields.FIELDS", {**FIELDS, "subject": check})
+    monkeypatch.setattr("sotbus.wire.message_fields.FIELDS", {**FIELDS, "subject": MessageField(check)})
     asked = {"from": "a", "to": "b", "text": "x", "sotbus": {"id": "1", "subject": "lunch", "unknown": "y"}}
     new = Outgoing.of_file(FileRequest.read(asked), "u.vm", "hub", 0)
     filing = new.filing(Dispatch("1", "handle", "b", "@b", "", "a"))
