@@ -13,12 +13,13 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 import trio
 
 from sotbus.bus import bus as native
 from sotbus.bus.asks import Ask
+from sotbus.bus.keywords import takes_options
 from sotbus.bus.mail import SHARED_ITERATOR
 from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
 from sotbus.bus.program import client_maker
@@ -30,6 +31,7 @@ from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import BadRequest
 from sotbus.wire.operations import HistoryRequest
 from sotbus.wire.results import Overview, PastMessage
+from sotbus.wire.sending import AskKeywords, GatherKeywords
 
 __all__ = ["Bus", "Mail", "Message", "Monitor", "Overview", "PastMessage", "open_bus"]
 
@@ -126,21 +128,14 @@ class Bus:
     recipients = _awaitable(native.Bus.recipients)
     list = _awaitable(native.Bus.list)
 
+    @takes_options(AskKeywords)
     async def ask(
-        self,
-        address: str,
-        text: str,
-        wait_s: float = math.inf,
-        *,
-        id: str | None = None,
-        key: str | None = None,
-        expires_s: float | None = None,
-        hold: bool = True,
+        self, address: str, text: str, wait_s: float = math.inf, **options: Unpack[AskKeywords]
     ) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
         ask = Ask()
-        request = native.build_question(address, text, wait_s, id, key, expires_s)
-        fetch = partial(self._bus._fetch_reply, ask, request, hold)
+        request = native.build_question(address, text, wait_s, options)
+        fetch = partial(self._bus._fetch_reply, ask, request)
         try:
             reply = await self._call(fetch)
         except BaseException:
@@ -153,6 +148,7 @@ class Bus:
         self._portal.start(accept, trio.CancelScope(), lambda _: None, confirms=True)
         return self._own(reply)
 
+    @takes_options(GatherKeywords)
     async def gather(
         self,
         topic: str,
@@ -161,13 +157,11 @@ class Bus:
         *,
         node: str = "",
         colleagues: bool = False,
-        key: str | None = None,
-        expires_s: float | None = None,
-        hold: bool = True,
+        **options: Unpack[GatherKeywords],
     ) -> native.Outcomes:
         """Ask all who have a topic, and wait up to ``wait_s`` for their replies. See :meth:`sotbus.Bus.gather`."""
-        gather = partial(self._bus.gather, topic, text, wait_s, node=node, colleagues=colleagues)
-        outcomes = await self._call(partial(gather, key=key, expires_s=expires_s, hold=hold))
+        gather = partial(self._bus.gather, topic, text, wait_s, node=node, colleagues=colleagues, **options)
+        outcomes = await self._call(gather)
         return [replace(outcome, reply=outcome.reply and self._own(outcome.reply)) for outcome in outcomes]
 
     @asynccontextmanager

@@ -12,17 +12,19 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import replace
 from functools import partial, wraps
 from queue import Empty, SimpleQueue
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast
 
 import trio
 
 from sotbus.bus import bus as native
 from sotbus.bus import values
 from sotbus.bus.interrupts import DeferredInterrupt
+from sotbus.bus.keywords import takes_options
 from sotbus.bus.mail import SHARED_ITERATOR
 from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
 from sotbus.bus.service import ServeOptions, read_options
 from sotbus.errors import BadRequest
+from sotbus.wire.sending import AskKeywords, GatherKeywords, ReplyKeywords
 
 __all__ = ["Bus", "Mail", "Message", "open_bus"]
 
@@ -51,8 +53,10 @@ def open_bus(
 class Message(values.Message):
     """A :class:`sotbus.Message` whose ``reply`` blocks."""
 
-    def reply(self, text: str, *, expect_s: float | None = None, hold: bool = True) -> values.Sent:  # type: ignore[override]
-        return cast("Bus", self.bus).reply(self, text, expect_s=expect_s, hold=hold)
+    @takes_options(ReplyKeywords)
+    def reply(self, text: str, **options: Unpack[ReplyKeywords]) -> values.Sent:  # type: ignore[override]
+        """Reply to this message. See :meth:`sotbus.Bus.reply`."""
+        return cast("Bus", self.bus).reply(self, text, **options)
 
 
 def _blocking(method: Callable[Concatenate[native.Bus, P], Awaitable[T]]) -> Callable[Concatenate[Bus, P], T]:
@@ -108,22 +112,13 @@ class Bus:
     recipients = _blocking(native.Bus.recipients)
     list = _blocking(native.Bus.list)
 
-    def ask(
-        self,
-        address: str,
-        text: str,
-        wait_s: float = math.inf,
-        *,
-        id: str | None = None,
-        key: str | None = None,
-        expires_s: float | None = None,
-        hold: bool = True,
-    ) -> Message | None:
+    @takes_options(AskKeywords)
+    def ask(self, address: str, text: str, wait_s: float = math.inf, **options: Unpack[AskKeywords]) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
-        ask = partial(self._bus.ask, address, text, wait_s, id=id, key=key, expires_s=expires_s, hold=hold)
-        reply = self._call(ask)
+        reply = self._call(partial(self._bus.ask, address, text, wait_s, **options))
         return None if reply is None else self._own(reply)
 
+    @takes_options(GatherKeywords)
     def gather(
         self,
         topic: str,
@@ -132,13 +127,11 @@ class Bus:
         *,
         node: str = "",
         colleagues: bool = False,
-        key: str | None = None,
-        expires_s: float | None = None,
-        hold: bool = True,
+        **options: Unpack[GatherKeywords],
     ) -> native.Outcomes:
         """Ask all who have a topic, and wait up to ``wait_s`` for their replies. See :meth:`sotbus.Bus.gather`."""
-        gather = partial(self._bus.gather, topic, text, wait_s, node=node, colleagues=colleagues)
-        outcomes = self._call(partial(gather, key=key, expires_s=expires_s, hold=hold))
+        gather = partial(self._bus.gather, topic, text, wait_s, node=node, colleagues=colleagues, **options)
+        outcomes = self._call(gather)
         return [replace(outcome, reply=outcome.reply and self._own(outcome.reply)) for outcome in outcomes]
 
     @contextmanager

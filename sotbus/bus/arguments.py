@@ -5,10 +5,12 @@ In a training loop, ``loss < 10`` is a value of NumPy, PyTorch or the like. None
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from numbers import Number
 from typing import Any
 
+from sotbus.machine.times import MAX_WHOLE_S
 from sotbus.wire.message import wrong_type
 
 
@@ -27,6 +29,16 @@ def read_seconds(name: str, value: object, expected: str = "seconds") -> float:
     if not is_number or _has_time_unit(value):
         raise wrong_type(name, value, expected)
     return number if isinstance(number, int) else float(number)
+
+
+def read_whole_seconds(name: str, value: object) -> int:
+    """Round the optional duration ``name`` up to whole seconds; None gives 0. *Errors*: TypeError, ValueError."""
+    if value is None:
+        return 0
+    length_s = read_seconds(name, value)
+    if not 0 < length_s <= MAX_WHOLE_S:
+        raise ValueError(f"{name} must be above 0 and at most {MAX_WHOLE_S}, or None; nothing was sent")
+    return math.ceil(length_s)
 
 
 def read_count(name: str, value: object) -> int:

@@ -19,11 +19,11 @@ import weakref
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeVar, Unpack
 
 import trio
 
-from sotbus.bus.arguments import read_flag, read_seconds
+from sotbus.bus.arguments import read_flag, read_seconds, read_whole_seconds
 from sotbus.bus.asks import Ask, Asks
 from sotbus.bus.blocking import (
     MailboxReader,
@@ -33,6 +33,7 @@ from sotbus.bus.blocking import (
     update_presence,
     warn_if_outranked,
 )
+from sotbus.bus.keywords import read_keywords, takes_options
 from sotbus.bus.mail import Mail
 from sotbus.bus.mailer import Mailer, may_be_plain
 from sotbus.bus.program import client_maker, not_joined
@@ -74,15 +75,15 @@ from sotbus.client.watch import MailWatch
 from sotbus.errors import BadRequest, FolderError, MountHung, NeedsNode, NotJoined, Refused, SotbusError
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.threads import DISK_S, Worker, mount_limiter, run_in_thread
-from sotbus.machine.times import MAX_WHOLE_S
 from sotbus.wire.fan_out import SendManyRequest
 from sotbus.wire.message import check_text, stamp, to_valid_unicode, wrong_type
 from sotbus.wire.operations import AckRequest, MessageRequest, SendRequest, TrackRequest
+from sotbus.wire.sending import AskKeywords, GatherKeywords, PublishKeywords, ReplyKeywords, SendKeywords
 from sotbus.wire.subcodes import NO_WAY_BACK
 from sotbus.wire.topics import read_topic
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from sotbus.client.fan_out import Response, TakeCopy
@@ -90,9 +91,8 @@ if TYPE_CHECKING:
     from sotbus.wire.fan_out import CopyResult
     from sotbus.wire.results import SendResult
 
-    Filings = list[tuple[str, SotbusError | None]]
-    Agents = list[Agent]
-
+Filings = list[tuple[str, SotbusError | None]]
+Agents = list[Agent]
 Outcomes = list[Outcome]
 
 R = TypeVar("R", bound=MailboxReader)
@@ -222,35 +222,19 @@ def _read_wait(given: object) -> float:
     return wait_s
 
 
-def _request(
-    to: str, text: str, id: str | None, key: str | None, expires_s: float | None, quiet: bool, expect_s: float | None
-) -> SendRequest:
+def _request(to: str, text: str, options: Mapping[str, object]) -> SendRequest:
     """Validate the arguments of :meth:`Bus.send` and build its request. *Errors*: TypeError, ValueError."""
-    _check_texts(to=to, text=text, id="" if id is None else id, key="" if key is None else key)
-    quiet = read_flag("quiet", quiet)
-    expires_s, expect_s = _whole_seconds("expires_s", expires_s), _whole_seconds("expect_s", expect_s)
-    return SendRequest(to, text, id, key, expires_s=expires_s, quiet=quiet, expect_s=expect_s)
+    _check_texts(to=to, text=text)
+    return SendRequest(to, text, **read_keywords(options))
 
 
-def build_question(
-    address: str, text: str, wait_s: float, id: str | None, key: str | None, expires_s: float | None
-) -> SendRequest:
+def build_question(address: str, text: str, wait_s: float, options: Mapping[str, object]) -> SendRequest:
     """Validate the arguments of :meth:`Bus.ask` and build its request. *Errors*: TypeError, ValueError."""
     _check_texts(address=address)
     wait_s = _read_wait(wait_s)
-    request = _request(address, text, id, key, expires_s, False, None)
+    request = _request(address, text, options)
     request.wait_s = question_s(wait_s)
     return request
-
-
-def _whole_seconds(name: str, length_s: float | None) -> int:
-    """Round an optional duration up to whole seconds; None gives 0. *Errors*: TypeError, ValueError."""
-    if length_s is None:
-        return 0
-    length_s = read_seconds(name, length_s)
-    if not 0 < length_s <= MAX_WHOLE_S:
-        raise ValueError(f"{name} must be above 0 and at most {MAX_WHOLE_S}, or None; nothing was sent")
-    return math.ceil(length_s)
 
 
 def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
@@ -336,29 +320,11 @@ class Bus(Replier):
         who = f"@{self.handle}" if self.handle else "anonymous"
         return f"<Bus {who} in {self._reading.folder.root}{state}>"
 
-    async def send(
-        self,
-        to: str,
-        text: str,
-        *,
-        id: str | None = None,
-        key: str | None = None,
-        expires_s: float | None = None,
-        quiet: bool = False,
-        expect_s: float | None = None,
-        hold: bool = True,
-    ) -> Sent:
+    @takes_options(SendKeywords)
+    async def send(self, to: str, text: str, **options: Unpack[SendKeywords]) -> Sent:
         """Send a message, by filing (storing) it in the recipient's mailbox.
 
         :param to: ``@handle``, or an address. An address, and each of the options, needs the node.
-        :param id: the message's ID. A repeat with the same ID files nothing and returns the first outcome.
-        :param key: an idempotency key: like ``id``, but it need only be unique for this sender and target.
-        :param expires_s: mark the message as expired after this many seconds, rounded up.
-        :param quiet: do not wake the recipient.
-        :param expect_s: get one message with a :attr:`Message.notice` if there is no answer within this many seconds,
-            or as soon as the recipient cannot answer.
-        :param hold: if false, fail instead of holding the message for an unreachable node. A held message is delivered
-            later, or returned with a :attr:`Message.notice`.
 
         *Durability*: when this returns, the line is on disk.
         *Errors*: BadRequest, TooLarge, BadHandle; NotHere, NoLiveSession; NotJoined if this session has lost its
@@ -369,17 +335,16 @@ class Bus(Replier):
         may then have been filed. A send to an address waits up to 20 s for the node.
         """
         self._check_open()
-        return await self._send(_request(to, text, id, key, expires_s, quiet, expect_s), hold)
+        return await self._send(_request(to, text, options))
 
-    async def _send(self, request: SendRequest, hold: bool) -> Sent:
+    async def _send(self, request: SendRequest) -> Sent:
         ts = stamp(self._reading.clock())
-        sent = await self._submit(request, hold)
+        sent = await self._submit(request)
         if request.expect_s and (note := no_reply_note(sent)):
             self._reading.notify(note)
         return make_sent(sent, ts)
 
-    async def _submit(self, request: SendRequest, hold: bool) -> SendResult:
-        request.hold = read_flag("hold", hold)
+    async def _submit(self, request: SendRequest) -> SendResult:
         request.sender = self._script
         check_text(request.text, self._reading.settings.max_text_bytes)
         try:
@@ -404,16 +369,9 @@ class Bus(Replier):
                     raise
         return await self._send_worker.run(send)
 
+    @takes_options(AskKeywords)
     async def ask(
-        self,
-        address: str,
-        text: str,
-        wait_s: float = math.inf,
-        *,
-        id: str | None = None,
-        key: str | None = None,
-        expires_s: float | None = None,
-        hold: bool = True,
+        self, address: str, text: str, wait_s: float = math.inf, **options: Unpack[AskKeywords]
     ) -> Message | None:
         """Send a message and return the first reply; None if there is none within ``wait_s`` seconds.
 
@@ -436,17 +394,17 @@ class Bus(Replier):
         *Cancellation*: ends the wait as a timeout does, which takes at most 5 s.
         """
         ask = Ask()
-        reply = await self._fetch_reply(ask, build_question(address, text, wait_s, id, key, expires_s), hold)
+        reply = await self._fetch_reply(ask, build_question(address, text, wait_s, options))
         if reply is None:
             return None
         await self._accept_reply(ask, reply)
         return replace(reply, bus=self)
 
-    async def _fetch_reply(self, ask: Ask, request: SendRequest, hold: bool) -> Message | None:
+    async def _fetch_reply(self, ask: Ask, request: SendRequest) -> Message | None:
         """Send a question and wait for its reply. If there is one, the caller must accept it or end ``ask``."""
         self._check_open()
         reply = None
-        send = partial(self._send_question, ask, hold=hold)
+        send = partial(self._send_question, ask)
         self._asks.begin(ask)
         try:
             asked_at = time.monotonic()
@@ -462,21 +420,21 @@ class Bus(Replier):
                 self._asks.end(ask)
         return reply
 
-    async def _send_question(self, ask: Ask, request: SendRequest, *, hold: bool) -> SendResult:
+    async def _send_question(self, ask: Ask, request: SendRequest) -> SendResult:
         with self._asks.sending(ask):
-            sent = await self._submit_question(request, hold)
+            sent = await self._submit_question(request)
             self._asks.note_sent(ask, sent.id, request.id)
         if note := no_reply_note(sent, is_anonymous=not self.handle):
             self._reading.notify(note)
         return sent
 
-    async def _submit_question(self, request: SendRequest, hold: bool) -> SendResult:
+    async def _submit_question(self, request: SendRequest) -> SendResult:
         """Send a question. If the node that this bus has used is away, spend some of the wait on its return."""
         end = trio.current_time() + request.wait_s
         last_attempt_at = min(end, trio.current_time() + NODE_RETURN_S) - POLL_S
         while True:
             try:
-                return await self._submit(request, hold)
+                return await self._submit(request)
             except SotbusError as error:
                 is_away = isinstance(error, NeedsNode) or is_stopping(error)
                 if not (is_away and self._kept.has_connected) or trio.current_time() > last_attempt_at:
@@ -499,18 +457,9 @@ class Bus(Replier):
         with suppress(SotbusError), trio.CancelScope(shield=True):
             await self._read_worker.run(partial(mark_shown, self._boxes, reply))
 
+    @takes_options(PublishKeywords)
     async def publish(
-        self,
-        topic: str,
-        text: str,
-        *,
-        node: str = "",
-        colleagues: bool = False,
-        key: str | None = None,
-        expires_s: float | None = None,
-        quiet: bool = False,
-        expect_s: float | None = None,
-        hold: bool = True,
+        self, topic: str, text: str, *, node: str = "", colleagues: bool = False, **options: Unpack[PublishKeywords]
     ) -> Outcomes:
         """Send a copy to every other running session and service with a topic. Nothing is kept for later ones.
 
@@ -524,8 +473,7 @@ class Bus(Replier):
         unless the error has ``outcome_unknown``.
         *Cancellation*: a send that has begun goes on in the node.
         """
-        options = _request("", text, None, key, expires_s, quiet, expect_s)
-        request = self._request_for_many(topic, node, colleagues, options, hold)
+        request = self._request_for_many(topic, node, colleagues, _request("", text, options))
         ts = stamp(self._reading.clock())
         copies: list[CopyResult] = []
         await self._send_copies(request, copies.append)
@@ -541,6 +489,7 @@ class Bus(Replier):
 
         await send_copies(self._kept.call, request, log_and_take)
 
+    @takes_options(GatherKeywords)
     async def gather(
         self,
         topic: str,
@@ -549,23 +498,22 @@ class Bus(Replier):
         *,
         node: str = "",
         colleagues: bool = False,
-        key: str | None = None,
-        expires_s: float | None = None,
-        hold: bool = True,
+        **options: Unpack[GatherKeywords],
     ) -> Outcomes:
         """Ask every other running session and service with a topic, and wait until all have replied, or for ``wait_s``.
 
         The entries are those of :meth:`publish`, with the replies, in the order of arrival. As with :meth:`ask`, a
         reply no longer counts as unread, and one that reports a failure has :attr:`Message.error`.
 
+        :param node: as for :meth:`publish`.
+        :param colleagues: as for :meth:`publish`.
+
         *Errors*: as :meth:`publish`.
         *Cancellation*: ends the wait as a timeout does. :meth:`poll` returns all replies, those so far with ``unread``
         false.
         """
         wait_s = _read_wait(wait_s)
-        options = _request("", text, None, key, expires_s, False, None)
-        options.wait_s = question_s(wait_s)
-        request = self._request_for_many(topic, node, colleagues, options, hold)
+        request = self._request_for_many(topic, node, colleagues, build_question("", text, wait_s, options))
         ts = stamp(self._reading.clock())
         outcomes: Outcomes = []
         ask = Ask()
@@ -597,19 +545,17 @@ class Bus(Replier):
             self._asks.end(ask)
         return outcomes
 
-    def _request_for_many(
-        self, topic: str, node: str, colleagues: bool, options: SendRequest, hold: bool
-    ) -> SendManyRequest:
+    def _request_for_many(self, topic: str, node: str, colleagues: bool, message: SendRequest) -> SendManyRequest:
         self._check_open()
         _check_texts(topic=topic, node=node)
         colleagues = read_flag("colleagues", colleagues)
-        hold = read_flag("hold", hold)
         topic = read_topic(topic)
-        check_text(options.text, self._reading.settings.max_text_bytes)
+        check_text(message.text, self._reading.settings.max_text_bytes)
         self._used.set()
-        return SendManyRequest(options.replace(hold=hold, sender=self._script).payload(), topic, node, colleagues)
+        return SendManyRequest(message.replace(sender=self._script).payload(), topic, node, colleagues)
 
-    async def reply(self, message: Message, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
+    @takes_options(ReplyKeywords)
+    async def reply(self, message: Message, text: str, **options: Unpack[ReplyKeywords]) -> Sent:
         """Reply to the session that sent a message, or else send to its handle.
 
         The handle is used if the message has no ID, or if no node can carry a reply by ID, as on a compute node.
@@ -624,16 +570,16 @@ class Bus(Replier):
         self._check_joined()
         handle = stored_sender(message.raw)
         if not message.id:
-            return await self.send(f"@{handle}", text, expect_s=expect_s)
-        _check_texts(text=text)
-        request = SendRequest("", text, re=message.id, expect_s=_whole_seconds("expect_s", expect_s))
+            return await self.send(f"@{handle}", text, **options)
+        request = _request("", text, options)
+        request.re = message.id
         try:
-            sent = await self._send(request, hold)
+            sent = await self._send(request)
         except (NeedsNode, Refused) as error:
             has_no_way = isinstance(error, NeedsNode) or error.unattested or error.subcode == NO_WAY_BACK
             if not (has_no_way and is_handle(handle)):
                 raise
-            sent = await self.send(f"@{handle}", text, expect_s=expect_s)
+            sent = await self.send(f"@{handle}", text, **options)
         self._unreplied.discard(message.id)
         return sent
 
@@ -671,7 +617,7 @@ class Bus(Replier):
         self._check_joined()
         _check_texts(job=job, name=name, to=to)
         self._used.set()
-        expect_s = _whole_seconds("expect_s", expect_s) or 0
+        expect_s = read_whole_seconds("expect_s", expect_s)
         request = TrackRequest(job, to_valid_unicode(name), to, needs_session=True, expect_s=expect_s)
         found = await self._kept.call(request)
         return JobInfo(found.id, found.name, found.source, found.state, found.outcome, found.log)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 from contextlib import closing
+from typing import Unpack
 
-from sotbus.bus.arguments import read_flag
+from sotbus.bus.keywords import read_keywords, takes_options
 from sotbus.bus.mailer import Mailer
 from sotbus.bus.program import client_maker
 from sotbus.bus.refusals import classify
@@ -15,13 +16,13 @@ from sotbus.errors import NeedsNode, Refused
 from sotbus.wire.label import SCRIPT, clean_script_name
 from sotbus.wire.message import check_text, stamp, wrong_type
 from sotbus.wire.operations import SendRequest
+from sotbus.wire.sending import ScriptKeywords
 
 log = logging.getLogger("sotbus.bus")
 
 
-def send(
-    to: str, text: str, *, sender: str | None = None, quiet: bool = False, key: str | None = None, hold: bool = True
-) -> Sent:
+@takes_options(ScriptKeywords)
+def send(to: str, text: str, *, sender: str | None = None, **options: Unpack[ScriptKeywords]) -> Sent:
     """Send one message anonymously, as ``sender · anon@node``, like ``sotbus send --from``.
 
     The call blocks, keeps nothing open, and works in any thread and in forked workers. The comm folder and the config
@@ -29,7 +30,6 @@ def send(
 
     :param to: ``@handle``, or an address. An address needs the node, and so does ``key``.
     :param sender: the name that the recipient sees; by default ``script``.
-    :param quiet: do not wake the recipient.
     :param key: an idempotency key. A repeat with the same sender, target and key files nothing.
     :param hold: if false, fail instead of holding the message for an unreachable node.
 
@@ -37,19 +37,18 @@ def send(
     *Errors*: TypeError; BadSender; GateRefused; ConfigError, PluginError, FolderError; those of
     :meth:`sotbus.Bus.send`, except NotJoined. Nothing was filed, unless the error has ``outcome_unknown``.
     """
-    optional = (("sender", sender, str | None), ("key", key, str | None))
+    optional = (("sender", sender, str | None), ("key", options.get("key"), str | None))
     for name, value, kind in (("to", to, str), ("text", text, str), *optional):
         if not isinstance(value, kind):
             raise wrong_type(name, value, kind.__name__ if isinstance(kind, type) else kind)
-    quiet = read_flag("quiet", quiet)
-    hold = read_flag("hold", hold)
+    fields = read_keywords(options)
     label = clean_script_name(SCRIPT if sender is None else sender)
     client = client_maker(name=None, comm_home=None, config=None, project=None, notify=log.warning)()
     client.folder.check_owner()
     client.session.check_named()
     check_text(text, client.settings.max_text_bytes)
     ts = stamp(client.clock())
-    request = SendRequest(to, text, key=key, quiet=quiet, sender=label, hold=hold)
+    request = SendRequest(to, text, sender=label, **fields)
     try:
         with closing(client):
             return make_sent(Mailer(client).send(request), ts)

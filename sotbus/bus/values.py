@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, Unpack
 
+from sotbus.bus.keywords import takes_options
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.wire import message
 from sotbus.wire.label import clean
+from sotbus.wire.sending import ReplyKeywords
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -55,7 +57,7 @@ class Recipient:
 class Replier(Protocol):
     """The part of a bus that :meth:`Message.reply` needs."""
 
-    async def reply(self, message: Message, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
+    async def reply(self, message: Message, text: str, **options: Unpack[ReplyKeywords]) -> Sent:
         """Reply to a message. See :meth:`Bus.reply`."""
 
 
@@ -141,11 +143,12 @@ class Message:
         found = more.get("notice") if isinstance(more, dict) and message.is_from_node(more) else None
         return found if isinstance(found, dict) else None
 
-    async def reply(self, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
+    @takes_options(ReplyKeywords)
+    async def reply(self, text: str, **options: Unpack[ReplyKeywords]) -> Sent:
         """Reply to this message. See :meth:`Bus.reply`."""
         if self.bus is None:
             raise BadRequest("this message is not attached to a bus; use bus.reply(message, text)")
-        return await self.bus.reply(self, text, expect_s=expect_s, hold=hold)
+        return await self.bus.reply(self, text, **options)
 
 
 @dataclass(frozen=True)

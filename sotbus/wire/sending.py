@@ -1,8 +1,11 @@
-"""The requests that ``sotbus send`` makes, and their results.
+"""The requests that ``sotbus send`` makes, their results, and the table of a send's options.
 
 :mod:`sotbus.wire.operations` and :mod:`sotbus.wire.results` include them. They are declared apart, because declaring
 all the others would slow down every send (docs/adr/0002-cold-start.md).
 """
+
+from enum import StrEnum
+from typing import NamedTuple, TypedDict
 
 from sotbus.wire.fields import Request, Result
 
@@ -109,6 +112,135 @@ class SendRequest(Request[SendResult], op="send", is_mail=True):
 
     def may_cross(self) -> bool:
         return not self.to.startswith("@")
+
+
+class ArgumentKind(StrEnum):
+    """The type of an option or an argument. A duration is written like ``90s`` or ``2h``, and sent as whole seconds."""
+
+    TEXT = "text"
+    FLAG = "flag"
+    DURATION = "duration"
+
+
+class SendOption(NamedTuple):
+    """The form of one option in each interface. Its default is that of :class:`SendRequest`.
+
+    :param about: its description in MCP and HTTP, and wherever it has no other.
+    :param flag: its name in ``sotbus send``, ``ask`` and ``reply``. That of a true default turns the option off.
+    :param argument: its name in MCP and HTTP, or ``""`` if they lack it.
+    :param longest: the maximum length that their schemas give.
+    :param in_ask: false if the command and the tool ``ask`` lack it.
+    """
+
+    kind: ArgumentKind
+    about: str
+    flag: str
+    argument: str
+    command_help: str = ""
+    python_help: str = ""
+    longest: int = 0
+    in_ask: bool = True
+
+
+SEND_OPTIONS = {
+    "id": SendOption(
+        ArgumentKind.TEXT,
+        "use this message ID; a retry with the same ID is filed only once",
+        flag="--id",
+        argument="",
+        python_help="the message's ID. A repeat with the same ID files nothing and returns the first outcome.",
+    ),
+    "key": SendOption(
+        ArgumentKind.TEXT,
+        "makes retries safe: calls with the same key send only one message",
+        flag="--key",
+        argument="idempotency_key",
+        command_help="idempotency key; a retry with the same key and recipient is filed only once",
+        python_help="an idempotency key: like ``id``, but it need only be unique for this sender and target.",
+        longest=128,
+    ),
+    "child": SendOption(
+        ArgumentKind.TEXT,
+        "act as this subagent of yours (name or ID)",
+        flag="--as",
+        argument="as",
+        command_help="send as one of your subagents, given by name or ID",
+    ),
+    "expires_s": SendOption(
+        ArgumentKind.DURATION,
+        "expire after this time, such as 90s, 10m, 2h or 3d",
+        flag="--expires",
+        argument="expires",
+        command_help="expire after this time, such as 2h",
+        python_help="mark the message as expired after this many seconds, rounded up.",
+    ),
+    "quiet": SendOption(
+        ArgumentKind.FLAG,
+        "deliver without waking or interrupting the recipient",
+        flag="--quiet",
+        argument="quiet",
+        command_help="do not wake the recipient or prolong its turn",
+        python_help="do not wake the recipient.",
+    ),
+    "expect_s": SendOption(
+        ArgumentKind.DURATION,
+        "you need an answer within this time, such as 10m. End your turn: the answer wakes you, or else one notice "
+        "that says why none came. Any answer ends the deadline; after 'more later', reply with a new one",
+        flag="--expect",
+        argument="expect",
+        command_help="get one notice if there is no answer within this time, such as 10m, or as soon as none can come",
+        python_help="get one message with a :attr:`Message.notice` if there is no answer within this many seconds, or "
+        "as soon as the recipient cannot answer.",
+        in_ask=False,
+    ),
+    "hold": SendOption(
+        ArgumentKind.FLAG,
+        "false: fail if the recipient's node is unreachable, instead of delivering later",
+        flag="--no-hold",
+        argument="hold",
+        command_help="fail if the recipient's node is unreachable, instead of delivering later",
+        python_help="if false, fail instead of holding the message for an unreachable node. A held message is "
+        "delivered later, or returned with a :attr:`Message.notice`.",
+    ),
+}
+"""The options of a send, by their names in :class:`SendRequest` and in Python (docs/adr/0032-fields-and-options.md).
+
+The commands, MCP and HTTP offer each of them. The classes below say which Python methods do, for type checkers too.
+"""
+
+
+class CommonKeywords(TypedDict, total=False):
+    """The options of every Python method that sends a message."""
+
+    hold: bool
+
+
+class ScriptKeywords(CommonKeywords, total=False):
+    """The options of :func:`sotbus.send`."""
+
+    key: str | None
+    quiet: bool
+
+
+class ReplyKeywords(CommonKeywords, total=False):
+    expect_s: float | None
+
+
+class GatherKeywords(CommonKeywords, total=False):
+    key: str | None
+    expires_s: float | None
+
+
+class AskKeywords(GatherKeywords, total=False):
+    id: str | None
+
+
+class PublishKeywords(GatherKeywords, ReplyKeywords, total=False):
+    quiet: bool
+
+
+class SendKeywords(AskKeywords, PublishKeywords):
+    """The options of :meth:`sotbus.Bus.send`, which has all of the others."""
 
 
 class EndWaitsRequest(Request[Result], op="sotbus.end_waits"):

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
@@ -12,14 +13,10 @@ from sotbus.wire import operations, results
 from sotbus.wire.fan_out import CopyResult
 from sotbus.wire.fields import TYPE_NAMES
 from sotbus.wire.message import MAX_ID_BYTES
+from sotbus.wire.message_fields import SHOWN_FIELDS
+from sotbus.wire.sending import SEND_OPTIONS, ArgumentKind
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    Schema = dict[str, Any]
-
-TEXT, FLAG, DURATION = "text", "flag", "duration"
-"""Kinds of arguments: a duration is written like ``90s``, ``10m``, ``2h`` or ``3d``, and sent as seconds."""
+Schema = dict[str, Any]
 
 
 @dataclass(frozen=True)
@@ -31,7 +28,7 @@ class Argument:
     """
 
     says: str
-    kind: str = TEXT
+    kind: ArgumentKind = ArgumentKind.TEXT
     field: str = ""
     longest: int = 0
 
@@ -39,14 +36,14 @@ class Argument:
     def schema(self) -> Schema:
         """The argument's JSON schema."""
         bound = {"maxLength": self.longest} if self.longest else {}
-        return {"type": "boolean" if self.kind == FLAG else "string", **bound, "description": self.says}
+        return {"type": "boolean" if self.kind == ArgumentKind.FLAG else "string", **bound, "description": self.says}
 
     def read(self, operation: str, name: str, value: object) -> Any:
         """Validate a value and convert it to its form in the request. *Errors*: BadRequest."""
-        kind = bool if self.kind == FLAG else str
-        if type(value) is not kind and not (self.kind == DURATION and type(value) in (int, float)):
+        kind = bool if self.kind == ArgumentKind.FLAG else str
+        if type(value) is not kind and not (self.kind == ArgumentKind.DURATION and type(value) in (int, float)):
             raise BadRequest(f"{operation}: '{name}' must be {TYPE_NAMES[kind]}, not {quoted(value)}")
-        if self.kind == DURATION:
+        if self.kind == ArgumentKind.DURATION:
             try:
                 return whole_seconds(str(value))
             except ValueError as error:
@@ -166,9 +163,11 @@ def json_schema(kind: Any) -> Schema:
     if inner := get_args(kind):
         return {"type": "array", "items": json_schema(inner[0])} if get_origin(kind) is list else json_schema(inner[0])
     fields = {name: field for name, field in kind.fields.items() if (kind, name) not in _UNPUBLISHED}
+    required = [name for name in fields if name not in kind.defaults]
+    if issubclass(kind, results.Message):
+        fields |= SHOWN_FIELDS
     details = _DETAILS | _OWN_DETAILS.get(kind, {})
     properties = {name: json_schema(field) | details.get(name, {}) for name, field in fields.items()}
-    required = [name for name in properties if name not in kind.defaults]
     return {"type": "object", "properties": properties, "required": required}
 
 
@@ -178,22 +177,21 @@ ACKNOWLEDGED = {"type": "object", "properties": {"acknowledged": json_schema(str
 ID = Argument("the message ID, as returned by inbox or send", longest=MAX_ID_BYTES)
 WORDS = Argument("the message; keep to one subject, and quote paths, commands and errors exactly")
 TO = Argument("@handle, or an address: a session ID, service, handle or label, optionally followed by @node")
-AS = Argument("act as this subagent of yours (name or ID)", field="child")
-MORE = {
-    "idempotency_key": Argument(
-        "makes retries safe: calls with the same key send only one message", field="key", longest=128
-    ),
-    "expires": Argument("expire after this time, such as 90s, 10m, 2h or 3d", DURATION, field="expires_s"),
-    "quiet": Argument("deliver without waking or interrupting the recipient", FLAG),
-    "hold": Argument("false: fail if the recipient's node is unreachable, instead of delivering later", FLAG),
-    "as": AS,
-}
-EXPECT = Argument(
-    "you need an answer within this time, such as 10m. End your turn: the answer wakes you, or else one notice that "
-    "says why none came. Any answer ends the deadline; after 'more later', reply with a new one",
-    DURATION,
-    field="expect_s",
-)
+
+
+def _list_options(*, in_ask: bool) -> dict[str, Argument]:
+    """Return the arguments for those options of a send that ``ask`` has too, or else for the others."""
+    return {
+        option.argument: Argument(option.about, option.kind, field=name, longest=option.longest)
+        for name, option in SEND_OPTIONS.items()
+        if option.argument and option.in_ask == in_ask
+    }
+
+
+ASK_OPTIONS = _list_options(in_ask=True)
+AS = ASK_OPTIONS.pop("as")
+"""The last argument of each tool that a session can call for a subagent."""
+OPTIONS = _list_options(in_ask=False) | ASK_OPTIONS
 SENDS = (
     "bad_request",
     "too_large",
@@ -234,7 +232,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             "from your user.",
             "",
             {
-                "ack": Argument("also acknowledge the messages", FLAG),
+                "ack": Argument("also acknowledge the messages", ArgumentKind.FLAG),
                 "for": Argument("read the mail of this subagent of yours (name or ID)", field="child"),
                 "rest": Argument("the 'rest' value of a truncated message; returns its next part instead of new mail"),
             },
@@ -248,7 +246,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             "unreachable: it will be delivered later or returned with a notice, so do not send it again. Nor resend "
             "if 'recipient' says that it has hit a limit, has died or cannot be woken.",
             operations.SendRequest.op,
-            {"to": TO, "text": WORDS, "expect": EXPECT, **MORE},
+            {"to": TO, "text": WORDS, **OPTIONS, "as": AS},
             ("to", "text"),
             SENT,
             (*SENDS, *NAMES),
@@ -262,8 +260,9 @@ OPERATIONS: dict[str, PublishedOperation] = {
             {
                 "to": TO,
                 "text": WORDS,
-                "wait": Argument("how long to wait for the reply, such as 10m", DURATION),
-                **MORE,
+                "wait": Argument("how long to wait for the reply, such as 10m", ArgumentKind.DURATION),
+                **ASK_OPTIONS,
+                "as": AS,
             },
             ("to", "text"),
             {**SENT, "properties": {**SENT["properties"], "reply": {"anyOf": [MESSAGE, {"type": "null"}]}}},
@@ -275,7 +274,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             "Reply to a message. The reply goes to the exact session that sent it, and ends its deadline, so reply "
             "when you have the result.",
             operations.SendRequest.op,
-            {"id": Argument(ID.says, field="re", longest=MAX_ID_BYTES), "text": WORDS, "expect": EXPECT, **MORE},
+            {"id": Argument(ID.says, field="re", longest=MAX_ID_BYTES), "text": WORDS, **OPTIONS, "as": AS},
             ("id", "text"),
             SENT,
             (*SENDS, "not_recipient", "not_found", "gone", "unavailable"),
@@ -310,7 +309,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
                 "expect": Argument(
                     "also wake me once if it has not ended within this time, such as 2h. For a new time, call again, "
                     "also with the job's number",
-                    DURATION,
+                    ArgumentKind.DURATION,
                     field="expect_s",
                 ),
                 "name": Argument("a label for the job in the message"),

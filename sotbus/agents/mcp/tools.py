@@ -27,7 +27,8 @@ from sotbus.wire.listing import PERSON, recipient_kind, with_handles
 from sotbus.wire.message import check_text
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest, TrackRequest
 from sotbus.wire.results import SendResult
-from sotbus.wire.surface import FLAG, OPERATIONS, SENT, Argument, json_schema
+from sotbus.wire.sending import ArgumentKind
+from sotbus.wire.surface import OPERATIONS, SENT, Argument, json_schema
 
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
@@ -252,7 +253,9 @@ SEND = replace(
     OPERATIONS["send"],
     arguments={
         **OPERATIONS["send"].arguments,
-        "all": Argument("instead of 'to': send a copy to every other running agent on your user's boxes", FLAG),
+        "all": Argument(
+            "instead of 'to': send a copy to every other running agent on your user's boxes", ArgumentKind.FLAG
+        ),
         "topic": Argument("instead of 'to': send a copy to every running session or service with this topic"),
     },
     needs=("text",),

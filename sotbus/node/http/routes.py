@@ -9,7 +9,8 @@ from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
 from sotbus.wire.operations import MailRequest, RepliesRequest
 from sotbus.wire.results import Replies
-from sotbus.wire.surface import DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, PublishedOperation, json_schema
+from sotbus.wire.sending import ArgumentKind
+from sotbus.wire.surface import MESSAGE, MESSAGES, OPERATIONS, Argument, PublishedOperation, json_schema
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -23,7 +24,7 @@ ANYBODY, SERVICE = "anybody", "a service"
 
 FROM = Argument("display name of an anonymous sender; it is not verified", longest=256)
 AFTER = Argument("mark messages as read up to and including this position")
-WAIT = Argument("how long to wait for a message, such as 30s; at most 60s", DURATION)
+WAIT = Argument("how long to wait for a message, such as 30s; at most 60s", ArgumentKind.DURATION)
 
 
 @dataclass(frozen=True)
@@ -59,9 +60,9 @@ class Route:
 
 def _typed(operation: PublishedOperation, name: str, value: str) -> object:
     kind = operation.arguments[name].kind if name in operation.arguments else ""
-    if kind == FLAG and value.lower() in ("true", "false"):
+    if kind == ArgumentKind.FLAG and value.lower() in ("true", "false"):
         return value.lower() == "true"
-    if kind == FLAG and value:
+    if kind == ArgumentKind.FLAG and value:
         raise BadRequest(f"'{name}' must be true or false, not {quoted(value)}")
     return value
 
@@ -101,7 +102,9 @@ EVENT_STREAM = PublishedOperation(
     MailRequest.op,
     {
         "confirm": Argument(
-            "only /v1/inbox/confirm marks messages as read, and until then they count as waiting", FLAG, field="peek"
+            "only /v1/inbox/confirm marks messages as read, and until then they count as waiting",
+            ArgumentKind.FLAG,
+            field="peek",
         )
     },
     (),
@@ -138,7 +141,7 @@ SEND = replace(
     _SEND, arguments={**_SEND.arguments, "expect": _EXPECT, "from": FROM}, errors=(*_SEND.errors, "bad_sender")
 )
 _REPLY = _without(OPERATIONS["reply"], "as")
-_ERROR = Argument("the request has failed, and the text says why", FLAG)
+_ERROR = Argument("the request has failed, and the text says why", ArgumentKind.FLAG)
 REPLY = replace(_REPLY, arguments={**_REPLY.arguments, "expect": _EXPECT, "error": _ERROR})
 ACK = _without(OPERATIONS["ack"], "as")
 RESOLVE = replace(OPERATIONS["resolve"], errors=("bad_handle", "unknown_node", "file_failed"))

@@ -9,6 +9,7 @@ import pytest
 from sotbus.cli import commands
 from sotbus.machine import times
 from sotbus.wire import message, surface
+from sotbus.wire.sending import ArgumentKind
 
 pytestmark = pytest.mark.quick
 
@@ -61,7 +62,7 @@ def test_a_bare_number_has_the_unit_of_its_option():
 
 
 def test_http_and_mcp_take_a_duration_as_text_or_as_a_number():
-    argument = surface.Argument("", surface.DURATION)
+    argument = surface.Argument("", ArgumentKind.DURATION)
     assert [argument.read("send", "expires", value) for value in ("1H30m", 60, 0.5)] == [5400, 60, 1]
 
 

@@ -10,11 +10,12 @@ from support.paths import ROOT
 from sotbus.errors import BadRequest
 from sotbus.node.handlers.table import OPERATIONS as REQUESTS
 from sotbus.wire import operations
-from sotbus.wire.surface import DURATION, FLAG, OPERATIONS, TEXT
+from sotbus.wire.sending import ArgumentKind
+from sotbus.wire.surface import OPERATIONS
 
 PAGE = ROOT / "docs" / "mcp.md"
 
-KINDS = {TEXT: (str, str | None), FLAG: (bool,), DURATION: (int,)}
+KINDS = {ArgumentKind.TEXT: (str, str | None), ArgumentKind.FLAG: (bool,), ArgumentKind.DURATION: (int,)}
 
 ELSEWHERE = {("ack", "id"): "ids"}
 """Arguments that become a field of another form."""
