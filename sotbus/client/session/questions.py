@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.record import OwnRecordEditor
 from sotbus.errors import SotbusError
 from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -52,9 +53,9 @@ def _find_ids(shown: Iterable[Snapshot]) -> list[str]:
     question_ids = []
     for seen in shown:
         for line in seen.new_lines():
-            value = message.parse(line) if MARK in line else None
-            if value is not None and message.is_question(value):
-                question_ids.append(str(value["sotbus"].get("id")))
+            stored = StoredMessage.parse(line) if MARK in line else None
+            if stored is not None and stored.is_question:
+                question_ids.append(stored.filing_id)
     return list(filter(message.is_token, question_ids))
 
 

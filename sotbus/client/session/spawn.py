@@ -29,6 +29,7 @@ from sotbus.wire import message
 from sotbus.wire.label import SPAWN
 from sotbus.wire.message import stamp
 from sotbus.wire.operations import SendRequest
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -430,10 +431,8 @@ def digest(sender: object, text: object) -> str:
 
 
 def _is_task(line: bytes, task: str) -> bool:
-    value = message.parse(line) or {}
-    more = value.get("sotbus")
-    message_id = more.get("id") if isinstance(more, dict) else None
-    return task in (digest(value.get("from"), value.get("msg")), digest(None, message_id))
+    stored = StoredMessage.parse_or_empty(line)
+    return task in (digest(stored.sender, stored.text), digest(None, stored.filing_id))
 
 
 def withdraw(client: Client, handle: str, task: str) -> None:

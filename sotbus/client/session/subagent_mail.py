@@ -13,8 +13,8 @@ from sotbus.client.state_folder import StateMail, find_state_folder
 from sotbus.errors import FolderError, NeedsNode, Refused
 from sotbus.machine.files import error_reason, is_there, open_regular
 from sotbus.machine.text import quoted
-from sotbus.wire import message
 from sotbus.wire.address import Subagent, parse
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -69,6 +69,6 @@ def _recipient(path: str) -> str:
     """Return a mailbox file's recipient, or ``""``. The file name is a hash, so this reads the first message."""
     with suppress(FileNotFoundError), open(open_regular(path), "rb") as file:
         for line in file:
-            if value := message.parse(line.rstrip(b"\n")):
-                return str(value.get("to"))
+            if to := StoredMessage.parse_or_empty(line.rstrip(b"\n")).to:
+                return to
     return ""

@@ -16,6 +16,7 @@ from sotbus.folder.mailbox.cursor import Cursor
 from sotbus.folder.mailbox.reader import UnlockedMailbox
 from sotbus.folder.mailbox.shown_replies import LineSpan, gaps, merge
 from sotbus.wire import message, plain_lines
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from sotbus.folder.mailbox.cursor import Hint
@@ -267,5 +268,4 @@ def _first_lasting_stamp(lines: Iterable[bytes], key: str, pause: str) -> str:
 def _first_stamp(lines: Iterable[bytes]) -> str:
     """Return the time stamp of the first of these lines, or ``""``."""
     first_line = next(iter(lines), b"")
-    value = message.parse(first_line) or {}
-    return str(value.get("ts", ""))
+    return StoredMessage.parse_or_empty(first_line).ts

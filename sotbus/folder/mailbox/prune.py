@@ -38,6 +38,7 @@ from sotbus.folder.registry.entry import is_time
 from sotbus.machine import mounts, system
 from sotbus.machine.files import error_reason
 from sotbus.wire import message, plain_lines
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -201,9 +202,7 @@ def _mentions(block: bytes, ids: Collection[str]) -> bool:
 
 
 def _parse_id(line: bytes) -> str | None:
-    more = (message.parse(line) or {}).get("sotbus")
-    found = more.get("id") if isinstance(more, dict) else None
-    return found if isinstance(found, str) else None
+    return StoredMessage.parse_or_empty(line).filing_id or None
 
 
 def _count_if_prunable(plan: Plan, line: bytes, oldest: str) -> bool:
@@ -211,10 +210,8 @@ def _count_if_prunable(plan: Plan, line: bytes, oldest: str) -> bool:
 
     Also count it in ``plan.pruned``, ``plan.recent`` or ``plan.undated``. Return False if it has no valid date.
     """
-    ts: object = plain_lines.parse_stamp(line)
-    if ts is None and (value := message.parse(line)) is not None:
-        ts = value.get("ts")
-    if not isinstance(ts, str) or not _is_time(ts):
+    ts = plain_lines.parse_stamp(line) or StoredMessage.parse_or_empty(line).ts
+    if not _is_time(ts):
         plan.undated += 1
     elif ts >= oldest:
         plan.recent += 1

@@ -20,6 +20,7 @@ from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.shown_replies import LineSpan, MarksFile
 from sotbus.machine.files import error_reason, is_there
 from sotbus.wire import message, plain_lines
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -85,9 +86,7 @@ def _by_stamp(fd: int, stamp: str) -> Position:
         return Position(0, 0)
     count, at, last = 0, 0, b""
     for line in lines_between(fd, 0, end_of_last_line(fd, os.fstat(fd).st_size)):
-        value = message.parse(line)
-        ts = value.get("ts") if value is not None else None
-        if isinstance(ts, str) and ts > stamp:
+        if StoredMessage.parse_or_empty(line).ts > stamp:
             break
         count, at, last = count + 1, at + len(line) + 1, line
     return Position(count, at, last)
@@ -573,8 +572,8 @@ def waiting(context: Context, handle: str, *, pass_over: bool) -> list[str]:
                 hint="run 'sotbus join --fresh' again",
             ) from error
         return []
-    found = (message.parse(line) for line in seen.lines if message.counts(line, handle))
-    return [str(value.get("from", "")) for value in found if value is not None]
+    found = (StoredMessage.parse_mail(line, handle) for line in seen.lines)
+    return [stored.format_parts().sender for stored in found if stored is not None]
 
 
 def count_unread_mail(context: Context, handle: str) -> int | None:

@@ -17,7 +17,7 @@ from sotbus.folder.folder import close_quietly, open_regular
 from sotbus.folder.mailbox.blocks import end_of_last_line, read_block
 from sotbus.folder.mailbox.inbox import clear_append_flag
 from sotbus.machine import system
-from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -43,10 +43,7 @@ def parse_message_id(line: bytes) -> str | None:
     """Return a stored line's message ID (``{..., "sotbus": {"id": ...}}``), or None if it has none."""
     if ID_KEY not in line:
         return None
-    value = message.parse(line)
-    more = value.get("sotbus") if value is not None else None
-    found = more.get("id") if isinstance(more, dict) else None
-    return found if isinstance(found, str) else None
+    return StoredMessage.parse_or_empty(line).filing_id or None
 
 
 class IdSearch:
@@ -146,10 +143,10 @@ class _AppendOnce(IdSearch):
             raise Conflict.of(self._message_id)
 
 
-def _body(line: bytes) -> list[object]:
+def _body(line: bytes) -> tuple[str, str, str]:
     """Return the fields that must be equal in two lines with the same message ID."""
-    value = message.parse(line) or {}
-    return [value.get(key) for key in ("from", "to", "msg")]
+    stored = StoredMessage.parse_or_empty(line)
+    return stored.sender, stored.to, stored.text
 
 
 def append_once(inbox: Inbox, message_id: str, line: bytes, deadline: float) -> None:

@@ -23,7 +23,7 @@ from sotbus.folder.folder import close_quietly, open_regular, remove_quietly
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.mailbox.blocks import end_of_last_line, lines_backwards, newlines_between
 from sotbus.machine.files import error_reason
-from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -95,10 +95,10 @@ def mark_for(message_id: object, ts: object) -> bytes:
 
 def _parse_mark(line: bytes) -> bytes:
     """Return the mark that matches a mailbox line, or ``b""`` if the line is neither a reply nor a notice."""
-    value = message.parse(line) if b'"re":' in line or b'"notice":' in line else None
-    if value is None or not isinstance(more := value.get("sotbus"), dict):
+    stored = StoredMessage.parse(line) if b'"re":' in line or b'"notice":' in line else None
+    if stored is None or not stored.filing_id:
         return b""
-    return mark_for(more.get("id"), value.get("ts"))
+    return mark_for(stored.filing_id, stored.ts)
 
 
 class MarksFile:

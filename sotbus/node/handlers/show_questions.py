@@ -6,8 +6,8 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.folder.registry.entry import age_s
-from sotbus.wire import message
 from sotbus.wire.show import Question
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -84,7 +84,7 @@ class SessionQuestions:
 
 
 def _read_text(line: bytes | None) -> str:
-    return str((message.parse(line or b"") or {}).get("msg", ""))
+    return StoredMessage.parse_or_empty(line).text
 
 
 def _oldest(questions: Iterable[Question]) -> list[Question]:

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.state.messages.crossings import Crossing, record_statement
 from sotbus.state.standstill import elapsed_s
 from sotbus.state.store.database import StoreError
-from sotbus.wire import message
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.deadline import UNTIL
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     import sqlite3
@@ -152,10 +152,9 @@ class HeldTable:
     def set_deadline(self, link_id: str, until: Moment) -> None:
         """Replace the end of the wait of a held question. An expiry stays. *Durability*: synced when this returns."""
         for letter in self.find(link_id):
-            value: Any = message.parse(letter.line)
-            if UNTIL in value["sotbus"] and not message.expiry(value):
-                value["sotbus"][UNTIL] = until.fields()
-                line = encode_json(value).encode()
+            stored = StoredMessage.parse_or_empty(letter.line)
+            if stored.deadline is not None and not stored.expiry:
+                line = encode_json(stored.with_fields({UNTIL: until.fields()}).raw).encode()
                 self._store.commit("UPDATE crossings SET line = ? WHERE link_id = ?", (line, link_id))
 
     def delivered(self, letter: HeldLetter) -> None:
