@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
 from sotbus.client.questions import build_not_run_reply, has_turn_ended
 from sotbus.errors import Busy, NeedsNode, Refused, SotbusError
-from sotbus.wire import message
 from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
 from sotbus.wire.receipts import ReceiptState, ReturnReason
 from sotbus.wire.results import RETURNED
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
@@ -275,7 +275,7 @@ def first_reply(node: NodeClient, receipt: Receipt, sender: str | None = None) -
         return _fetch(lambda: node.call(FirstReplyRequest(receipt.id, sender=sender))).line
     by = next(fact.by for fact in receipt.facts if fact.state == "replied")
     for line in _fetch(lambda: node.thread(receipt.id)):
-        if (message.parse(line.encode()) or {}).get("sotbus", {}).get("id") == by.partition(", kept here")[0]:
+        if StoredMessage.parse_or_empty(line.encode()).filing_id == by.partition(", kept here")[0]:
             return line
     return ""
 

@@ -22,7 +22,6 @@ from sotbus.state.messages.lines import id_on_links
 from sotbus.state.messages.receipts import MAX_NOTE, STATES, message_state
 from sotbus.wire import message
 from sotbus.wire.address import Address, parse
-from sotbus.wire.deadline import read_deadline
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
 from sotbus.wire.operations import FileRequest
@@ -33,6 +32,7 @@ from sotbus.wire.resolve.local import ANY_BOX
 from sotbus.wire.resolve.nodes import may_select
 from sotbus.wire.response import NOT_HERE
 from sotbus.wire.results import Fact, Receipt
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
@@ -449,7 +449,7 @@ class Remote:
 
     def _has_lapsed(self, crossing: Crossing) -> bool:
         """Check whether the time has ended in which a service may begin a held message. This blocks."""
-        deadline = read_deadline(message.parse(self._crossings.line_of(crossing)) or {})
+        deadline = StoredMessage.parse_or_empty(self._crossings.line_of(crossing)).deadline
         return deadline is not None and deadline.left_s() <= 0
 
 

@@ -20,6 +20,7 @@ from sotbus.client.session.record import OwnRecordEditor, load_own_record
 from sotbus.folder.mailbox import reader
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -67,16 +68,16 @@ def make_offer(
     if not client.settings.wake_text or size > MAX_READ_BYTES:
         return offer
     lines = [line for line in b"".join(in_order(snapshots)).split(b"\n") if line]  # a parse error would import json
-    if not (values := [value for value in map(message.parse, lines) if value is not None]):
+    if not (mail := [stored for stored in map(StoredMessage.parse, lines) if stored is not None]):
         return offer
-    offer.senders, offer.summary = f" from {frame.senders(values)}", frame.summary(values)
+    offer.senders, offer.summary = f" from {frame.senders(mail)}", frame.summary(mail)
     now, token = message.stamp(client.clock()), os.urandom(6).hex()
-    needs_poll = any(map(message.is_strange, lines)) or any(message.is_expired(value, now) for value in values)
+    needs_poll = any(map(message.is_strange, lines)) or any(stored.is_expired(now) for stored in mail)
     may_show = has_text and call.shows_text and not needs_poll
     if not may_show:
         return offer
     is_shell_only = call.is_shell_only()
-    text = frame.framed(values, token, Nicknames(client).of, call.text("escapes"), is_shell_only=is_shell_only)
+    text = frame.framed(mail, token, Nicknames(client).of, call.text("escapes"), is_shell_only=is_shell_only)
     if text and call.harness.output_limits.hook_page.fits(f"{text}\n{offer.summary}"):
         with OwnRecordEditor(client) as record:
             record.offer, record.told = token, line_counts(boxes, snapshots)

@@ -17,6 +17,7 @@ from sotbus.supervision.held import wording
 from sotbus.wire import message, results
 from sotbus.wire.receipts import ReceiptState, ReturnReason
 from sotbus.wire.resolve.errors import NotFound
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from sotbus.core.send.held import HeldMail, HeldQueue
@@ -114,7 +115,8 @@ class HeldService:
 
 
 def _held(letter: HeldLetter, why: str, hint: str) -> results.HeldEntry:
-    record, line = letter.record, message.parse(letter.line) or {}
+    record = letter.record
+    sender = StoredMessage.parse_or_empty(letter.line).sender
     entry = results.HeldEntry(
         id=letter.crossing.message_id,
         state=ReceiptState.HELD,
@@ -122,7 +124,7 @@ def _held(letter: HeldLetter, why: str, hint: str) -> results.HeldEntry:
         at=message.stamp(record.at),
         detail=why,
     )
-    entry.update({"from": line.get("from", "")}, text=wording.start_of(letter), until=message.stamp(record.until))
+    entry.update({"from": sender}, text=wording.start_of(letter), until=message.stamp(record.until))
     if letter.crossing.name:
         entry["to_name"] = letter.crossing.name
     if hint:

@@ -9,13 +9,13 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.bus.feed.entry import read_origin, read_text
 from sotbus.state.messages.lines import ID_ENDS_WITH, id_on_links
 from sotbus.state.store.database import StoreError
 from sotbus.state.values import Indexed
 from sotbus.wire.address import UUID
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.message import parse, stamp
+from sotbus.wire.message import stamp
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from sotbus.state.store.store import Store
@@ -184,8 +184,7 @@ class Crossings:
     def find_label(self, message_id: str) -> str:
         """Return the label under which a local sender sent a message away, or ``""``."""
         crossing = self.own(message_id)
-        value = parse(self.line_of(crossing)) if crossing is not None else None
-        return read_text(read_origin(value or {}), "label")
+        return "" if crossing is None else StoredMessage.parse_or_empty(self.line_of(crossing)).origin.label
 
     def _select(self, where: str, *values: str) -> list[Crossing]:
         return [Crossing(*row) for row in self._read(f"SELECT {_COLUMNS} FROM crossings WHERE {where}", *values)]

@@ -34,6 +34,7 @@ from sotbus.state.values import Indexed
 from sotbus.wire import message
 from sotbus.wire.id_endings import MIN_ENDING
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -349,8 +350,7 @@ class MessageIndex:
             return None
         except OSError as error:
             raise SotbusError(f"cannot read {path}: {error.strerror or error}") from error
-        more = (message.parse(line) or {}).get("sotbus")
-        return line if isinstance(more, dict) and more.get("id") == entry.message_id else None
+        return line if StoredMessage.parse_or_empty(line).filing_id == entry.message_id else None
 
     def mailboxes(self, kind: str, after: str = "") -> Iterator[str]:
         """Yield the file names, without extension, of the indexed mailboxes of one kind, sorted by path.

@@ -11,14 +11,13 @@ import os
 import re
 import time
 from hashlib import blake2s
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from sotbus.bus.feed.entry import parse_filed
 from sotbus.client.state_folder import moved_id
 from sotbus.state.values import Indexed
-from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.label import clean
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -147,20 +146,15 @@ def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Indexed
     Return None unless the line is a message with an ID and an ``origin`` field (the sender's ID and node), and
     is not a copy that was passed on.
     """
-    value: dict[str, Any] = message.parse(line) or {}
-    more = value.get("sotbus")
-    origin = more.get("origin") if isinstance(more, dict) else None
-    if not isinstance(more, dict) or not isinstance(origin, dict) or message.PASSED in more:
+    stored = StoredMessage.parse_or_empty(line)
+    message_id = stored.id
+    origin = stored.origin
+    if not (message_id and origin.id and origin.node) or stored.is_passed_on:
         return None
-    keys = ("id", "thread", "re", "exp", "via")
-    text = {key: found if isinstance(found := more.get(key), str) else "" for key in keys}
-    sender, node, to, ts = origin.get("id"), origin.get("node"), value.get("to"), value.get("ts")
-    if not (text["id"] and isinstance(sender, str) and isinstance(node, str) and isinstance(to, str)):
-        return None
-    mailbox = to if kind == RecipientKind.SUBAGENT else stem  # a subagent's file name is only a hash of its address
+    mailbox = stored.to if kind == RecipientKind.SUBAGENT else stem  # a subagent's file is named by a hash
     moved = moved_id(mailbox, line) if kind == RecipientKind.SUBAGENT else ""
-    thread = text["thread"] or text["id"]
+    thread = stored.thread or message_id
     return Indexed(
-        text["id"], kind, mailbox, number, offset, thread, text["re"], sender, node, text["exp"],
-        ts if isinstance(ts, str) else "", moved, text["via"], clean(origin.get("label")) or "",
+        message_id, kind, mailbox, number, offset, thread, stored.re, origin.id, origin.node, stored.expiry,
+        stored.ts, moved, stored.via, origin.clean_label,
     )  # fmt: skip

@@ -22,6 +22,7 @@ from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.results import Fact
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     import sqlite3
@@ -302,7 +303,7 @@ class Receipts:
             )
         try:
             for line in look_at(self.index.clients[RecipientKind.INSTANCE], passing.target, lambda _: None).each_line():
-                if (message.parse(line) or {}).get("sotbus", {}).get("id") == entry.message_id:
+                if StoredMessage.parse_or_empty(line).filing_id == entry.message_id:
                     return None
         except SotbusError as error:
             return _fact(ReceiptState.UNKNOWN, "", str(error))

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 from sotbus.bus.feed.sieve import ALL_LINES, ODD_LABEL, ODD_TEXT, Clue, choose_word
 from sotbus.errors import BadRequest
 from sotbus.state.messages.messages import PAGE_BYTES, decode_line, find_state
-from sotbus.wire import message
 from sotbus.wire.history import AWAY, KEPT, StoredLine, StoredPage
 from sotbus.wire.receipts import ReceiptState
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -100,5 +100,5 @@ def _read_kept(receipts: Receipts, request: StoredMailRequest) -> Iterator[Posit
     read = partial(receipts.kept_from, backwards=request.backwards)
     sieve = _make_sieve(request)
     for at, line in _sift(read, request.position, sieve) if sieve else read(request.position, PAGE + 1):
-        to = (message.parse(line) or {}).get("to", "")
+        to = StoredMessage.parse_or_empty(line).to
         yield at, StoredLine(line=decode_line(line), to=f"{to}@{receipts.node}")

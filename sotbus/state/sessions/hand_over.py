@@ -10,7 +10,7 @@ import os
 import threading
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.client.state_folder import moved_id
 from sotbus.errors import Conflict, SotbusError
@@ -20,11 +20,11 @@ from sotbus.state.filing import removal
 from sotbus.state.filing.batch import FilingQueue, GroupCommit, WaitingFiling
 from sotbus.state.standstill import elapsed_s
 from sotbus.state.tasks import Step
-from sotbus.wire import message
 from sotbus.wire.address import Subagent, parse
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.directory import Child
 from sotbus.wire.resolve.local import for_parent, subagent_header
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -123,9 +123,9 @@ class HandOver:
                 seen = reader.look_at(self._client, stem, _ignore)
             except SotbusError:
                 continue  # the error is reported when the mailbox is read
-            value = message.parse(seen.last) if seen.has_lines else None
-            if value is not None and "/" in str(value["to"]):
-                self.waiting.add(value["to"])
+            mailbox = StoredMessage.parse_or_empty(seen.last).to if seen.has_lines else ""
+            if "/" in mailbox:
+                self.waiting.add(mailbox)
 
     def remove_old(self, before: float) -> None:
         """Remove the subagent mailboxes that have no unread mail and were last written before the time ``before``.
@@ -152,11 +152,11 @@ class HandOver:
         queue = FilingQueue()
         several = []
         for line in lines[:-1].split(b"\n"):
-            value = message.parse(line)
-            if value is not None:
-                filing = _filing(child, value, moved_id(mailbox, line))
+            stored = StoredMessage.parse(line)
+            if stored is not None:
+                filing = _filing(child, stored, moved_id(mailbox, line))
                 key = (target.folder.root, parent)
-                several.append(WaitingFiling(filing, key, str(value["ts"]), elapsed_s() + BOUND_S))
+                several.append(WaitingFiling(filing, key, stored.ts, elapsed_s() + BOUND_S))
                 queue.put(several[-1])
         while len(queue):
             GroupCommit(target, parent, queue, waits=True).run()
@@ -182,13 +182,12 @@ def _find_subagent(mailbox: str, children: Children) -> Child:
     return children.find(recipient.parent, recipient.child) or Child(recipient.parent, "", recipient.child)
 
 
-def _filing(child: Child, value: Mapping[str, Any], message_id: str) -> Filing:
+def _filing(child: Child, stored: StoredMessage, message_id: str) -> Filing:
     """Readdress a subagent's message to its parent."""
-    more = dict(value.get("sotbus", {}))
-    via = more.pop("via", "")
-    more.setdefault("thread", more.pop("id", message_id))
-    text = for_parent(str(message.message_text(dict(value))), subagent_header(child))
-    return Filing(value["from"], str(child.parent), value["repo"], text, message_id=message_id, via=via, more=more)
+    more = stored.copy_fields(without=("id", "via"))
+    more.setdefault("thread", stored.filing_id or message_id)
+    text = for_parent(stored.text, subagent_header(child))
+    return Filing(stored.sender, str(child.parent), stored.repo, text, message_id=message_id, via=stored.via, more=more)
 
 
 def _ignore(_: str) -> None:

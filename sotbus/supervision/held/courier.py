@@ -18,7 +18,7 @@ from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -41,6 +41,7 @@ from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.receipts import ReceiptState, ReturnReason, UnknownReason
 from sotbus.wire.resolve.errors import Unavailable
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from sotbus.core.send.held import HeldMail, HeldQueue, HeldWithdrawal
@@ -356,16 +357,15 @@ class Courier:
 def _rebuild(letter: HeldLetter) -> tuple[Outgoing, Dispatch]:
     """Rebuild a held message and its destination as the pipeline first had them."""
     record, crossing = letter.record, letter.crossing
-    value: Any = message.parse(letter.line)
-    fields, origin = value["sotbus"], value["sotbus"]["origin"]
+    stored = StoredMessage.parse_or_empty(letter.line)
     recipient = Name(ANON) if crossing.sender == ANON else parse(crossing.sender).recipient
-    sender = Sender(origin["kind"], recipient, crossing.origin, origin.get("label", ""))
-    new = Outgoing(sender, record.address, value["msg"], fields, trio.current_time() + FEDERATED_S)
+    sender = Sender(stored.origin.kind, recipient, crossing.origin, stored.origin.label)
+    new = Outgoing(sender, record.address, stored.text, stored.copy_fields(), trio.current_time() + FEDERATED_S)
     new.written_at, new.is_first = record.at, record.attempt is None
     if crossing.re:
         new.replied_to = crossing.indexed(record.got)._replace(message_id=crossing.re)
     return new, Dispatch(
-        crossing.message_id, RecipientKind.REMOTE, "", record.address, "", value["from"], node=record.peer
+        crossing.message_id, RecipientKind.REMOTE, "", record.address, "", stored.sender, node=record.peer
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.machine.text import duration
 from sotbus.supervision.expect.wording import excerpt
@@ -11,6 +11,7 @@ from sotbus.wire import message
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.notices import NoticeKind
 from sotbus.wire.receipts import ReturnReason
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from sotbus.state.messages.held_table import HeldLetter, ReturnRecord
@@ -28,14 +29,14 @@ ADVICE: dict[str, str] = {
 
 def start_of(letter: HeldLetter) -> str:
     """Return the start of a held message's text as one printable line."""
-    return excerpt((message.parse(letter.line) or {}).get("msg", ""))
+    return excerpt(StoredMessage.parse_or_empty(letter.line).text)
 
 
 def _where_text_is(letter: HeldLetter) -> str:
     """Say how to get a returned text. The person cannot ask for it as a session can, and so gets it in the notice."""
-    value: Any = message.parse(letter.line)
-    if letter.crossing.sender == ANONYMOUS or message.is_from_person(value["sotbus"]):
-        return f"Its text was:\n{value['msg']}"
+    stored = StoredMessage.parse_or_empty(letter.line)
+    if letter.crossing.sender == ANONYMOUS or stored.is_from_person:
+        return f"Its text was:\n{stored.text}"
     return "'sotbus message ID --body' prints its text."
 
 

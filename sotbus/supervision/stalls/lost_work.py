@@ -32,9 +32,9 @@ from sotbus.state.tasks import Step
 from sotbus.supervision.notify.digest import STALLED
 from sotbus.supervision.stalls.stall import Stall
 from sotbus.supervision.stalls.wording import REPLY, list_counts
-from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.local import HERE
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
@@ -336,10 +336,8 @@ def _has_unread(client: Context, key: str) -> bool:
 
 
 def _is_report(line: bytes) -> bool:
-    match message.parse(line):
-        case {"sotbus": {"notice": {"kind": str(kind)}}}:
-            return kind == STALLED
-    return False
+    notice = StoredMessage.parse_or_empty(line).notice
+    return notice is not None and notice.get("kind") == STALLED
 
 
 def _list_names(names: Sequence[str]) -> str:
