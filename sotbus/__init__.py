@@ -1,13 +1,16 @@
 """sotbus: a durable message bus for the sessions people run on lab machines.
 
-``docs/upgrading.md`` says what stays compatible.
+A program on trio begins with :func:`open_bus` or :func:`send`, and others with :mod:`sotbus.sync` or :mod:`sotbus.aio`.
+Plugins use :mod:`sotbus.api`. ``docs/upgrading.md`` says what stays compatible.
+
+Every command imports this file, so each name is imported on first use.
 """
 
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 import sotbus.package
 from sotbus.package import __version__ as __version__
-from sotbus.package import export_lazily
 
 if TYPE_CHECKING:
     from sotbus import aio as aio
@@ -36,4 +39,34 @@ def _default_plugins() -> object:
 
 sotbus.package.default_plugins = _default_plugins
 
-__all__, __getattr__, __dir__ = export_lazily(__name__)
+_MODULES = ("aio", "api", "errors", "sync")
+
+_HOMES = {
+    "Bus": "sotbus.bus.bus",
+    "open_bus": "sotbus.bus.bus",
+    "Mail": "sotbus.bus.mail",
+    "send": "sotbus.bus.send_only",
+    "Agent": "sotbus.bus.values",
+    "JobInfo": "sotbus.bus.values",
+    "Message": "sotbus.bus.values",
+    "MessageReceipt": "sotbus.bus.values",
+    "Outcome": "sotbus.bus.values",
+    "Recipient": "sotbus.bus.values",
+    "Sent": "sotbus.bus.values",
+    "SotbusError": "sotbus.errors",
+}
+"""The module of each name. It must match the imports above, which only type checkers read."""
+
+__all__ = sorted([*_MODULES, *_HOMES])
+
+
+def __getattr__(name: str) -> object:
+    if name in _MODULES:
+        return import_module(f"{__name__}.{name}")
+    if name not in _HOMES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(_HOMES[name]), name)
+
+
+def __dir__() -> list[str]:
+    return __all__

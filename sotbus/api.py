@@ -1,14 +1,13 @@
 """Everything that a plugin may import from sotbus: ``__all__`` is public, and every other module is private.
 
-Each name is imported on first use, because plugins that lock inboxes are loaded by commands that must start fast. Such
-a plugin can import :func:`hookimpl`, :class:`FlockManager` and :class:`Mount` without loading pluggy or trio.
+Each name is imported on first use, because ``poll`` and the hooks of agents load plugins, and must start fast. A plugin
+can import :func:`hookimpl`, :class:`FlockManager` and :class:`Mount` without loading trio.
 """
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import TYPE_CHECKING
-
-from sotbus.package import export_lazily
 
 if TYPE_CHECKING:
     from sotbus.client.session.failure import TurnEvent as TurnEvent
@@ -104,6 +103,105 @@ if TYPE_CHECKING:
     def recovers_lost_locks(path: str = RECOVER_LOST_LOCKS) -> bool: ...  # noqa: F821
 
 
-__all__, __getattr__, __dir__ = export_lazily(
-    __name__, LOCAL_FILE_SYSTEMS="sotbus_filesystem.file_systems", recovers_lost_locks="sotbus_nfs.file_systems"
-)
+_HOMES = {
+    "TurnEvent": "sotbus.client.session.failure",
+    "KeyPair": "sotbus.config.key_file",
+    "fingerprint": "sotbus.config.key_file",
+    "load_key_pair": "sotbus.config.key_file",
+    "Peer": "sotbus.config.peers",
+    "is_public_key": "sotbus.config.peers",
+    "BadHandle": "sotbus.errors",
+    "BadRequest": "sotbus.errors",
+    "FilingFailed": "sotbus.errors",
+    "NoLiveSession": "sotbus.errors",
+    "NotHere": "sotbus.errors",
+    "NoThread": "sotbus.errors",
+    "SotbusError": "sotbus.errors",
+    "TooLarge": "sotbus.errors",
+    "Folder": "sotbus.folder.folder",
+    "LockTimeoutError": "sotbus.folder.lock.flock",
+    "FlockManager": "sotbus.folder.lock.managers",
+    "identity_of": "sotbus.folder.lock.managers",
+    "Inbox": "sotbus.folder.mailbox.inbox",
+    "is_handle": "sotbus.folder.registry.handles",
+    "hookimpl": "sotbus.hookspecs",
+    "system": "sotbus.machine",
+    "read_lines_backwards": "sotbus.machine.files",
+    "read_tail": "sotbus.machine.files",
+    "read_whole": "sotbus.machine.files",
+    "harness_name": "sotbus.machine.harnesses",
+    "install_hint": "sotbus.machine.installation",
+    "FileSystem": "sotbus.machine.mounts",
+    "Mount": "sotbus.machine.mounts",
+    "stale_read_reason": "sotbus.machine.mounts",
+    "OutputLimits": "sotbus.machine.output_limits",
+    "ancestry": "sotbus.machine.processes",
+    "arguments_of": "sotbus.machine.processes",
+    "environ_at_start": "sotbus.machine.processes",
+    "executable_of": "sotbus.machine.processes",
+    "is_alive": "sotbus.machine.processes",
+    "own_pids": "sotbus.machine.processes",
+    "pid_namespace": "sotbus.machine.processes",
+    "start_ticks": "sotbus.machine.processes",
+    "working_folder_of": "sotbus.machine.processes",
+    "explain_remote_exit": "sotbus.machine.ssh_command",
+    "shell_over_ssh": "sotbus.machine.ssh_command",
+    "sotbus_over_ssh": "sotbus.machine.ssh_command",
+    "decode_text": "sotbus.machine.text",
+    "run_in_thread": "sotbus.machine.threads",
+    "BaseHarness": "sotbus.plugin.base_harness",
+    "claude_hook_output": "sotbus.plugin.base_harness",
+    "FolderDelivery": "sotbus.plugin.folder_delivery",
+    "StorageDelivery": "sotbus.plugin.folder_delivery",
+    "harness_named": "sotbus.plugin.harnesses",
+    "Installer": "sotbus.plugin.installer",
+    "Rules": "sotbus.plugin.installer",
+    "LinkDelivery": "sotbus.plugin.link_delivery",
+    "MarketplaceInstaller": "sotbus.plugin.marketplace",
+    "select_options": "sotbus.plugin.options",
+    "StreamSettings": "sotbus.plugin.stream_settings",
+    "StreamTransport": "sotbus.plugin.stream_transport",
+    "Addresses": "sotbus.protocols",
+    "BoxFacts": "sotbus.protocols",
+    "Delivery": "sotbus.protocols",
+    "Destination": "sotbus.protocols",
+    "DialError": "sotbus.protocols",
+    "Filing": "sotbus.protocols",
+    "Harness": "sotbus.protocols",
+    "HarnessSession": "sotbus.protocols",
+    "Identity": "sotbus.protocols",
+    "Inbound": "sotbus.protocols",
+    "JobOutcome": "sotbus.protocols",
+    "JobStatus": "sotbus.protocols",
+    "LinkMethod": "sotbus.protocols",
+    "LockManager": "sotbus.protocols",
+    "Notification": "sotbus.protocols",
+    "NotSentError": "sotbus.protocols",
+    "OutcomeUnknownError": "sotbus.protocols",
+    "Prompt": "sotbus.protocols",
+    "Receipt": "sotbus.protocols",
+    "Scheduler": "sotbus.protocols",
+    "Screen": "sotbus.protocols",
+    "Submitter": "sotbus.protocols",
+    "Transport": "sotbus.protocols",
+    "WakeOutcome": "sotbus.protocols",
+    "Waker": "sotbus.protocols",
+    "decode_json": "sotbus.wire.compact_json",
+    "encode_json": "sotbus.wire.compact_json",
+    "WAKE": "sotbus.wire.wording",
+    "LOCAL_FILE_SYSTEMS": "sotbus_filesystem.file_systems",
+    "recovers_lost_locks": "sotbus_nfs.file_systems",
+}
+"""The module of each name. It must match the imports above, which only type checkers read."""
+
+__all__ = sorted(_HOMES)
+
+
+def __getattr__(name: str) -> object:
+    if name not in _HOMES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(_HOMES[name]), name)
+
+
+def __dir__() -> list[str]:
+    return __all__

@@ -17,9 +17,8 @@ tutorial. ``__all__`` is public; the modules below are private.
 from __future__ import annotations
 
 import sys
+from importlib import import_module
 from typing import TYPE_CHECKING
-
-from sotbus.package import export_lazily
 
 if TYPE_CHECKING:
     from sotbus.testing.delivery_contract import DeliveryContract as DeliveryContract
@@ -52,4 +51,40 @@ if sys.modules.get("pytest"):
         # A failing suite shows the values, as an author's own tests do.
         pytest.register_assert_rewrite(f"{__name__}.{_kind}_contract")
 
-__all__, __getattr__, __dir__ = export_lazily(__name__)
+_HOMES = {
+    "DeliveryContract": "sotbus.testing.delivery_contract",
+    "Mailbox": "sotbus.testing.delivery_contract",
+    "FakeDelivery": "sotbus.testing.fakes",
+    "FakeHarness": "sotbus.testing.fakes",
+    "FakeInbound": "sotbus.testing.fakes",
+    "FakeNotifyingWaker": "sotbus.testing.fakes",
+    "FakeTransport": "sotbus.testing.fakes",
+    "FakeWaker": "sotbus.testing.fakes",
+    "HarnessCall": "sotbus.testing.harness_contract",
+    "HarnessContract": "sotbus.testing.harness_contract",
+    "HarnessExamples": "sotbus.testing.harness_contract",
+    "FakeLockManager": "sotbus.testing.lock_manager",
+    "Hold": "sotbus.testing.lock_manager",
+    "LockManagerContract": "sotbus.testing.lock_manager_contract",
+    "PrivateBus": "sotbus.testing.private",
+    "private_bus": "sotbus.testing.private",
+    "FakeScheduler": "sotbus.testing.scheduler",
+    "SchedulerContract": "sotbus.testing.scheduler_contract",
+    "TcpRelay": "sotbus.testing.tcp_relay",
+    "Ends": "sotbus.testing.transport_contract",
+    "TransportContract": "sotbus.testing.transport_contract",
+    "WakerContract": "sotbus.testing.waker_contract",
+}
+"""The module of each name. It must match the imports above, which only type checkers read."""
+
+__all__ = sorted(_HOMES)
+
+
+def __getattr__(name: str) -> object:
+    if name not in _HOMES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(_HOMES[name]), name)
+
+
+def __dir__() -> list[str]:
+    return __all__

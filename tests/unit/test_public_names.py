@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 import sotbus
+import sotbus.comm
 
 PACKAGE = Path(sotbus.__file__).parent
-PUBLIC = ("sotbus", "sotbus.api", "sotbus.comm", "sotbus.testing")
+LAZY = ("sotbus", "sotbus.api", "sotbus.testing")
 ONCE = ("FlockManager", "GUEST", "HUB", "LINKED", "LockManager", "PEER", "Peer", "Sent")
 
 
@@ -22,7 +23,7 @@ def for_type_checkers(source: str) -> set[str]:
     return {*imported, *re.findall(r"^    (?:def )?(LOCAL_FILE_SYSTEMS|recovers_lost_locks)\b", source, re.MULTILINE)}
 
 
-@pytest.mark.parametrize("package", PUBLIC)
+@pytest.mark.parametrize("package", LAZY)
 def test_a_public_package_exports_exactly_its_listed_names(package: str) -> None:
     module = import_module(package)
     assert module.__file__ is not None
@@ -32,6 +33,20 @@ def test_a_public_package_exports_exactly_its_listed_names(package: str) -> None
         assert getattr(module, name) is not None
     with pytest.raises(AttributeError, match=f"module '{package}' has no attribute 'Other'"):
         module.Other  # noqa: B018
+
+
+@pytest.mark.parametrize("package", LAZY)
+def test_a_lazy_name_is_the_object_that_type_checkers_see(package: str) -> None:
+    module = import_module(package)
+    assert module.__file__ is not None
+    for home, name in re.findall(
+        r"^    from (\S+) import (\w+) as \2$", Path(module.__file__).read_text(), re.MULTILINE
+    ):
+        assert getattr(module, name) is getattr(import_module(home), name), name
+
+
+def test_comm_lists_all_that_it_imports() -> None:
+    assert [name for name in dir(sotbus.comm) if not name.startswith("_")] == sotbus.comm.__all__
 
 
 @pytest.mark.medium
