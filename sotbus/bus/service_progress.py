@@ -145,7 +145,7 @@ def name_result(step: Step) -> str:
 
 
 def _describe(seen: Snapshot) -> Step:
-    return Step(WAITING, before=seen.offset, last=seen.total, size=seen.end - seen.start, hash_=cksum(seen.last))
+    return Step(WAITING, before=seen.offset, last=seen.total, size=seen.end - seen.start, hash=cksum(seen.last))
 
 
 def _choose_state(stretch: Stretch, *, is_stopping: bool) -> str:
@@ -164,5 +164,5 @@ def _can_join(first: Stretch, second: Stretch) -> bool:
 
 def _join(first: Stretch, second: Stretch) -> Stretch:
     size = first.step.size + second.step.size
-    step = Step(DONE, before=first.step.before, last=second.step.last, size=size, hash_=second.step.hash)
+    step = Step(DONE, before=first.step.before, last=second.step.last, size=size, hash=second.step.hash)
     return Stretch(step, second.seen, request=None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import weakref
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -198,18 +199,18 @@ async def enter(room: trio.Semaphore) -> None:
         await room.acquire()
 
 
+@dataclass(eq=False)
 class InFlightRequest:
     """The state of a request whose response is awaited on a shared connection.
 
     While another task reads the connection, the requesting task sleeps on the event ``wakeup``.
     """
 
-    written = answered = False
+    op: str
+    written: bool = False
+    answered: bool = False
     payload: object = None
     wakeup: trio.Event | None = None
-
-    def __init__(self, op: str) -> None:
-        self.op = op
 
 
 class Multiplexer:

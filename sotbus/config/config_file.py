@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from sotbus.config.schema import validate
@@ -14,12 +15,14 @@ if TYPE_CHECKING:
     from sotbus.config.toml_lines import Path
 
 
+@dataclass(eq=False, repr=False)
 class ConfigFile:
-    """A parsed config file."""
+    """A parsed config file. It has no ``repr``, since it may hold secrets."""
 
-    def __init__(self, path: str, text: str, document: dict[str, Any]) -> None:
-        self.path, self.text, self.document = path, text, document
-        self._lines: Lines | None = None
+    path: str
+    text: str
+    document: dict[str, Any]
+    _lines: Lines | None = field(default=None, init=False)
 
     def get(self, keys: Path) -> Any:
         return value_at(self.document, keys)

@@ -11,6 +11,7 @@ import hashlib
 import os
 import stat
 import time
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Self
 
 from sotbus.config.peers import KEY_CHARACTERS, is_public_key
@@ -35,20 +36,15 @@ class KeyFileError(BadRequest):
     """A key file cannot be created or used. The message never quotes the file's content."""
 
 
+@dataclass(eq=False, slots=True)
 class KeyPair:
     """A Curve25519 key pair, each half 32 bytes as 40 characters of Z85 (ZeroMQ RFC 32).
 
     The secret never appears in a repr or an error.
     """
 
-    __slots__ = ("public", "secret")
-
-    def __init__(self, public: str, secret: str) -> None:
-        self.public = public
-        self.secret = secret
-
-    def __repr__(self) -> str:
-        return f"<KeyPair {self.public}>"
+    public: str
+    secret: str = field(repr=False)
 
     @classmethod
     def new(cls) -> Self:

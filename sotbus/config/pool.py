@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import ConfigError
@@ -33,8 +34,9 @@ _FIELDS = {
 }
 
 
+@dataclass
 class LoginPool:
-    """The content of ``pool.json``. *Errors*: ValueError if a field is missing or has the wrong type.
+    """The content of ``pool.json``.
 
     - ``hosts``: the shell patterns of the hosts' names, separated by commas.
     - ``first``: the host that is the hub of the others.
@@ -55,11 +57,13 @@ class LoginPool:
     job_variables: list[str]
     job_cgroups: list[str]
 
-    def __init__(self, fields: Mapping[str, Any]) -> None:
+    @classmethod
+    def parse(cls, fields: Mapping[str, Any]) -> LoginPool:
+        """Build a pool from the file's object. *Errors*: ValueError if a field is missing or has the wrong type."""
         for name, kind in _FIELDS.items():
             if not isinstance(fields.get(name), kind):
                 raise ValueError(f"invalid '{name}'")
-            setattr(self, name, fields[name])
+        return cls(**{name: fields[name] for name in _FIELDS})
 
     def admits(self, host: str) -> bool:
         return matches(self.hosts, host)
@@ -122,7 +126,7 @@ def read_pool(config_folder: str) -> LoginPool | None:
         fields = json.loads(decode_text(read_file(path, follow=True)))
         if not isinstance(fields, dict) or fields.get("version") != VERSION:
             raise ValueError("its format is unknown, and may be that of a newer sotbus")
-        return LoginPool(fields | {"node": _in_this_home(fields.get("node"), config_folder)})
+        return LoginPool.parse(fields | {"node": _in_this_home(fields.get("node"), config_folder)})
     except (OSError, ValueError) as error:
         hint = "upgrade sotbus, or delete the file and run 'sotbus setup --pool PATTERN' again"
         raise ConfigError(f"{path} cannot be used: {error}", hint=hint) from error

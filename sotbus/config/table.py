@@ -5,6 +5,7 @@ It serves the config file, its plugin tables and the peers file.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import tomli
@@ -25,6 +26,7 @@ SECRET_ENDINGS = ("key", "_pw", "urls")
 """Parts and endings of key names whose values are never printed. A key that ends in ``_file`` is exempt."""
 
 
+@dataclass
 class Problem:
     """One error in a file.
 
@@ -33,11 +35,11 @@ class Problem:
     :param is_unknown: whether that table or key has no meaning, as opposed to an invalid value.
     """
 
-    __slots__ = ("file", "is_unknown", "keys", "line", "text")
-
-    def __init__(self, file: str, line: int | None, text: str, keys: Path = (), is_unknown: bool = False) -> None:
-        self.file, self.line, self.text = file, line, text
-        self.keys, self.is_unknown = keys, is_unknown
+    file: str
+    line: int | None
+    text: str
+    keys: Path = ()
+    is_unknown: bool = False
 
     def position(self) -> tuple[bool, str, int]:
         """Return a key that sorts problems by file and line. Those without a line come last."""

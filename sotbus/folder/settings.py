@@ -7,6 +7,7 @@ and a machine that mounts the folder is a *guest*. See "The lock manager" in the
 from __future__ import annotations
 
 import os
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from sotbus.machine import mounts, system
@@ -72,6 +73,7 @@ WAIT_VARIABLES = {
 """The environment variable that overrides each timeout of the config file."""
 
 
+@dataclass(eq=False, slots=True)
 class Topology:
     """The configuration that says which machine (the hub) owns the comm folder.
 
@@ -82,12 +84,12 @@ class Topology:
     :param relayed: whether the hub's address is given (``$SOT_RELAY_ENDPOINT``).
     """
 
-    __slots__ = ("hub", "own_folder", "relayed")
+    hub: str | None = None
+    own_folder: bool = False
+    relayed: bool = False
 
-    def __init__(self, hub: str | None = None, own_folder: bool = False, relayed: bool = False) -> None:
-        self.hub = hub or None
-        self.own_folder = own_folder
-        self.relayed = relayed
+    def __post_init__(self) -> None:
+        self.hub = self.hub or None
 
     @classmethod
     def of(cls, environ: Mapping[str, str], hub: str | None = None, own_folder: bool = False) -> Topology:
@@ -172,6 +174,7 @@ def config_pair(path: str, host: str) -> tuple[str, str]:
     return f"{path.removesuffix('.toml')}.{own_leaf}", path
 
 
+@dataclass(kw_only=True, eq=False)
 class Settings:
     """A client's timeouts, limits and configured paths.
 
@@ -189,46 +192,27 @@ class Settings:
     client's. They are used only if their node turns out to serve the client's.
     """
 
-    def __init__(
-        self,
-        *,
-        lock_wait_s: float = LOCK_WAIT_S,
-        touch_wait_s: float = TOUCH_WAIT_S,
-        inbox_lock_wait_s: float = INBOX_LOCK_WAIT_S,
-        inbox_read_wait_s: float = INBOX_READ_WAIT_S,
-        mount_wait_s: float = MOUNT_WAIT_S,
-        node_socket: str | None = None,
-        agent_socket: str | None = None,
-        node_state: str | None = None,
-        max_text_bytes: int = MAX_TEXT_BYTES,
-        terminal: str | None = None,
-        setup_record: str | None = None,
-        autostart_config: str | None = None,
-        wake_text: bool = WAKE_TEXT,
-        wake_budget: int = WAKE_BUDGET,
-        human_inbox: str = HUMAN,
-    ) -> None:
-        self.lock_wait_s = lock_wait_s
-        self.touch_wait_s = touch_wait_s
-        self.inbox_lock_wait_s = inbox_lock_wait_s
-        self.inbox_read_wait_s = inbox_read_wait_s
-        self.mount_wait_s = mount_wait_s
-        self.node_socket = node_socket
-        self.agent_socket = agent_socket
-        self.node_state = node_state
-        self.max_text_bytes = max_text_bytes
-        self.terminal = terminal
-        self.setup_record = setup_record
-        self.autostart_config = autostart_config
-        self.wake_text = wake_text
-        self.wake_budget = wake_budget
-        self.human_inbox = human_inbox
-        self.config_path: str | None = None
-        self.possible_sockets: list[str] = []
-        self.possible_agent_socket: str | None = None
-        self.may_enrol = False
-        self.reread: Callable[[], None] = lambda: None
-        self.peer_roles: Callable[[], list[str]] = list
+    lock_wait_s: float = LOCK_WAIT_S
+    touch_wait_s: float = TOUCH_WAIT_S
+    inbox_lock_wait_s: float = INBOX_LOCK_WAIT_S
+    inbox_read_wait_s: float = INBOX_READ_WAIT_S
+    mount_wait_s: float = MOUNT_WAIT_S
+    node_socket: str | None = None
+    agent_socket: str | None = None
+    node_state: str | None = None
+    max_text_bytes: int = MAX_TEXT_BYTES
+    terminal: str | None = None
+    setup_record: str | None = None
+    autostart_config: str | None = None
+    wake_text: bool = WAKE_TEXT
+    wake_budget: int = WAKE_BUDGET
+    human_inbox: str = HUMAN
+    config_path: str | None = None
+    possible_sockets: list[str] = field(default_factory=list)
+    possible_agent_socket: str | None = None
+    may_enrol: bool = False
+    reread: Callable[[], None] = lambda: None
+    peer_roles: Callable[[], list[str]] = list
 
     @classmethod
     def of(cls, environ: Mapping[str, str], max_text_bytes: int = MAX_TEXT_BYTES, **configured: Any) -> Settings:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import os
 import time
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import sotbus.package as package
@@ -28,6 +29,7 @@ The cache saves :func:`open_file` a stat(2) on the server.
 """
 
 
+@dataclass(eq=False)
 class Mount:
     """A mounted file system, as described by one line of /proc/self/mountinfo.
 
@@ -35,23 +37,12 @@ class Mount:
     the folder of the file system that appears at ``point``; it is not ``/`` for a bind mount of a subfolder.
     """
 
-    __slots__ = ("fstype", "options", "point", "root", "source", "super_options")
-
-    def __init__(
-        self,
-        point: str,
-        fstype: str,
-        source: str,
-        options: tuple[str, ...],
-        super_options: tuple[str, ...],
-        root: str = "/",
-    ) -> None:
-        self.point = point
-        self.fstype = fstype
-        self.source = source
-        self.options = options
-        self.super_options = super_options
-        self.root = root
+    point: str
+    fstype: str
+    source: str
+    options: tuple[str, ...]
+    super_options: tuple[str, ...]
+    root: str = "/"
 
     @property
     def name(self) -> str:

@@ -7,6 +7,8 @@ those.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 SMALLEST_BYTES = 8192
 """The smallest limit of any known agent program, which is assumed where nothing else is known."""
 
@@ -42,6 +44,7 @@ class PageSize:
         return self.measure(text) <= self.room
 
 
+@dataclass(kw_only=True, eq=False)
 class OutputLimits:
     """The most that an agent program passes on to its model uncut, with default settings and any of its models.
 
@@ -53,21 +56,10 @@ class OutputLimits:
     :param lines: of any of these.
     """
 
-    def __init__(
-        self,
-        *,
-        tool_bytes: int = SMALLEST_BYTES,
-        shell_bytes: int = SMALLEST_BYTES,
-        hook_bytes: int = SMALLEST_BYTES,
-        lines: int = FEWEST_LINES,
-    ) -> None:
-        self.tool_bytes = tool_bytes
-        self.shell_bytes = shell_bytes
-        self.hook_bytes = hook_bytes
-        self.lines = lines
-
-    def __repr__(self) -> str:
-        return f"<OutputLimits {vars(self)}>"
+    tool_bytes: int = SMALLEST_BYTES
+    shell_bytes: int = SMALLEST_BYTES
+    hook_bytes: int = SMALLEST_BYTES
+    lines: int = FEWEST_LINES
 
     @property
     def tool_page(self) -> PageSize:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.machine import system
 from sotbus.machine.harnesses import is_interpreter, is_launcher, is_server, named, recognise_harness
@@ -43,40 +43,19 @@ macOS has no pid namespaces, so sot-comm uses the word ``darwin`` there.
 """
 
 
-class ProcessId(tuple[int, int, str, str]):
+class ProcessId(NamedTuple):
     """The identity of a process: its PID, start time, PID namespace and the kernel's boot ID.
 
     A PID alone is not enough, because it is reused after its process has exited.
-
-    Written by hand because ``NamedTuple`` is slow to import (docs/adr/0002-cold-start.md).
     """
 
-    __slots__ = ()
-
-    def __new__(cls, pid: int, start: int, pidns: str, boot: str) -> ProcessId:
-        return tuple.__new__(cls, (pid, start, pidns, boot))
-
-    def __getnewargs__(self) -> tuple[int, int, str, str]:
-        return self.pid, self.start, self.pidns, self.boot
-
-    @property
-    def pid(self) -> int:
-        return self[0]
-
-    @property
-    def start(self) -> int:
-        """The start time, in clock ticks since boot."""
-        return self[1]
-
-    @property
-    def pidns(self) -> str:
-        """The inode of the PID namespace; ``""`` if it is unknown."""
-        return self[2]
-
-    @property
-    def boot(self) -> str:
-        """The kernel's boot ID; ``""`` if it is unknown."""
-        return self[3]
+    pid: int
+    start: int
+    """The start time, in clock ticks since boot."""
+    pidns: str
+    """The inode of the PID namespace, or ``""`` if it is unknown."""
+    boot: str
+    """The kernel's boot ID, or ``""`` if it is unknown."""
 
     def matches(self, other: ProcessId) -> bool:
         """Return whether two identities have the same PID, start time and, if both know it, PID namespace."""
@@ -84,7 +63,7 @@ class ProcessId(tuple[int, int, str, str]):
         return self.pid > 0 and self.pid == other.pid and self.start == other.start and is_same_namespace
 
 
-class Process:
+class Process(NamedTuple):
     """A snapshot of one process.
 
     :param session: the pid of its session leader, or 0 if that is outside this pid namespace.
@@ -99,39 +78,18 @@ class Process:
     :param node: whether it is a node that was started on demand.
     """
 
-    __slots__ = (
-        "harness", "launcher", "node", "parent", "pid", "relay", "server", "session", "start", "supervisor",
-        "terminal", "wrapper",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        pid: int,
-        parent: int,
-        session: int,
-        start: str,
-        harness: str,
-        terminal: int,
-        *,
-        wrapper: bool,
-        server: bool = False,
-        launcher: bool = False,
-        supervisor: bool = False,
-        relay: bool = False,
-        node: bool = False,
-    ) -> None:
-        self.pid = pid
-        self.parent = parent
-        self.session = session
-        self.start = start
-        self.harness = harness
-        self.terminal = terminal
-        self.wrapper = wrapper
-        self.server = server
-        self.launcher = launcher
-        self.supervisor = supervisor
-        self.relay = relay
-        self.node = node
+    pid: int
+    parent: int
+    session: int
+    start: str
+    harness: str
+    terminal: int
+    wrapper: bool
+    server: bool = False
+    launcher: bool = False
+    supervisor: bool = False
+    relay: bool = False
+    node: bool = False
 
 
 def stat_fields(pid: int | str, proc: str = "/proc") -> list[str] | None:
@@ -281,7 +239,7 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
     )
 
 
-class Ancestry:
+class Ancestry(NamedTuple):
     """A process's ancestors, nearest first, excluding the process itself.
 
     - ``readable``: false if reading an ancestor failed, or if there are more than ``MAX_ANCESTORS``.
@@ -294,14 +252,11 @@ class Ancestry:
     ``readable`` true. ``complete`` is then false, unless the hidden ancestor is init.
     """
 
-    __slots__ = ("chain", "complete", "job", "readable", "terminal")
-
-    def __init__(self, chain: list[Process], readable: bool, complete: bool, terminal: int = 0) -> None:
-        self.chain = chain
-        self.readable = readable
-        self.complete = complete
-        self.terminal = terminal
-        self.job = ""
+    chain: list[Process]
+    readable: bool
+    complete: bool
+    terminal: int = 0
+    job: str = ""
 
     def layers(self) -> list[Process]:
         """Return the ancestors that are agent programs, nearest first, with one process for each agent.
@@ -337,16 +292,16 @@ def ancestry(pid: int, proc: str = "/proc") -> Ancestry:
             break
     chain = found.chain
     supervised = next((at + 1 for at, process in enumerate(chain) if process.supervisor), 0)
-    found.job = _job_marker(pid, proc)
+    job = _job_marker(pid, proc)
     # A supervisor adopts the node that its job has started. Any other process may have cleared the job's environment.
     if supervised and not any(process.node for process in chain[:supervised]):
         del chain[supervised:]
         markers = (_job_marker(process.pid, proc) for process in chain)
-        found.job = found.job or next(filter(None, markers), "unknown")
-    elif found.job:  # a scheduler's job, or a process that has outlived its parent
-        while chain and _job_marker(chain[-1].pid, proc) != found.job:
+        job = job or next(filter(None, markers), "unknown")
+    elif job:  # a scheduler's job, or a process that has outlived its parent
+        while chain and _job_marker(chain[-1].pid, proc) != job:
             chain.pop()
-    return found
+    return found._replace(job=job)
 
 
 def _job_marker(pid: int, proc: str) -> str:

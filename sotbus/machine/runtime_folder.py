@@ -10,7 +10,7 @@ import fcntl
 import json
 import os
 import stat
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import FolderError
 from sotbus.machine import system
@@ -49,21 +49,15 @@ MAX_SOCKET_PATH_BYTES = system.MAX_SOCKET_PATH_BYTES
 """Maximum length of a socket's path. ``sun_path`` has 108 bytes (104 on macOS), including the final NUL (unix(7))."""
 
 
-class PeerProcess:
+class PeerProcess(NamedTuple):
     """The process at the other end of a socket, as the kernel recorded it at ``connect`` or ``listen``.
 
     ``pid`` is 0 if the process is in a pid namespace that is not visible from here, or on macOS if it has closed.
     """
 
-    __slots__ = ("gid", "pid", "uid")
-
-    def __init__(self, pid: int, uid: int, gid: int) -> None:
-        self.pid = pid
-        self.uid = uid
-        self.gid = gid
-
-    def __repr__(self) -> str:
-        return f"<PeerProcess pid {self.pid} uid {self.uid}>"
+    pid: int
+    uid: int
+    gid: int
 
     @property
     def is_this_user(self) -> bool:

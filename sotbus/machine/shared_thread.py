@@ -10,6 +10,7 @@ import math
 import time
 from collections import deque
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from weakref import WeakValueDictionary
@@ -71,12 +72,12 @@ class Job(Generic[T]):
         return self._value
 
 
+@dataclass(eq=False)
 class _Hop:
     """One use of a thread. Its turn lasts until ``until`` on trio's clock, or until it is ``over``."""
 
-    def __init__(self) -> None:
-        self.until = -math.inf
-        self.over = trio.Event()
+    until: float = -math.inf
+    over: trio.Event = field(default_factory=trio.Event)
 
 
 _latest: trio.lowlevel.RunVar[_Hop | None] = trio.lowlevel.RunVar("sotbus latest shared hop", None)

@@ -103,8 +103,6 @@ def decode_text(data: bytes) -> str:
 
     *Errors*: UndecodableTextError.
     """
-    if data.isascii():  # the usual case on the cold path, which is spared the import
-        return data.decode()
     return _decode(data)[0]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.machine import system
 
@@ -17,7 +17,7 @@ def _this_boot() -> str:
     return system.boot_id() or ""
 
 
-class Moment:
+class Moment(NamedTuple):
     """A moment on the two clocks of one machine.
 
     :param boot: the ID of the boot to which ``up`` belongs.
@@ -25,12 +25,9 @@ class Moment:
     :param at: the seconds since the epoch, for a reader in another boot.
     """
 
-    __slots__ = ("at", "boot", "up")
-
-    def __init__(self, boot: str, up: float, at: float) -> None:
-        self.boot = boot
-        self.up = up
-        self.at = at
+    boot: str
+    up: float
+    at: float
 
     @classmethod
     def now(cls) -> Moment:

@@ -6,7 +6,8 @@ payload in the same way (docs/protocol.md).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.errors import Refused
 from sotbus.machine.text import quoted
@@ -33,7 +34,7 @@ MAX_WORDS = 4096
 """Maximum length of an error message or hint from another program, in characters. The rest is cut off."""
 
 
-class Response:
+class Response(NamedTuple):
     """The outcome of a request.
 
     ``error`` is None on success, and otherwise the reason, in the daemon's own words if it gave any. ``code`` is the
@@ -41,24 +42,19 @@ class Response:
     ``subcode`` and ``raised_by`` are as in :class:`~sotbus.errors.SotbusError`.
     """
 
-    __slots__ = ("code", "error", "hint", "outcome_unknown", "payload", "raised_by", "subcode")
+    error: str | None = None
+    code: str = ""
+    outcome_unknown: bool = False
+    hint: str = ""
+    payload: Mapping[str, Any] = MappingProxyType({})
 
-    def __init__(
-        self,
-        error: str | None = None,
-        code: str = "",
-        *,
-        outcome_unknown: bool = False,
-        hint: str = "",
-        payload: Mapping[str, Any] | None = None,
-    ) -> None:
-        self.error = error
-        self.code = code
-        self.outcome_unknown = outcome_unknown
-        self.hint = hint
-        self.payload: Mapping[str, Any] = payload or {}
-        self.subcode = _read_name(self.payload, "subcode", MAX_CODE)
-        self.raised_by = _read_name(self.payload, "raised_by", MAX_NODE)
+    @property
+    def subcode(self) -> str:
+        return _read_name(self.payload, "subcode", MAX_CODE)
+
+    @property
+    def raised_by(self) -> str:
+        return _read_name(self.payload, "raised_by", MAX_NODE)
 
     @property
     def ok(self) -> bool:

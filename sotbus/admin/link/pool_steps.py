@@ -54,7 +54,7 @@ def install(
     first = old.first if old else host
     fields = {"hosts": pattern, "first": first, "stamp": old.stamp if old else "", "systemd": True, "permissions": True}
     signs = batch_systems.job_signs(plan, node.config)
-    pool = LoginPool(fields | signs | {"node": {}, "agents": sorted({*agents, *(old.agents if old else ())})})
+    pool = LoginPool.parse(fields | signs | {"node": {}, "agents": sorted({*agents, *(old.agents if old else ())})})
     _check(node, pool, is_new=old is None)
     if leaving := [member for member in members(hosts.config_folder()) if not pool.admits(member)]:
         _plan_dismissal(plan, node, leaving, f"take {', '.join(leaving)} out of the login pool")

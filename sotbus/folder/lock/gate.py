@@ -13,7 +13,7 @@ import os
 import select
 import threading
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import CannotAppend, FilingFailed
 from sotbus.folder.folder import read_start, remove_left_temps, remove_quietly, touch_folder, write_synced
@@ -56,17 +56,14 @@ RECENT_S = 0.2
 """How long :class:`WriterGate` reuses its result unchecked, in seconds: a tenth of the inbox lock's timeout."""
 
 
-class ManagerRecord:
+class ManagerRecord(NamedTuple):
     """The contents of the file ``inbox-lock-manager``, which says how all writers must lock the inboxes.
 
     ``manager`` is a lock manager's identity. ``writer`` is the id of the machine that wrote the file, or ``""``.
     """
 
-    __slots__ = ("manager", "writer")
-
-    def __init__(self, manager: str, writer: str) -> None:
-        self.manager = manager
-        self.writer = writer
+    manager: str
+    writer: str
 
 
 def read(folder: Folder) -> ManagerRecord | None:

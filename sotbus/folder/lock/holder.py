@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.folder.folder import close_quietly, create_file, remove_quietly, touch_folder, write_whole
 from sotbus.machine import mounts, system
@@ -39,30 +39,21 @@ It distinguishes that part from the process start time before it, which is also 
 """
 
 
-class Holder:
+class Holder(NamedTuple):
     """The identity of a process, as it is recorded in the registry's lock file.
 
     An unknown field is ``-`` or empty, and is never taken as proof that two processes match.
     """
 
-    __slots__ = ("boot", "machine", "name", "pid", "pidns", "start")
-
-    def __init__(self, name: str, machine: str, boot: str, pidns: str, pid: str, start: str) -> None:
-        self.name = name
-        self.machine = machine
-        self.boot = boot
-        self.pidns = pidns
-        self.pid = pid
-        self.start = start
+    name: str
+    machine: str
+    boot: str
+    pidns: str
+    pid: str
+    start: str
 
     def __str__(self) -> str:
         return f"{self.name}:{self.machine}:{self.boot}:{self.pidns}:{self.pid}:{self.start}"
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Holder) and str(self) == str(other)
-
-    def __hash__(self) -> int:
-        return hash(str(self))
 
     @property
     def leaf(self) -> str:

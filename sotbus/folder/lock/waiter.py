@@ -12,6 +12,7 @@ import os
 import threading
 import time
 from collections import deque
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError, poll
@@ -23,16 +24,14 @@ MAX_WAITERS = 8
 """Maximum number of lock files with a waiting thread. Callers for further files poll instead."""
 
 
+@dataclass(eq=False)
 class _LockRequest:
     """One caller's request for a lock. Once the event ``over`` is set, either ``lock`` or ``error`` has the outcome."""
 
-    __slots__ = ("error", "kind", "lock", "over")
-
-    def __init__(self, kind: int) -> None:
-        self.kind = kind
-        self.over = threading.Event()
-        self.lock: FileLock | None = None
-        self.error: OSError | None = None
+    kind: int
+    over: threading.Event = field(default_factory=threading.Event)
+    lock: FileLock | None = None
+    error: OSError | None = None
 
 
 class _Waiter:

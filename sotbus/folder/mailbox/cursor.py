@@ -10,6 +10,7 @@ import errno
 import os
 import time
 import zlib
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import LEFT_S, make_folder, open_regular, read_start, refresh_folder
@@ -51,6 +52,7 @@ def cksum(line: bytes) -> str:
     return f"{int(f'{crc:032b}'[::-1], 2)}-{length}"
 
 
+@dataclass
 class Cursor:
     """A reader's position in an inbox, as parsed from its cursor file.
 
@@ -60,13 +62,9 @@ class Cursor:
     A cursor with neither a count nor a timestamp points at the start of the inbox.
     """
 
-    def __init__(self, count: int | None, hash_: str, stamp: str) -> None:
-        self.count = count
-        self.hash = hash_
-        self.stamp = stamp
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Cursor) and vars(self) == vars(other)
+    count: int | None
+    hash: str
+    stamp: str
 
     @classmethod
     def parse(cls, text: str) -> Cursor:
@@ -144,20 +142,18 @@ def written_form(count: int, last_line: bytes) -> bytes:
     return f"{count} {cksum(last_line)}".encode() if count else b"0"
 
 
+@dataclass
 class Hint:
     """The cached location of one line of an inbox, which saves counting lines from the start.
 
     Line number ``count`` occupies bytes ``start`` to ``end`` of the file with this ``inode``, and has this ``hash``.
     """
 
-    __slots__ = ("count", "end", "hash", "inode", "start")
-
-    def __init__(self, inode: int, count: int, start: int, end: int, hash_: str) -> None:
-        self.inode = inode
-        self.count = count
-        self.start = start
-        self.end = end
-        self.hash = hash_
+    inode: int
+    count: int
+    start: int
+    end: int
+    hash: str
 
     def holds(self, fd: int) -> bool:
         """Check whether the open inbox still has the same line at the hinted offsets."""

@@ -9,7 +9,7 @@ import errno
 import fcntl
 import os
 import time
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import sotbus.package as package
 from sotbus.errors import FilingFailed, InboxBusy, InboxLockHeld
@@ -305,15 +305,12 @@ def forget_lost_write(fd: int) -> None:
         return
 
 
-class Appended:
+class Appended(NamedTuple):
     """The ``data`` of an append, and the inbox's status ``before`` and ``after`` it. Both were read under the lock."""
 
-    __slots__ = ("after", "before", "data")
-
-    def __init__(self, before: os.stat_result, data: bytes, after: os.stat_result) -> None:
-        self.before = before
-        self.data = data
-        self.after = after
+    before: os.stat_result
+    data: bytes
+    after: os.stat_result
 
 
 class Batch:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import make_folders, read_start, refresh_folder, replace_file
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
 
 
+@dataclass
 class InboxOwner:
     """A project, as the session that last took the handle saw it.
 
@@ -25,15 +27,15 @@ class InboxOwner:
     :param inode: the folder's inode number, or 0 if that is unknown.
     """
 
-    def __init__(self, root: str, host: str, *, is_contained: bool, inode: int = 0) -> None:
-        self.root = root
-        self.host = host
-        self.is_contained = is_contained
-        self.inode = inode
-        self.earlier_lines = 0
-        """The number of the inbox's first lines that were for other projects. A prune keeps it valid."""
-        self.taken_at = 0.0
-        """When the name passed from another project to this one by default, in seconds since the epoch; else 0."""
+    root: str
+    host: str
+    _: KW_ONLY
+    is_contained: bool
+    inode: int = 0
+    earlier_lines: int = 0
+    """The number of the inbox's first lines that were for other projects. A prune keeps it valid."""
+    taken_at: float = 0.0
+    """When the name passed from another project to this one by default, in seconds since the epoch, or else 0."""
 
 
 def owners_folder(folder: Folder) -> str:
@@ -53,17 +55,16 @@ def read_owner(folder: Folder, handle: str) -> InboxOwner | None:
     refresh_folder(os.path.dirname(path))
     try:
         stored = json.loads(read_start(path))
-        owner = InboxOwner(
+        return InboxOwner(
             str(stored["root"]),
             str(stored["host"]),
             is_contained=bool(stored["is_contained"]),
             inode=int(stored["inode"]),
+            earlier_lines=int(stored["earlier_lines"]),
+            taken_at=float(stored["taken_at"]),
         )
-        owner.earlier_lines = int(stored["earlier_lines"])
-        owner.taken_at = float(stored["taken_at"])
     except (OSError, ValueError, TypeError, KeyError):
         return None
-    return owner
 
 
 def write_owner(folder: Folder, handle: str, owner: InboxOwner) -> None:

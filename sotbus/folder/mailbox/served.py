@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 import zlib
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import make_folder, open_regular, read_file, replace_file, sync_folder, write_whole
@@ -40,21 +41,19 @@ REWRITE_BYTES = 16 << 10
 """Bytes that are appended to a record's file before it is started afresh."""
 
 
+@dataclass
 class Step:
     """The lines after number ``before`` up to ``last``, which take ``size`` bytes. ``hash`` is that of the last one.
 
     :param deaths: how often the service has died while this request was the only one running.
     """
 
-    __slots__ = ("before", "deaths", "hash", "last", "size", "state")
-
-    def __init__(self, state: str, before: int, last: int, size: int, hash_: str, deaths: int = 0) -> None:
-        self.state = state
-        self.before = before
-        self.last = last
-        self.size = size
-        self.hash = hash_
-        self.deaths = deaths
+    state: str
+    before: int
+    last: int
+    size: int
+    hash: str
+    deaths: int = 0
 
 
 def record_path(folder: Folder, key: str) -> str:
@@ -133,7 +132,7 @@ def locate(steps: Iterable[Step], inbox: int, read_to: int, lines_read: int) -> 
     if not located:
         return []
     _, last_line = line_before(inbox, done_to)
-    finished = Step(DONE, before=lines_read, last=lines_done, size=done_to - read_to, hash_=cksum(last_line))
+    finished = Step(DONE, before=lines_read, last=lines_done, size=done_to - read_to, hash=cksum(last_line))
     return [(finished, LineSpan(read_to, done_to, lines_read, lines_done)), *located]
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import marshal
-from typing import Any
+from typing import Any, NamedTuple
 
 from sotbus.machine.text import decode_text
 from sotbus.wire.compact_json import encode_json
@@ -133,21 +133,19 @@ class RegistryText:
         return LocatedEntry(self, start, end, handle, entry) if isinstance(entry, dict) else None
 
 
-class LocatedEntry:
+class LocatedEntry(NamedTuple):
     """A parsed entry and its byte range in the registry, from the newline before its handle to its closing brace."""
 
-    __slots__ = ("_text", "end", "entry", "handle", "start")
-
-    def __init__(self, text: RegistryText, start: int, end: int, handle: str, entry: dict[str, Any]) -> None:
-        self._text = text
-        self.start = start
-        self.end = end
-        self.handle = handle
-        self.entry = entry
+    text: RegistryText
+    start: int
+    end: int
+    handle: str
+    entry: dict[str, Any]
 
     def put(self) -> RegistryText:
         """Return a new registry text that contains the entry's current value. *Errors*: ValueError, RecursionError."""
-        member, data = _encode_entry(self.handle, self.entry), self._text.data
+        member = _encode_entry(self.handle, self.entry)
+        data = self.text.data
         is_plain = _is_flat_object(member)
         return RegistryText(b"".join((data[: self.start], member, data[self.end :])), is_plain=is_plain)
 

@@ -201,10 +201,10 @@ class RegistryLock:
         """
         if self._link():
             return
-        from sotbus.folder.registry.reclaim import UNFINISHED, GoneError, Obstacle
+        from sotbus.folder.registry.reclaim import UNFINISHED, GoneError, LockObstacle, LockRemedy
 
         reclaim = self._reclaim()
-        obstacle: Obstacle | None = None
+        obstacle: LockObstacle | None = None
         pause_s, latest = RETRY_S, time.monotonic() + CROWD_S
 
         def renewed() -> float:
@@ -214,7 +214,7 @@ class RegistryLock:
             try:
                 found = reclaim.remove_dead(deadline)
             except GoneError:
-                obstacle = Obstacle("unread", "another process took it each time it was released")
+                obstacle = LockObstacle(LockRemedy.UNREAD, "another process took it each time it was released")
                 if self._link():
                     return
                 deadline = renewed()
@@ -231,7 +231,7 @@ class RegistryLock:
             time.sleep(min(pause_s, left))
             if turn_s and backs_off:
                 pause_s = min(2 * pause_s, CROWD_RETRY_S)
-            if found.remedy == "unread" and self._link():
+            if found.remedy == LockRemedy.UNREAD and self._link():
                 return
 
     def _link(self) -> bool:

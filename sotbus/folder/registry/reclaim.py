@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import os
 import time
-from typing import TYPE_CHECKING
+from enum import StrEnum
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import RegistryLockFailed
 from sotbus.folder.folder import touch_folder
@@ -33,33 +34,40 @@ if TYPE_CHECKING:
 UNFINISHED = "its reclaim chain was still being walked at the deadline"
 
 
-class Obstacle:
+class LockRemedy(StrEnum):
+    """The advice that the error message of a lock gives."""
+
+    HELD = "held"
+    """The holder is known."""
+    BY_HAND = "by_hand"
+    """Only the user can remove the lock."""
+    UNREAD = "unread"
+    """The lock file could not be read."""
+
+
+class LockObstacle(NamedTuple):
     """The reason that the registry lock could not be taken.
 
     ``holder`` is the process that holds the lock. ``blocker`` is the process that prevents the lock's removal: the
-    holder, or another process that began to remove the lock.
-
-    ``remedy`` selects the advice in the error message. It is ``held`` if the holder is known, ``by_hand`` if only the
-    user can remove the lock, or ``unread`` if the lock file could not be read. ``may_be_clone`` is true if the blocker
-    may run on another machine with this one's names.
+    holder, which is the default, or another process that began to remove the lock. ``may_be_clone`` is true if the
+    blocker may run on another machine with this one's names.
     """
 
-    __slots__ = ("blocker", "holder", "may_be_clone", "remedy", "why")
-
-    def __init__(self, remedy: str, why: str, holder: Holder | None = None, blocker: Holder | None = None) -> None:
-        self.remedy = remedy
-        self.why = why
-        self.holder = holder
-        self.blocker = blocker or holder
-        self.may_be_clone = False
+    remedy: LockRemedy
+    why: str
+    holder: Holder | None = None
+    blocker: Holder | None = None
+    may_be_clone: bool = False
 
     def failure(self, path: str) -> RegistryLockFailed:
         """Build the error for the lock at ``path``, in the same words as the sot-comm scripts."""
-        why, holder = self.why, self.holder
+        why = self.why
+        holder = self.holder
+        blocker = self.blocker or holder
         age = lock_age(path)
-        if self.remedy == "unread":
+        if self.remedy == LockRemedy.UNREAD:
             text = f"registry lock {path} was not taken by the deadline: {why}. Retry."
-        elif self.remedy == "by_hand" or holder is None or self.blocker is None:
+        elif self.remedy == LockRemedy.BY_HAND or holder is None or blocker is None:
             text = f"registry lock {path} still held ({age} old): {why}. "
             text += f"If its holder is dead, remove {path} by hand and retry."
         elif not os.path.lexists(path):
@@ -70,9 +78,9 @@ class Obstacle:
         else:
             text = (
                 f"registry lock {path} is held by {holder.described} ({age} old): {why}. "
-                f"If it is dead, run any comm command on {self.blocker.name}."
+                f"If it is dead, run any comm command on {blocker.name}."
             )
-            if not self.blocker.provable:
+            if not blocker.provable:
                 text += f" No box can prove its death: if you know that it is dead, remove {path} by hand and retry."
         hint = ""
         if self.may_be_clone:
@@ -109,14 +117,14 @@ class Reclaim:
         self._mount_doubt = mount_doubt
         self.settle_s = settle_s
 
-    def remove_dead(self, deadline: float) -> Obstacle:
+    def remove_dead(self, deadline: float) -> LockObstacle:
         """Remove the lock if its holder is provably dead.
 
         If the lock is then free, raise :class:`GoneError`, even if another process removed it. Otherwise return the
         reason that it is still held.
         """
         holder = self._read_holder()
-        if isinstance(holder, Obstacle):
+        if isinstance(holder, LockObstacle):
             return holder
         if self._is_me(holder):  # this thread has the mutex and not the lock: an earlier release failed
             return self._unlink(holder)
@@ -126,41 +134,42 @@ class Reclaim:
             if len(chain) > 1 and self._is_me(latest):
                 return self._remove(chain)
             if len(chain) > 1 and time.monotonic() > deadline:
-                return Obstacle("held", UNFINISHED, holder, latest)
+                return LockObstacle(LockRemedy.HELD, UNFINISHED, holder, latest)
             state, why = self._state_of_last(chain)
             if state != DEAD:
                 if len(chain) == 1 and self._mount_doubt is not None:
                     why = self._mount_doubt
-                obstacle = Obstacle("held", why, holder, latest)
-                obstacle.may_be_clone = why == MAYBE_A_CLONE
+                may_be_clone = why == MAYBE_A_CLONE
                 if len(chain) > 1:
                     described = f"{latest.name} pid {latest.pid}"
-                    obstacle.why = f"it is dead, but its reclaim by {described} did not finish: {why}"
-                return obstacle
+                    why = f"it is dead, but its reclaim by {described} did not finish: {why}"
+                return LockObstacle(LockRemedy.HELD, why, holder, latest, may_be_clone=may_be_clone)
             if len(chain) == 1 and self._read_holder() != holder:
                 raise GoneError  # its holder released it and ended after its record was read
             if not latest.names_a_file:
-                return Obstacle("by_hand", f"its record names no holder ({latest})")
+                return LockObstacle(LockRemedy.BY_HAND, f"its record names no holder ({latest})")
             marker = self._marker(latest)
             try:
                 if link_record(marker, self.folder.root, self._me):
                     return self._remove(chain)
             except OSError as error:
-                return Obstacle(
-                    "held", f"it is dead, but its reclaim marker cannot be created: {error.strerror}", holder
+                return LockObstacle(
+                    LockRemedy.HELD, f"it is dead, but its reclaim marker cannot be created: {error.strerror}", holder
                 )
             after = self._read_record(marker)
             if after is None:
-                return Obstacle("held", f"it is dead, but its reclaim marker {marker} cannot be read", holder)
+                return LockObstacle(
+                    LockRemedy.HELD, f"it is dead, but its reclaim marker {marker} cannot be read", holder
+                )
             if after in chain and not self._is_me(after):
                 why = f"its reclaim marker {marker} names {after}, which its reclaim chain already holds"
-                return Obstacle("by_hand", why + ", so no reclaim can pass it")
+                return LockObstacle(LockRemedy.BY_HAND, why + ", so no reclaim can pass it")
             chain.append(after)
 
     def _marker(self, record: Holder) -> str:
         return f"{self.folder.root}/.registry.lock.reclaim.{record.leaf}"
 
-    def _remove(self, chain: list[Holder]) -> Obstacle:
+    def _remove(self, chain: list[Holder]) -> LockObstacle:
         """Wait ``settle_s`` seconds, then remove the lock file if it still names one of the processes in ``chain``.
 
         ``chain`` lists the lock's dead holder, followed by the processes that began to remove the lock.
@@ -169,13 +178,13 @@ class Reclaim:
         """
         time.sleep(self.settle_s)
         found = self._read_holder()
-        if isinstance(found, Obstacle):
-            return Obstacle("held", "its record changed during the reclaim", chain[0])
+        if isinstance(found, LockObstacle):
+            return LockObstacle(LockRemedy.HELD, "its record changed during the reclaim", chain[0])
         if found not in chain:
-            return Obstacle("held", "it was taken again during the reclaim", found)
+            return LockObstacle(LockRemedy.HELD, "it was taken again during the reclaim", found)
         return self._unlink(chain[0])
 
-    def _unlink(self, holder: Holder) -> Obstacle:
+    def _unlink(self, holder: Holder) -> LockObstacle:
         """Remove a lock file that a dead process, or this process, left behind.
 
         On success, raise :class:`GoneError`, which tells the caller to try to take the lock again. On failure, return
@@ -186,25 +195,25 @@ class Reclaim:
         except FileNotFoundError:
             pass
         except OSError as error:
-            return Obstacle("held", f"its lock cannot be removed: {error_reason(error)}", holder)
+            return LockObstacle(LockRemedy.HELD, f"its lock cannot be removed: {error_reason(error)}", holder)
         raise GoneError
 
-    def _read_holder(self) -> Holder | Obstacle:
+    def _read_holder(self) -> Holder | LockObstacle:
         """Read who holds the lock, bypassing cached data. Return an obstacle if the file is unreadable or invalid.
 
         *Errors*: :class:`GoneError` if there is no lock file.
         """
         if os.path.isdir(self.path):
-            return Obstacle("by_hand", "held by an older version that records no holder")
+            return LockObstacle(LockRemedy.BY_HAND, "held by an older version that records no holder")
         try:
             touch_folder(self.folder.root)
             line = read_first_line(self.path)
         except FileNotFoundError:
             raise GoneError from None
         except OSError as error:
-            return Obstacle("unread", f"its record cannot be read ({error.strerror})")
+            return LockObstacle(LockRemedy.UNREAD, f"its record cannot be read ({error.strerror})")
         record = parse(line)
-        return record or Obstacle("by_hand", f"its record names no holder ({line or 'empty'})")
+        return record or LockObstacle(LockRemedy.BY_HAND, f"its record names no holder ({line or 'empty'})")
 
     def _read_record(self, path: str) -> Holder | None:
         """Read which process created a marker file, and so began to remove a dead holder's lock.

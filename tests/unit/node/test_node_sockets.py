@@ -401,7 +401,7 @@ async def test_a_listener_serves_this_user_on_a_private_socket_and_unlinks_it_on
                 assert await client.receive_some() == b"x"
                 peer = peer_credentials(client.socket)
                 assert (peer.pid, peer.uid, peer.gid) == (os.getpid(), UID, os.getegid())
-                assert repr(peer) == f"<PeerProcess pid {os.getpid()} uid {UID}>"
+                assert repr(peer) == f"PeerProcess(pid={os.getpid()}, uid={UID}, gid={os.getegid()})"
         nursery.cancel_scope.cancel()
     assert not path.exists()
 

@@ -95,7 +95,7 @@ def test_an_invalid_pattern_is_explained(text, problem):
 )
 def test_a_login_that_was_adopted_into_a_job_counts_as_part_of_it(monkeypatch, groups, is_job):
     monkeypatch.setattr(confinement, "control_groups", lambda: groups)
-    assert bool(LoginPool(FIELDS).job_sign({})) is is_job
+    assert bool(LoginPool.parse(FIELDS).job_sign({})) is is_job
 
 
 @pytest.mark.parametrize(
