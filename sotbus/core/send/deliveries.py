@@ -34,6 +34,7 @@ from sotbus.state.filing.unread_limit import Quota
 from sotbus.state.messages.receipts import MAX_KEPT
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.message_fields import pick_repeated
 from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
@@ -176,7 +177,7 @@ class Deliveries:
         """
         sender, to = reply.sender, reply.replied_to
         assert to is not None
-        same = [sender.name, to.message_id, reply.id, reply.key, reply.text]
+        same = [sender.name, to.message_id, reply.id, reply.key, reply.text, *pick_repeated(reply.fields).items()]
         message_id = message_id or hashlib.sha256(json.dumps(same).encode()).hexdigest()
 
         def store() -> bytes:

@@ -7,7 +7,7 @@ from datetime import datetime
 import pytest
 
 from sotbus.errors import BadRequest
-from sotbus.wire.message import check_fields, with_time_left
+from sotbus.wire.message_fields import check_fields, with_time_left
 
 
 @pytest.mark.quick
