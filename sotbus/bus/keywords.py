@@ -10,7 +10,7 @@ from typing import Any, TypeVar, cast
 
 from sotbus.bus.arguments import read_flag, read_whole_seconds
 from sotbus.wire.message import wrong_type
-from sotbus.wire.sending import SEND_OPTIONS, ArgumentKind, SendRequest
+from sotbus.wire.sending import OPTION_DEFAULTS, SEND_OPTIONS, ArgumentKind
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -61,11 +61,8 @@ def _spell_out(signature: inspect.Signature, types: Mapping[str, object]) -> ins
     """Replace a signature's ``**options`` by a keyword-only parameter for each option."""
     *parameters, _ = signature.parameters.values()
     for name, kind in types.items():
-        default = getattr(SendRequest, name) if SEND_OPTIONS[name].kind == ArgumentKind.FLAG else None
-        annotation = inspect.formatannotation(kind)
-        parameters.append(
-            inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
-        )
+        parameter = inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=OPTION_DEFAULTS[name])
+        parameters.append(parameter.replace(annotation=inspect.formatannotation(kind)))
     return signature.replace(parameters=parameters)
 
 

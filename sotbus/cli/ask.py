@@ -250,7 +250,7 @@ def _wait_for_reply(client: Client, given: Namespace, question: SentQuestion) ->
         raise Unanswered(f"{note}. {fate}" if fate else note, "no_reply", answer.receipt)
     if fate:
         why = f"No answer from {given.targets[0]} after {duration(wait_time(given))}. {fate}"
-    elif given.expires:
+    elif given.expires_s:
         why = f"no reply yet to {sent.id}; a service may have begun it, or may begin it until it expires"
     elif given.sender is not None:
         why = f"no reply yet to {sent.id}; {waiting.LATER_IN_FEED}"

@@ -63,7 +63,7 @@ class Report:
         else:
             output.answer(format_result(self._client, copy.sent))
         self.add_notes(copy)
-        if self._given.expect and copy.sent.no_reply:
+        if self._given.expect_s and copy.sent.no_reply:
             self.note(f"{copy.to}: {no_reply_note(copy.sent)}")
 
     def add_failure(self, copy: CopyResult) -> None:
@@ -107,7 +107,7 @@ def run_send(given: Namespace) -> int:
             return ""
 
         results.attempt(given.targets, attempt)
-        if given.expect and report.sent and not given.json:
+        if given.expect_s and report.sent and not given.json:
             from sotbus.client.session import advice
 
             _print_note(f"for each recipient, {advice.for_answer(client, is_subagent=bool(given.child))}")
@@ -131,7 +131,7 @@ def _run_as_caller(
     try:
         run(request)
     except Refused as error:
-        if not error.no_session or client.as_person or given.sender is not None or given.child or given.expect:
+        if not error.no_session or client.as_person or given.sender is not None or given.child or given.expect_s:
             raise
         from sotbus.client.session.anonymous import default_name
 

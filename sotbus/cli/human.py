@@ -31,6 +31,7 @@ from sotbus.wire.boxes import command_on
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.message import shown_text
 from sotbus.wire.operations import DismissRequest
+from sotbus.wire.sending import OPTION_DEFAULTS
 
 if TYPE_CHECKING:
     from sotbus.cli.parser import Parser
@@ -77,8 +78,7 @@ def declare_human(parser: Parser) -> None:
         "       %(prog)s [--json] dismiss NAME ..."
     )
     parser.read = _read_human
-    parser.set_defaults(id=None, key=None, child=None, expires=None, expect=None)
-    parser.set_defaults(quiet=False, no_hold=False, body=False)
+    parser.set_defaults(body=False, **OPTION_DEFAULTS)
     actions = ("reply", "send", "log", "dismiss", "feed")
     parser.add("action", "the action (default: read new mail)", nargs="?", choices=actions)
     parser.add("target", "a message's number or ID, or a name", "handle", nargs="?", metavar="NUMBER|NAME")

@@ -6,11 +6,13 @@
 from __future__ import annotations
 
 from argparse import Namespace
+from typing import Any
 
 from sotbus.cli import arguments
 from sotbus.cli.message_text import SELECTING, defer_name_check, looks_like_option, split_text
 from sotbus.cli.parser import LITERAL, InvalidArguments, Parser
 from sotbus.errors import EX_FAILED, UsageError
+from sotbus.wire.sending import OPTION_DEFAULTS, SEND_OPTIONS, ArgumentKind
 
 ALL_HELP = "send a copy to each running agent on your boxes, instead of to a target"
 
@@ -29,13 +31,8 @@ MESSAGE_FORMS = {
 def add_message(parser: Parser, target: str, about: str, complete: str = "") -> None:
     parser.usage = f"%(prog)s [OPTION ...] {target} TEXT ..."
     parser.usage_status, parser.read = EX_FAILED, read_message
-    parser.set_defaults(sender=None, expect=None, body=False)
-    parser.add("--id", "use this message ID; a retry with the same ID is filed only once")
-    parser.add("--key", "idempotency key; a retry with the same key and recipient is filed only once")
-    parser.add("--as", "send as one of your subagents, given by name or ID", dest="child", metavar="CHILD")
-    parser.add("--expires", "expire after this time, such as 2h", type=arguments.whole_seconds, metavar="DURATION")
-    parser.flag("--quiet", "do not wake the recipient or prolong its turn")
-    parser.flag("--no-hold", "fail if the recipient's node is unreachable, instead of delivering later")
+    parser.set_defaults(sender=None, body=False, **OPTION_DEFAULTS)
+    add_options(parser, in_ask=True)
     parser.flag("--json", "print each result as one JSON object")
     parser.add("targets", about, complete, metavar=target)
     parser.add(
@@ -55,9 +52,23 @@ def add_audience(parser: Parser, scope: str = "", node_scope: str = "with --all 
     parser.flag("--colleagues", "with --all or --topic: also on other people's boxes")
 
 
-def add_expect(parser: Parser) -> None:
-    about = "get one notice if there is no answer within this time, such as 10m, or as soon as none can come"
-    parser.add("--expect", about, type=arguments.whole_seconds, metavar="DURATION")
+def add_options(parser: Parser, *, in_ask: bool) -> None:
+    """Declare those options of a send that ``ask`` has too, or else the others."""
+    for name, option in SEND_OPTIONS.items():
+        if option.in_ask != in_ask:
+            continue
+        about = option.command_help or option.about
+        if option.kind == ArgumentKind.FLAG:
+            parser.add(option.flag, about, dest=name, action="store_false" if OPTION_DEFAULTS[name] else "store_true")
+        elif option.kind == ArgumentKind.DURATION:
+            parser.add(option.flag, about, dest=name, type=arguments.whole_seconds, metavar="DURATION")
+        else:
+            parser.add(option.flag, about, dest=name)
+
+
+def read_options(given: Namespace) -> dict[str, Any]:
+    """Return the options of a send that a command line has set, as fields of its request."""
+    return {name: value for name, default in OPTION_DEFAULTS.items() if (value := getattr(given, name)) != default}
 
 
 def read_message(parser: Parser, words: list[str]) -> Namespace:
@@ -127,8 +138,8 @@ def _check_broadcast(parser: Parser, given: Namespace) -> None:
             "sotbus send: --id cannot be combined with --broadcast; nothing was sent",
             hint="omit --id, or run 'sotbus send --id ID @HANDLE TEXT' for each handle",
         )
-    values = {given.key, given.child, given.expires, given.expect, given.sender, given.node}
-    if given.quiet or given.colleagues or values != {None}:
+    has_option = bool(read_options(given).keys() - {"hold"})  # a broadcast is never held
+    if has_option or given.colleagues or given.sender is not None or given.node is not None:
         raise not_sent(parser, "--broadcast can only be combined with --json")
 
 

@@ -18,8 +18,8 @@ from sotbus.cli.message_arguments import (
     ALL_HELP,
     MESSAGE_FORMS,
     add_audience,
-    add_expect,
     add_message,
+    add_options,
     check_one_sender,
     check_target_first,
     find_selections,
@@ -27,6 +27,7 @@ from sotbus.cli.message_arguments import (
     not_sent,
     read_addressed,
     read_many,
+    read_options,
     split_targets,
 )
 from sotbus.cli.parser import InvalidArguments
@@ -46,6 +47,7 @@ from sotbus.errors import (
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import UndecodableTextError, decode_text, did_you_mean, quoted, similar_names
 from sotbus.wire import message
+from sotbus.wire.sending import SendRequest
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -54,7 +56,7 @@ if TYPE_CHECKING:
     from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
     from sotbus.client.session.outbox import Outbox
-    from sotbus.wire.sending import RecipientNote, SendRequest, SendResult
+    from sotbus.wire.sending import RecipientNote, SendResult
 
 UNKNOWN = "the outcome is unknown"
 """The phrase that an error uses if a message was submitted, but no result came back."""
@@ -107,7 +109,7 @@ def declare_send(parser: Parser) -> None:
         "exit status: 0 on disk for every recipient, 1 failure, 2 --id with --broadcast, 75 try again",
     )
     add_message(parser, "TARGET", arguments.TARGET_HELP, "handle")
-    add_expect(parser)
+    add_options(parser, in_ask=False)
     parser.add("--from", "send anonymously under this name, without joining", dest="sender", metavar="NAME")
     parser.flag("--all", ALL_HELP)
     add_audience(parser)
@@ -218,7 +220,7 @@ def declare_reply(parser: Parser) -> None:
         "  sotbus reply 01JFN0X5ZC8Q4T2V7W9YKMB3AD 'it is fixed'\n\nexit status: 0 on disk, 1 failure, 75 try again",
     )
     add_message(parser, "ID", "the message ID from 'sotbus poll', or its ending")
-    add_expect(parser)
+    add_options(parser, in_ask=False)
 
 
 run_reply = run_human = run_send
@@ -247,7 +249,7 @@ def _send_to_each(client: Client, mailer: Mailer, given: Namespace, results: Res
     for sent in filed:
         for note in _list_notes(client, given, sent):
             output.err(output.shown(f"note: {note}"))
-    if given.expect and filed and not given.json:
+    if given.expect_s and filed and not given.json:
         from sotbus.client.session import advice
 
         output.err(f"note: {advice.for_answer(client, is_subagent=bool(given.child))}")
@@ -341,7 +343,7 @@ def _send_to(client: Client, mailer: Mailer, given: Namespace, to: str, text: st
     except Refused as error:
         if error.no_session and given.subcommand == "reply" and not client.session.harness:
             error.hint = f"{error.hint}; 'sotbus human reply' answers mail in your own inbox"
-        if not error.no_session or client.as_person or given.subcommand != "send" or given.child or given.expect:
+        if not error.no_session or client.as_person or given.subcommand != "send" or given.child or given.expect_s:
             raise
     return _send_as_script(client, given, to, text)
 
@@ -355,7 +357,7 @@ def _list_notes(client: Client, given: Namespace, sent: SendResult) -> list[str]
         notes.append(sent.recipient.note)
     elif not sent.id:
         notes.append(_describe_holder(client, sent.to.address[1:], only_unwakeable=not wants_state(client, given)))
-    if given.expect and sent.no_reply:
+    if given.expect_s and sent.no_reply:
         from sotbus.client.waiting import no_reply_note
 
         notes.append(no_reply_note(sent))
@@ -427,22 +429,7 @@ def _hint_without_node(client: Client, given: Namespace, to: str, start_hint: st
 
 def build_request(given: Namespace, to: str, text: str, sender: str | None = None, *, wait_s: float = 0) -> SendRequest:
     """Build the request for a message with the command's options. See :func:`send_request` for the parameters."""
-    from sotbus.wire.sending import SendRequest
-
-    return SendRequest(
-        to,
-        text,
-        given.id,
-        given.key,
-        child=given.child or "",
-        expires_s=given.expires or 0,
-        quiet=given.quiet,
-        sender=sender or given.sender,
-        expect_s=given.expect or 0,
-        describe=True,
-        hold=not given.no_hold,
-        wait_s=wait_s,
-    )
+    return SendRequest(to, text, sender=sender or given.sender, describe=True, wait_s=wait_s, **read_options(given))
 
 
 def send_request(

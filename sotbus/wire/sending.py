@@ -208,6 +208,12 @@ SEND_OPTIONS = {
 The commands, MCP and HTTP offer each of them. The classes below say which Python methods do, for type checkers too.
 """
 
+OPTION_DEFAULTS = {
+    name: SendRequest.defaults[name] if option.kind == ArgumentKind.FLAG else None
+    for name, option in SEND_OPTIONS.items()
+}
+"""The value of each option that a command or a Python caller has omitted."""
+
 
 class CommonKeywords(TypedDict, total=False):
     """The options of every Python method that sends a message."""

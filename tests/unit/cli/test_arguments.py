@@ -17,7 +17,7 @@ def parsed(line):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("send --expires=2h --json @b x", {"targets": ["@b"], "text": "x", "expires": 7200, "json": True}),
+        ("send --expires=2h --json @b x", {"targets": ["@b"], "text": "x", "expires_s": 7200, "json": True}),
         ("send a b @c -- - x", {"targets": ["a", "b", "@c"], "text": "- x"}),
         ("send @a @b -- x", {"targets": ["@a", "@b"], "text": "x"}),
         ("comm send @a @b -- x", {"targets": ["@a"], "text": "@b -- x"}),
