@@ -19,7 +19,7 @@ PAGE = Path(__file__).with_name("commands.md")
 WIDTH = 140
 
 INTRODUCTION = """\
-<!-- Generated from sotbus/cli/commands.py by `make docs`. Do not edit. -->
+<!-- Generated from sotbus/cli by `make docs`. Do not edit. -->
 
 # Command reference
 

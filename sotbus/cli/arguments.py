@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from argparse import ArgumentTypeError
 from collections.abc import Callable
@@ -63,8 +64,6 @@ def point_in_time(text: str) -> float:
 
 @checked
 def _pattern(text: str) -> object:
-    import re
-
     try:
         return re.compile(text)
     except (re.error, OverflowError, RecursionError) as error:

@@ -75,11 +75,6 @@ class Parser(argparse.ArgumentParser):
             "--config", "read this config file", "file", metavar="FILE", type=self._file, default=argparse.SUPPRESS
         )
 
-    def add_argument(self, *names: str, **settings: Any) -> argparse.Action:
-        """Add an argument through its group. The parser would build a formatter, which is slow from Python 3.14 on."""
-        group = self._optionals if names[0].startswith("-") else self._positionals
-        return group.add_argument(*names, **settings)
-
     def describe(self, description: str, examples: str) -> None:
         self.description, self.epilog = description, f"examples:\n{examples}"
 

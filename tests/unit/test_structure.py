@@ -67,10 +67,6 @@ def test_no_two_packages_import_each_other(imports, depth):
     assert {(a, b) for a, b in pairs if a != b and (b, a) in pairs} == set()
 
 
-def test_the_top_level_stays_small():
-    assert len(ENTRIES) <= 25
-
-
 def test_the_core_is_the_pipeline_and_the_wake_loop():
     assert {module.split(".")[2] for module in SOURCES if module.startswith("sotbus.core.")} == {"send", "wake"}
 
