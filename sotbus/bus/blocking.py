@@ -124,7 +124,7 @@ class MailboxReader:
         found = []
         for number, (line, was_shown) in enumerate(seen.flagged_lines(), start=seen.offset + 1):
             mail = _message_in(line, self.key, was_shown)
-            if mail is not None and self._withdrawals.may_hand_out(mail.raw, number):
+            if mail is not None and self._withdrawals.may_hand_out(mail.stored, number):
                 found.append(mail)
         return seen, found
 
@@ -153,7 +153,7 @@ class MailboxReader:
             self._read_whole = None
             return
         self._refill()
-        while self.queue and not self._withdrawals.may_hand_out(self.queue[0].message.raw, self.queue[0].seen.total):
+        while self.queue and not self._withdrawals.may_hand_out(self.queue[0].message.stored, self.queue[0].seen.total):
             self.advance(self.queue[0].seen)
             self.queue.popleft()
             self._refill()

@@ -54,7 +54,6 @@ from sotbus.bus.values import (
     make_outcome,
     make_sent,
     parse_message,
-    stored_sender,
 )
 from sotbus.client.asking import SentQuestion, question_s
 from sotbus.client.connection import is_stopping
@@ -568,7 +567,7 @@ class Bus(Replier):
         reply is not delivered, but is kept in the message's thread.
         """
         self._check_joined()
-        handle = stored_sender(message.raw)
+        handle = message.stored.format_parts().sender
         if not message.id:
             return await self.send(f"@{handle}", text, **options)
         request = _request("", text, options)
@@ -708,7 +707,7 @@ class Bus(Replier):
         self._used.set()
         readers, run = self._readers(MailboxReader), self._read_worker.run
         read = [await run(reader.read) for reader in readers]
-        found = list(merged((messages for _, messages in read), lambda message: message.raw))
+        found = list(merged((messages for _, messages in read), lambda message: message.stored))
         if self._boxes.missing:  # the state folder was unavailable; check whether it is back
             self._boxes.missing = (await run(partial(mailboxes, self._reading, self.handle))).missing
             self._boxes.check(self._reading.notify, has_mail=bool(found))

@@ -108,7 +108,7 @@ class Mail:
 def find_oldest(readers: Sequence[R]) -> R | None:
     """Return the reader whose queue begins with the oldest message, or None if all queues are empty."""
     ready = [[reader] for reader in readers if reader.queue]
-    return next(merged(ready, lambda reader: reader.queue[0].message.raw), None)
+    return next(merged(ready, lambda reader: reader.queue[0].message.stored), None)
 
 
 async def get_worker(client: Client) -> Worker:

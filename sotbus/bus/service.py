@@ -48,8 +48,6 @@ from sotbus.folder.mailbox.withdrawals import may_be_forgotten
 from sotbus.machine import system
 from sotbus.machine.text import quoted
 from sotbus.machine.threads import run_briefly
-from sotbus.wire.deadline import read_deadline
-from sotbus.wire.message import expiry, is_question
 from sotbus.wire.operations import MessageRequest
 from sotbus.wire.sending import EndWaitsRequest
 
@@ -352,7 +350,7 @@ class Service:
                     )
                 )
             by_mailbox.append(left)
-        return list(merged(by_mailbox, lambda begun: begun.request.raw))
+        return list(merged(by_mailbox, lambda begun: begun.request.stored))
 
     async def _read_requests(self) -> None:
         while True:
@@ -514,7 +512,7 @@ class Service:
 
         ending = await self._keep_trying(partial(self._save_mailbox, begun.reader, begun.progress, check))
         is_behind = self._may_miss_withdrawals or self._asking_node.locked()
-        if is_behind and read_deadline(begun.request.raw) is not None:
+        if is_behind and begun.request.stored.deadline is not None:
             await self._wait_for_withdrawals()
             checked_at = -math.inf
         for _ in range(self._workers):  # each other handler may block this thread, and so outdate the check
@@ -535,13 +533,13 @@ class Service:
     async def _refuse(self, begun: _Begun) -> None:
         """Set the reply to an interrupted request that must not begin again."""
         request = begun.request
-        if may_be_forgotten(request.raw) and await self._has_reply(request):
+        if may_be_forgotten(request.stored) and await self._has_reply(request):
             return
         ending = await self._check_time(request, begun.reader, is_resumed=True)
         if ending is Ending.SETTLED:  # the earlier run had recorded it, but not begun it
             self._pass_over(begun, ending)
         else:
-            self._give_up(begun, begun.refusal, is_awaited=is_question(request.raw) and ending is None)
+            self._give_up(begun, begun.refusal, is_awaited=request.stored.is_question and ending is None)
 
     async def _has_reply(self, request: Message) -> bool:
         """Ask the node whether a request was answered. A power loss can undo the record of its end, but not that."""
@@ -563,7 +561,7 @@ class Service:
             self._answer(begun, make_result(request, error, error=True))
 
     async def _check_time(self, request: Message, reader: ServiceReader, *, is_resumed: bool) -> Ending | None:
-        if read_deadline(request.raw) is None and not request.expired:
+        if request.stored.deadline is None and not request.expired:
             return None
         check = partial(reader.check_time, request, is_resumed=is_resumed)
         return await self._keep_trying(partial(self._disk.run, check))
@@ -587,7 +585,7 @@ class Service:
             await trio.sleep_forever()  # this task is cancelled, and the request stays unfinished
         except Exception as error:
             log.exception("the handler failed on %s", describe(request))
-            if not is_question(request.raw):  # a stop may have caused the error, and nobody would send it again
+            if not request.stored.is_question:  # a stop may have caused the error, and nobody would send it again
                 await trio.lowlevel.checkpoint_if_cancelled()
             self._answer(begun, make_result(request, format_failure(request, error), error=True))
         except BaseException as fatal:
@@ -768,20 +766,20 @@ def _check_again(begun: _Begun) -> None:
 
 def _has_lapsed(request: Message) -> bool:
     """Guess without I/O whether a request's time has run out."""
-    deadline = read_deadline(request.raw)
+    deadline = request.stored.deadline
     return request.expired if deadline is None else deadline.left_s() <= 0
 
 
 def _choose_error(request: Message, ending: Ending) -> str:
     """Return the reply to a request that has ended before this run began it, or ``""`` if nobody needs one."""
-    if not is_question(request.raw):
+    if not request.stored.is_question:
         return ""
-    is_awaited = bool(expiry(request.raw))  # without an expiry, the asker's wait has ended too
+    is_awaited = bool(request.stored.expiry)  # without an expiry, the asker's wait has ended too
     return NOT_RUN if is_awaited and ending is Ending.NOT_BEGUN else ""
 
 
 def _log_ended(request: Message) -> None:
-    _log_skipped("an expired request" if expiry(request.raw) else "a withdrawn question", request)
+    _log_skipped("an expired request" if request.stored.expiry else "a withdrawn question", request)
 
 
 def _log_skipped(kind: str, message: Message) -> None:

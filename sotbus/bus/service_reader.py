@@ -143,13 +143,13 @@ class ServiceReader(MailboxReader):
 
         :param is_resumed: an earlier run may have begun it.
         """
-        if not self._withdrawals.has_ended(request.raw):
+        if not self._withdrawals.has_ended(request.stored):
             return None
-        if request.id and self._withdrawals.is_not_run(request.raw):
+        if request.id and self._withdrawals.is_not_run(request.stored):
             return Ending.SETTLED
         if is_resumed:
             return Ending.INTERRUPTED
-        self._withdrawals.skip(request.raw)
+        self._withdrawals.skip(request.stored)
         return Ending.NOT_BEGUN
 
     def save(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from sotbus.errors import BadRequest, PublicError, SotbusError, TooLarge
 from sotbus.folder.mailbox.results import Result
 from sotbus.machine.text import bounded
-from sotbus.wire.message import check_text, is_question, other_users_node, to_valid_unicode
+from sotbus.wire.message import check_text, to_valid_unicode
 from sotbus.wire.quotations import quote
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ def make_result(request: Message, text: str | None, *, error: bool = False) -> R
     """Build a request's result. A question gets an empty reply if there is nothing to say."""
     if not request.id:  # its reply would look like a request, so two services could answer each other for ever
         text = None
-    elif text is None and is_question(request.raw):
+    elif text is None and request.stored.is_question:
         text = ""
     return Result(request.id, request.sender, request.node, time.time(), text, error)
 
@@ -137,7 +137,7 @@ def format_failure(request: Message, failure: Exception) -> str:
     """
     while isinstance(failure, ExceptionGroup):
         failure = failure.exceptions[0]
-    if other_users_node(request.raw) and not isinstance(failure, PublicError):
+    if request.stored.other_users_node and not isinstance(failure, PublicError):
         return f"error: {type(failure).__name__}"
     try:
         first_line = str(failure).strip().partition("\n")[0]

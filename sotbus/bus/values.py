@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol, Unpack
 
@@ -12,6 +11,7 @@ from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.wire import message
 from sotbus.wire.label import clean
 from sotbus.wire.sending import ReplyKeywords
+from sotbus.wire.stored_message import Origin, StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -84,64 +84,60 @@ class Message:
     bus: Replier | None = field(default=None, repr=False, compare=False)
 
     @property
+    def stored(self) -> StoredMessage:
+        """The view through which sotbus itself reads ``raw``. It is not part of the public API."""
+        return StoredMessage(self.raw)
+
+    @property
     def id(self) -> str:
         """The ID of a message that was sent to an address; ``""`` for any other."""
-        more = self.raw.get("sotbus")
-        found = more.get("id") if isinstance(more, dict) and "origin" in more else None
-        return found if isinstance(found, str) else ""
+        return self.stored.id
 
     @property
     def node(self) -> str:
         """The sender's node, as ``USER.HOST``, also if that is this one; ``""`` for this user's plain mail."""
-        found = _read_origin(self.raw).get("node")
-        return found if isinstance(found, str) else message.other_users_node(self.raw)
+        return self.stored.origin.node or self.stored.other_users_node
 
     @property
     def address(self) -> str:
         """The sender's attested address, ``ID@NODE`` or ``SERVICE@NODE``; ``""`` for anonymous or plain mail."""
-        origin = _read_origin(self.raw)
-        return f"{origin.get('id')}@{self.node}" if origin.get("attested") is True else ""
+        origin = self.stored.origin
+        return f"{origin.id}@{self.node}" if origin.is_attested else ""
 
     @property
     def re(self) -> str:
         """The ID of the message to which this one replies; ``""`` if it is not a reply."""
-        more = self.raw.get("sotbus")
-        found = more.get("re") if isinstance(more, dict) else None
-        return found if isinstance(found, str) else ""
+        return self.stored.re
 
     @property
     def expired(self) -> bool:
         """Whether the time that the sender gave as ``expires_s`` has passed by now."""
-        return message.is_expired(dict(self.raw), message.stamp())
+        return self.stored.is_expired(message.stamp())
 
     @property
     def error(self) -> bool:
         """Whether this reply reports that its request failed, as when the handler of :meth:`Bus.serve` raises."""
-        more = self.raw.get("sotbus")
-        return isinstance(more, dict) and more.get("error") is True
+        return self.stored.is_error
 
     @property
     def many(self) -> bool:
         """Whether this is a copy of a message to all agents or to a topic."""
-        return bool(message.audience(self.raw))
+        return self.stored.is_to_many
 
     @property
     def topic(self) -> str:
         """The topic to which this message was sent, as its sender spelled it; otherwise ``""``."""
-        found = self.raw["sotbus"].get(message.TOPIC) if self.many else None
-        return found if isinstance(found, str) else ""
+        return self.stored.topic
 
     @property
     def written(self) -> str:
         """When the message was written, if it was then held on its sender's node until ``ts``; otherwise ``""``."""
-        return message.written(self.raw)
+        return self.stored.written
 
     @property
     def notice(self) -> Mapping[str, Any] | None:
         """The structured fields of a notice, such as a job's result; None unless a node itself sent this message."""
-        more = self.raw.get("sotbus")
-        found = more.get("notice") if isinstance(more, dict) and message.is_from_node(more) else None
-        return found if isinstance(found, dict) else None
+        return self.stored.notice
 
     @takes_options(ReplyKeywords)
     async def reply(self, text: str, **options: Unpack[ReplyKeywords]) -> Sent:
@@ -220,31 +216,28 @@ class Agent:
 
 def parse_message(line: bytes, handle: str) -> Message | None:
     """Parse a stored line of ``handle``'s mailbox; return None if it is not a message."""
-    mail = message.parse_mail(line, handle)
-    value = mail or message.parse(line)
-    if value is None:
-        return None
-    to, repo, ts = (_plain(value.get(key)) for key in ("to", "repo", "ts"))
-    sender = _name_session(_read_origin(value)) or stored_sender(value)
-    return Message(sender, to, repo, _plain(message.message_text(value)), ts, mail is not None, value)
+    mail = StoredMessage.parse_mail(line, handle)
+    stored = mail or StoredMessage.parse(line)
+    return None if stored is None else make_message(stored, unread=mail is not None)
+
+
+def make_message(stored: StoredMessage, *, unread: bool = False) -> Message:
+    """Convert a stored message to the value of the Python API."""
+    parts = stored.format_parts()
+    sender = _name_session(stored.origin) or parts.sender
+    return Message(sender, parts.to, parts.repo, parts.text, parts.ts, unread, stored.raw)
 
 
 def stored_sender(value: Mapping[str, Any]) -> str:
     """Return a stored message's ``from``. Unlike a sender's name, it is a handle only if ``@handle`` can answer."""
-    return _plain(value.get("from"))
+    return StoredMessage(value).format_parts().sender
 
 
-def _read_origin(value: Mapping[str, Any]) -> Mapping[str, Any]:
-    more = value.get("sotbus")
-    origin = more.get("origin") if isinstance(more, dict) else None
-    return origin if isinstance(origin, dict) else {}
-
-
-def _name_session(origin: Mapping[str, Any]) -> str:
+def _name_session(origin: Origin) -> str:
     """Return the name of the session in an origin, or ``""``. It has no ``@``, so it cannot pass for an address."""
-    if origin.get("kind") != "instance":
+    if origin.kind != "instance":
         return ""
-    return clean(origin.get("handle")) or clean(origin.get("label")) or ""
+    return clean(origin.handle) or origin.clean_label
 
 
 def kind_to_skip(mail: Message) -> str:
@@ -266,22 +259,22 @@ def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> di
     :param now: the current timestamp, to decide whether the message has expired.
     :param nickname: returns the reader's name for a node.
     """
-    more = mail.raw.get("sotbus")
-    more = more if isinstance(more, dict) else {}
+    stored = mail.stored
     found: dict[str, Any] = {"id": mail.id} if mail.id else {}
-    node = message.other_users_node(mail.raw)
+    node = stored.other_users_node
     claimed = f"{mail.sender}@{node}" if node else f"@{mail.sender}"
     found |= {
-        "from": message.attested_sender(mail.raw, nickname) or claimed,
+        "from": stored.format_attested_sender(nickname) or claimed,
         "at": mail.ts,
         "text": mail.text,
     }
-    found |= {name: more[name] for name in ("thread", "re") if isinstance(more.get(name), str)}
+    found |= {"thread": stored.thread} if stored.thread else {}
+    found |= {"re": stored.re} if stored.re else {}
     found |= {"written": mail.written} if mail.written else {}
     found |= {"error": True} if mail.error else {}
     found |= {"many": True} if mail.many else {}
     found |= {"topic": mail.topic} if mail.topic else {}
-    return found | ({"expired": True} if message.is_expired(dict(mail.raw), now) else {})
+    return found | ({"expired": True} if stored.is_expired(now) else {})
 
 
 def make_sent(sent: SendResult, ts: str) -> Sent:
@@ -315,12 +308,3 @@ def make_agent(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:
         entry.summary,
         tuple(entry.expertise),
     )
-
-
-def _plain(value: object) -> str:
-    """Convert a field to text: a string unchanged, null as an empty string, anything else as JSON."""
-    if isinstance(value, str):
-        return value
-    if value is None:
-        return ""
-    return json.dumps(value, ensure_ascii=False)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import heapq
 import html
-import json
 import os
 import re
 from argparse import Namespace
@@ -17,8 +16,8 @@ from sotbus.bus.feed.filters import MailFilter
 from sotbus.bus.feed.reader import SessionReader
 from sotbus.bus.feed.scope import Scope
 from sotbus.bus.feed.sent import build_sent_filter
-from sotbus.bus.values import parse_message
-from sotbus.cli import messages, output
+from sotbus.bus.values import make_message
+from sotbus.cli import output
 from sotbus.cli.context import open_caller
 from sotbus.cli.parser import Parser
 from sotbus.cli.reading import MailView
@@ -28,6 +27,7 @@ from sotbus.folder.folder import remove_quietly, sync_folder, write_whole
 from sotbus.machine import system
 from sotbus.machine.times import local_stamp
 from sotbus.wire import message, quotations
+from sotbus.wire.stored_message import StoredMessage
 
 WITHOUT_NODE = "what you have sent to other boxes or to scripts is left out"
 
@@ -65,10 +65,9 @@ def run_export(given: Namespace) -> int:
     def encode(entry: FeedEntry, *, names_recipient: bool = False) -> bytes:
         if given.format != "md":
             return entry.line + b"\n"
-        value = quotations.unquote(entry.value) if view.client.as_person else entry.value
+        stored = quotations.unquote(entry.stored) if view.client.as_person else entry.stored
         recipient = view.naming.format(view.naming.recipient(entry)) if names_recipient else ""
-        line = entry.line if value is entry.value else json.dumps(value).encode()
-        return as_markdown(line, view.format_sender(value), recipient)
+        return as_markdown(stored, view.format_sender(stored), recipient)
 
     if given.thread is not None:
         count = _write(given.file, map(encode, filter(None, view.read_thread(given.thread))))
@@ -135,18 +134,17 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
     return count
 
 
-def as_markdown(line: bytes, name: str = "", recipient: str = "") -> bytes:
+def as_markdown(stored: StoredMessage, name: str = "", recipient: str = "") -> bytes:
     """Render a stored message as Markdown. The text is quoted, so that it cannot look like another message.
 
     :param name: the sender's name, to show instead of its address.
     :param recipient: the recipient's name, to show after it.
     """
-    parsed = parse_message(line, "")
-    assert parsed is not None
-    sender = name or message.attested_sender(parsed.raw) or f"{parsed.sender}:{parsed.repo}"
+    parsed = make_message(stored)
+    sender = name or stored.format_attested_sender() or f"{parsed.sender}:{parsed.repo}"
     if recipient:
         sender = f"{sender} to {recipient}"
-    when = ", id ".join([local_stamp(parsed.ts), *filter(message.is_token, messages.attested_ids(dict(parsed.raw)))])
+    when = local_stamp(parsed.ts) + (f", id {stored.id}" if message.is_token(stored.id) else "")
     lines = message.shown_text(parsed.text).split("\n")
     text = "\n".join(f"> {_escaped(part)}".rstrip() for part in lines)
     return f"### {_escaped(message.shown(sender))}\n\n{_escaped(message.shown(when))}\n\n{text}\n\n".encode()

@@ -97,7 +97,7 @@ def _format(view: MailView, entry: FeedEntry, given: Namespace) -> str:
     if given.json:
         flags = f'"unread": {json.dumps(entry.is_unread)}, "new": {json.dumps(entry.is_new)}'
         return f'{{{flags}, "message": {messages.as_json(entry.line)}}}'
-    return f"{_format_mark(entry)} {view.format(entry.value, raw=given.raw)}"
+    return f"{_format_mark(entry)} {view.format(entry.stored, raw=given.raw)}"
 
 
 def _format_mark(entry: FeedEntry) -> str:

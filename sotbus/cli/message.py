@@ -16,10 +16,10 @@ from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, UsageError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import bounded
 from sotbus.machine.times import local_stamp
-from sotbus.wire import message
 from sotbus.wire.message import shown_text, stamp
 from sotbus.wire.operations import MessageRequest
 from sotbus.wire.results import WILL_NOT_RUN
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -108,7 +108,7 @@ def _find_text(client: Client, message_id: str) -> str:
     found = max(matches, key=lambda match: match.id == message_id, default=None)
     if found is None:
         raise NotFound(f"the text of {bounded(message_id)} is no longer stored; its mailbox was pruned")
-    return unquote_text(found.text) if find_notice(dict(found.raw)) else found.text
+    return unquote_text(found.text) if find_notice(found.stored) else found.text
 
 
 def print_body(text: str) -> None:
@@ -124,9 +124,9 @@ def format_line(line: str, given: Namespace, client: Client) -> str:
 
     One that has been pruned (deleted from its mailbox) gives a placeholder, or ``""`` with ``--json``.
     """
-    value = message.parse(line.encode())
-    if value is None:
+    stored = StoredMessage.parse(line.encode())
+    if stored is None:
         return "" if given.json else messages.PRUNED
     if given.json:
         return messages.as_json(line.encode())
-    return poll_page.make_renderer(client, getattr(given, "raw", False), messages.Ages(client.clock()))(value)
+    return poll_page.make_renderer(client, getattr(given, "raw", False), messages.Ages(client.clock()))(stored)

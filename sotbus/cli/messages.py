@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.cli import context
 from sotbus.client.session.mail import Mailboxes, named_inbox, own_mailboxes
@@ -11,6 +11,7 @@ from sotbus.folder.registry.entry import age_s
 from sotbus.machine.text import ago
 from sotbus.machine.times import local_stamp
 from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -63,9 +64,9 @@ class Ages:
         self._before = message.stamp(now_s - OLD_S)
         self._known: dict[bytes, bytes] = {}
 
-    def of(self, ts: object) -> str:
+    def of(self, ts: str) -> str:
         """Return a suffix such as ``, 3h ago`` for a timestamp older than ten minutes, else ``""``."""
-        if not isinstance(ts, str) or ts >= self._before or not message.is_stamp(ts):
+        if ts >= self._before or not message.is_stamp(ts):
             return ""
         age = age_s(ts, self._now_s)
         return f", {ago(age)}" if age is not None else ""
@@ -80,7 +81,7 @@ class Ages:
 
 
 def as_text(
-    value: dict[str, Any],
+    stored: StoredMessage,
     raw: bool,
     ages: Ages | None = None,
     nickname: Callable[[str], str] = str,
@@ -98,57 +99,36 @@ def as_text(
     :param sender: the sender's name, for a person. It replaces the address, and a generated ID is cut to its ending.
     :param state: why the message has not reached another node, such as ``held``.
     """
-    text = _plain(message.message_text(value))
-    head = [_plain(value.get(field, "")) for field in ("ts", "from", "repo")]
+    claimed, _, repo, text, when = stored.format_parts(indent=2)
     if not (raw or context.is_script):
         text = message.as_written(text)
     if not raw:
         text = message.shown(text, newlines=True).replace("\n", f"\n{CONTINUATION}")
-        head = [message.shown(field) for field in head]
-    ids = [message_id for message_id in attested_ids(value) if message.is_token(message_id)]
-    if sender:
+        when, claimed, repo = map(message.shown, (when, claimed, repo))
+    message_id = stored.id if message.is_token(stored.id) else ""
+    if sender and message_id:
         from sotbus.wire.id_endings import shorten
 
-        ids = list(map(shorten, ids))
-    sender = message.shown(sender) or message.attested_sender(value, str if raw else nickname)
+        message_id = shorten(message_id)
+    sender = message.shown(sender) or stored.format_attested_sender(str if raw else nickname)
     # A "]" in the sender's label must not appear to close the brackets before the verified address.
     if sender and not raw:
         sender = sender.replace("]", "\\]")
     if context.is_script or raw:
-        return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
-    if node := message.other_users_node(value):
-        head[1] += f"@{message.shown(node)}"
-    head[0] = local_stamp(head[0])
+        return f"[{when}] [{sender or f'{claimed}:{repo}'}] {text}"
+    if not sender and (node := stored.other_users_node):
+        claimed += f"@{message.shown(node)}"
+    when = local_stamp(when)
     if ages is not None:
-        head[0] += ages.of(value.get("ts"))
+        when += ages.of(stored.ts)
     if state:
-        head[0] += f", {state}"
-    if message.expiry(value) and message.is_expired(value, ages.now if ages else message.stamp()):
-        head[0] += ", expired"
-    if written := message.written(value):
-        head[0] += f", written {local_stamp(written)}{ages.of(written) if ages is not None else ''}"
-    if audience := message.audience(value):
-        head[0] += f", to {audience}"
-    head[0] += "".join(f", id {message_id}" for message_id in ids)
-    return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
-
-
-def attested_ids(value: dict[str, Any]) -> list[str]:
-    """Return ``[ID]`` for a stored message whose sender was verified by a node, and ``[]`` for any other.
-
-    Only messages that were sent to an address pass through a node that verifies the sender.
-    """
-    found = value["sotbus"].get("id") if message.attested_sender(value) else None
-    return [found] if isinstance(found, str) else []
-
-
-def _plain(value: Any) -> str:
-    """Format a field: a string as it is, null as ``""``, and anything else as JSON."""
-    if isinstance(value, str):
-        return value
-    if value is None:
-        return ""
-    import json
-
-    indent = 2 if isinstance(value, (dict, list)) else None
-    return json.dumps(value, ensure_ascii=False, indent=indent)
+        when += f", {state}"
+    if stored.expiry and stored.is_expired(ages.now if ages else message.stamp()):
+        when += ", expired"
+    if written := stored.written:
+        when += f", written {local_stamp(written)}{ages.of(written) if ages is not None else ''}"
+    if audience := stored.audience:
+        when += f", to {audience}"
+    if message_id:
+        when += f", id {message_id}"
+    return f"[{when}] [{sender or f'{claimed}:{repo}'}] {text}"

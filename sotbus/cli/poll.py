@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 from typing import TYPE_CHECKING
 
-from sotbus.cli import arguments, messages, output, poll_again, poll_page
+from sotbus.cli import arguments, output, poll_again, poll_page
 from sotbus.cli.context import open_caller, open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.foreground import Foreground
@@ -13,6 +13,7 @@ from sotbus.client.session.mail import Mailboxes, in_order, note_unfinished_read
 from sotbus.client.session.outbox import touch
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError, UsageError
 from sotbus.wire import message, plain_lines
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -348,15 +349,16 @@ class _MailPrinter:
         :param lines: whole lines, with their newlines.
         """
         for line in lines[:-1].split(b"\n"):
-            value = message.parse(line)
-            if value is None:
+            stored = StoredMessage.parse(line)
+            if stored is None:
                 if message.is_strange(line):  # a pruned line is blank, and not invalid
                     self._invalid_count += 1
                 continue
             self.message_count += 1
-            text = self._pager.format(line, value) if self._part is None else self._pager.format_part(self._part)
-            self.message_ids += messages.attested_ids(value)
-            if message.is_expired(value, self._ages.now):
+            text = self._pager.format(line, stored) if self._part is None else self._pager.format_part(self._part)
+            if message_id := stored.id:
+                self.message_ids.append(message_id)
+            if stored.is_expired(self._ages.now):
                 self._expired_texts.append(text)
             else:
                 output.out(text)

@@ -7,13 +7,13 @@ and a single message that is too long is printed in parts.
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.cli import messages
 from sotbus.client.nicknames import Nicknames
 from sotbus.client.session.mail import merged
 from sotbus.machine import harnesses
-from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from sotbus.folder.mailbox.reader import Snapshot
     from sotbus.machine.output_limits import PageSize
 
-    Render = Callable[[dict[str, Any]], str]
+    Render = Callable[[StoredMessage], str]
 
 NOTE_BYTES = 700
 """Maximum size of a page's first and last line, and of the notes that say how to read on."""
@@ -98,9 +98,9 @@ class Pager:
         taken: list[list[bytes]] = [[] for _ in snapshots]
         page = Page(snapshots)
         used = 0
-        for index, line, value in _in_order(snapshots):
-            if value is not None:
-                used += self._measure(self.format(line, value))
+        for index, line, stored in _in_order(snapshots):
+            if stored is not None:
+                used += self._measure(self.format(line, stored))
                 if used > self._room and page.count:
                     page.snapshots = [seen.head(lines) for seen, lines in zip(snapshots, taken, strict=True)]
                     break
@@ -110,9 +110,9 @@ class Pager:
             taken[index].append(line)
         return page
 
-    def format(self, line: bytes, value: dict[str, Any]) -> str:
+    def format(self, line: bytes, stored: StoredMessage) -> str:
         """Format a whole message, given as its stored line and parsed."""
-        return messages.as_json(line) if self._is_json else self.render(value)
+        return messages.as_json(line) if self._is_json else self.render(stored)
 
     def _measure(self, text: str) -> int:
         return 0 if self._size is None else self._size.measure(f"{text}\n")
@@ -132,26 +132,25 @@ class Pager:
         if self._size is None:
             return TextPart(whole, start, len(whole.text))
         head = self._head(whole)
-        return cut_part(whole, start, self._room, lambda part: self._measure(self.render({**head, "msg": part.text})))
+        return cut_part(whole, start, self._room, lambda part: self._measure(self.render(head.with_text(part.text))))
 
-    def _head(self, whole: Message) -> dict[str, Any]:
+    def _head(self, whole: Message) -> StoredMessage:
         """Return the fields that each part of a message repeats. Long ones would leave no room for the text."""
         from sotbus.bus.long_texts import MAX_FIELD
-        from sotbus.bus.values import stored_sender
 
-        short = {"ts": whole.ts, "from": stored_sender(whole.raw), "repo": whole.repo}
-        short = {name: value[:MAX_FIELD] for name, value in short.items()}
-        head = {**whole.raw, **short, "msg": ""}
-        return head if self._measure(self.render(head)) <= self._room // 2 else short
+        head = whole.stored.with_short_heading(MAX_FIELD, keeps_rest=True).with_text("")
+        if self._measure(self.render(head)) <= self._room // 2:
+            return head
+        return whole.stored.with_short_heading(MAX_FIELD, keeps_rest=False)
 
     def format_part(self, part: TextPart) -> str:
         """Format a part of a long message. If more follows, it ends with the reference to the next part."""
-        value = {**self._head(part.message), "msg": part.text}
+        stored = self._head(part.message).with_text(part.text)
         if self._is_json:
-            value |= {"continued": True} if part.start else {}
-            value |= {"rest": part.rest} if part.left else {}
-            return self.render(value)
-        lines = [self.render(value)]
+            marks: dict[str, object] = {"continued": True} if part.start else {}
+            marks |= {"rest": part.rest} if part.left else {}
+            return self.render(StoredMessage({**stored.raw, **marks}))
+        lines = [self.render(stored)]
         if part.start:
             lines.insert(0, "note: the message continues here")
         if part.left:
@@ -160,24 +159,24 @@ class Pager:
         return "\n".join(lines)
 
 
-def _as_json(value: dict[str, Any]) -> str:
-    return messages.as_json(json.dumps(value, ensure_ascii=False).encode("utf-8", "backslashreplace"))
+def _as_json(stored: StoredMessage) -> str:
+    return messages.as_json(json.dumps(stored.raw, ensure_ascii=False).encode("utf-8", "backslashreplace"))
 
 
-def _in_order(snapshots: Sequence[Snapshot]) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
+def _in_order(snapshots: Sequence[Snapshot]) -> Iterator[tuple[int, bytes, StoredMessage | None]]:
     """Yield ``(snapshot index, line, parsed message)`` for the new lines of several mailboxes, oldest first.
 
     The parsed message is None if the line is invalid or has already been shown.
     """
     new = [_parsed(index, seen) for index, seen in enumerate(snapshots) if seen.has_lines]
     if len(new) > 1:
-        yield from merged(new, lambda item: item[2] or {})
+        yield from merged(new, lambda item: item[2] or StoredMessage({}))
     elif new:  # the usual case, which need not import heapq
         yield from new[0]
 
 
-def _parsed(index: int, seen: Snapshot) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
-    return ((index, line, None if was_shown else message.parse(line)) for line, was_shown in seen.flagged_lines())
+def _parsed(index: int, seen: Snapshot) -> Iterator[tuple[int, bytes, StoredMessage | None]]:
+    return ((index, line, None if was_shown else StoredMessage.parse(line)) for line, was_shown in seen.flagged_lines())
 
 
 def describe_rest(snapshots: Sequence[Snapshot], page: Sequence[Snapshot]) -> str:
@@ -202,6 +201,6 @@ def make_renderer(client: Client, raw: bool, ages: messages.Ages) -> Render:
         from sotbus.cli.reading import MailView  # slow to import
 
         view = MailView(client)
-        return lambda value: view.format(value, raw=raw, ages=ages)
+        return lambda stored: view.format(stored, raw=raw, ages=ages)
     nickname = Nicknames(client).of
-    return lambda value: messages.as_text(value, raw, ages, nickname)
+    return lambda stored: messages.as_text(stored, raw, ages, nickname)

@@ -21,6 +21,7 @@ from sotbus.machine.text import bounded
 from sotbus.wire import message, quotations
 from sotbus.wire.history import BearersRequest, SessionNameRequest, StoredLine
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -174,16 +175,16 @@ class MailView:
             return False
         return self.client.as_person or (os.isatty(1) and not scopes.is_agent(self.client))
 
-    def format_sender(self, value: dict[str, Any]) -> str:
+    def format_sender(self, stored: StoredMessage) -> str:
         """Return the name of a stored message's sender if a person reads the output, and otherwise ``""``."""
-        return self.naming.format_sender(value) if self.shows_names else ""
+        return self.naming.format_sender(stored) if self.shows_names else ""
 
-    def format(self, value: dict[str, Any], *, raw: bool, ages: messages.Ages | None = None, state: str = "") -> str:
+    def format(self, stored: StoredMessage, *, raw: bool, ages: messages.Ages | None = None, state: str = "") -> str:
         """Format a stored message as a line of ``poll``; see :func:`sotbus.cli.messages.as_text`."""
         if self.client.as_person and not raw:
-            value = _with_pasteable_commands(quotations.unquote(value))
-        sender = "" if raw else self.format_sender(value)
-        return messages.as_text(value, raw, ages, self.nicknames.of, sender=sender, state=state)
+            stored = _with_pasteable_commands(quotations.unquote(stored))
+        sender = "" if raw else self.format_sender(stored)
+        return messages.as_text(stored, raw, ages, self.nicknames.of, sender=sender, state=state)
 
     def stop_starting(self) -> None:
         """Leave the node alone from now on if somebody stops it."""
@@ -221,15 +222,14 @@ class MailView:
             self._notify(f"WARNING: a mailbox is left out: {error}")
 
 
-def _with_pasteable_commands(value: dict[str, Any]) -> dict[str, Any]:
+def _with_pasteable_commands(stored: StoredMessage) -> StoredMessage:
     """Point a notice's commands at the box that sent it. Here, ``jobs cancel 7`` would end another job."""
-    fields = value.get("sotbus")
-    if not (isinstance(fields, dict) and message.is_from_node(fields) and isinstance(value.get("msg"), str)):
-        return value
+    if not (stored.is_from_node and stored.has_plain_text):
+        return stored
     from sotbus.cli.screen.needs import point_commands  # slow to import
 
-    box = str(fields["origin"].get("node")) if "via" in fields else caller.called_as
-    return value | {"msg": point_commands(value["msg"], box)}
+    box = stored.origin.node if stored.is_forwarded else caller.called_as
+    return stored.with_text(point_commands(stored.text, box))
 
 
 def format_since(given: Namespace) -> str:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.cli import arguments, feed_hints, messages, output
 from sotbus.cli.context import open_caller
 from sotbus.cli.reading import MailView
 from sotbus.errors import Refused
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -36,20 +37,20 @@ def run_thread(given: Namespace) -> int:
         if entry is not None and given.json:
             output.out(messages.as_json(entry.line))
         elif entry is not None:
-            output.out(view.format(entry.value, raw=given.raw, ages=ages, state=entry.state))
+            output.out(view.format(entry.stored, raw=given.raw, ages=ages, state=entry.state))
         elif not given.json:
             output.out(messages.PRUNED)
     if thread and thread[0] is not None and not given.json:
-        _note_whole_thread(thread[0].value)
+        _note_whole_thread(thread[0].stored)
     return 0
 
 
-def _note_whole_thread(first: dict[str, Any]) -> None:
+def _note_whole_thread(first: StoredMessage) -> None:
     """Name the box that has the rest of a thread, if this one has only an answer that it has passed on."""
     from sotbus.wire.boxes import command_on, is_plain_word
     from sotbus.wire.quotations import find_notice
 
     answer_id = str(find_notice(first).get("passed_on", ""))
     if is_plain_word(answer_id):
-        command = command_on(str(first["sotbus"]["origin"].get("node")), f"thread {answer_id}")
+        command = command_on(first.origin.node, f"thread {answer_id}")
         output.err(f"note: this thread began on another box; for all of it, run '{command}'")

@@ -74,9 +74,7 @@ def _has_inbox(client: Client) -> bool:
 
 def _print_unread(message: Message) -> None:
     """Print an unread message and flush it, because it is marked as read right afterwards."""
-    from sotbus.bus.values import stored_sender
-
-    output.out(output.shown(f"unread, from {stored_sender(message.raw)}: {as_written(message.text)}"))
+    output.out(output.shown(f"unread, from {message.stored.format_parts().sender}: {as_written(message.text)}"))
     output.flush()
 
 

@@ -26,7 +26,7 @@ from sotbus.errors import GateRefused, NotJoined
 from sotbus.folder.mailbox.reader import Snapshot
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.threads import DISK_S, Worker, mount_limiter
-from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from sotbus.cli.parser import Parser
@@ -86,18 +86,17 @@ async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace, for
         followed = {box.path: box for box in await worker.run(find_followed)}
         boxes = [followed.get(box.path, box) for box in boxes]
     foreground.guard(boxes)
-    shown: deque[object] = deque(maxlen=REMEMBERED)
+    shown: deque[str] = deque(maxlen=REMEMBERED)
 
     def show(line: bytes) -> None:
-        value = message.parse(line)
-        if value is None:
+        stored = StoredMessage.parse(line)
+        if stored is None:
             return
-        fields = value.get("sotbus")
-        if isinstance(fields, dict):
-            if message.PASSED in fields and fields.get("id") in shown:
+        if stored.has_fields:
+            if stored.is_passed_on and stored.filing_id in shown:
                 return
-            shown.append(fields.get("id"))
-        output.out(messages.as_json(line) if given.json else view.format(value, raw=given.raw))
+            shown.append(stored.filing_id)
+        output.out(messages.as_json(line) if given.json else view.format(stored, raw=given.raw))
         output.flush()
 
     async def find_more() -> Sequence[Mailbox]:
@@ -170,7 +169,7 @@ async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> l
                     while True:
                         await watch.wait()
                         read = [await read_when_free(worker, client, reader.key, reader.look) for reader in readers]
-                        if any(message.parse(line) is not None for seen in read for line in seen.new_lines()):
+                        if any(StoredMessage.parse(line) is not None for seen in read for line in seen.new_lines()):
                             return read
         finally:
             watch.close()

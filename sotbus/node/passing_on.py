@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.bus.feed.entry import read_origin, read_text
 from sotbus.errors import Refused, SotbusError
 from sotbus.machine.threads import run_in_thread
 from sotbus.state.values import ANONYMOUS, Outgoing
@@ -24,6 +23,7 @@ from sotbus.supervision.notices import MOVES
 from sotbus.wire import message, quotations
 from sotbus.wire.address import Address
 from sotbus.wire.message_fields import QUOTED_FIELDS, SENT_FIELDS, pick_fields
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -97,8 +97,8 @@ class PassingOn:
                 line = crossings.line_of(crossing)
             elif (entry := index.find(asked_id)) is not None:
                 line = index.line_of(entry)
-        origin = read_origin(message.parse(line or b"") or {})
-        return read_text(origin, "answers_to") if origin.get("node") == self._receipts.node else ""
+        origin = StoredMessage.parse_or_empty(line).origin
+        return origin.answers_to if origin.node == self._receipts.node else ""
 
     async def recall_read(self) -> None:
         """Have the inbox mark as read what the person has read here. After a failure, the next call does so."""
@@ -141,7 +141,7 @@ async def aim_at_author(reply: Outgoing, receipts: Receipts, threads: trio.Capac
     if got is None or got.sender != message.NOTICE_SENDER:
         return reply
     line = await run_in_thread(partial(receipts.index.line_of, got), threads)
-    notice = quotations.find_notice(message.parse(line or b"") or {})
+    notice = quotations.find_notice(StoredMessage.parse_or_empty(line))
     if not notice:
         return reply
     return replace(reply, replied_to=got._replace(sender=str(reply.sender.recipient)), author=str(notice["author"]))

@@ -15,7 +15,7 @@ import time
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -41,9 +41,10 @@ from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import AWAITED, PASSED
 from sotbus.wire.notices import NoticeKind
 from sotbus.wire.peer_operations import PeerMoved
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
     from sotbus.folder.mailbox.reader import Snapshot
     from sotbus.links.routing import Router
@@ -109,9 +110,9 @@ class Forwarder:
         if sent.kind != RecipientKind.INSTANCE or (heir := self._successors.heir(sent.mailbox)) is None:
             return None
         fields = {**new.fields, **({"via": new.hop.peer} if new.hop.peer else {})}
-        value = {"from": sent.name, "ts": message.stamp(), "sotbus": fields}
-        is_awaited = await run_in_thread(lambda: self._awaited(sent.mailbox)(value), self._threads)
-        return heir if self._takes_all(heir[0], sent.mailbox) or is_awaited or _is_inherited(fields) else None
+        stored = StoredMessage.of_fields(fields, sender=sent.name, ts=message.stamp())
+        is_awaited = await run_in_thread(lambda: self._awaited(sent.mailbox)(stored), self._threads)
+        return heir if self._takes_all(heir[0], sent.mailbox) or is_awaited or _is_inherited(stored) else None
 
     def is_copy(self, heir: str, name: str) -> bool:
         """Check whether a session's heir is its copy, or a copy of that."""
@@ -145,12 +146,12 @@ class Forwarder:
                 with trio.move_on_at(next_tick(LOOK_S)):
                     await self._due.wait()
 
-    async def file(self, session: str, value: Mapping[str, Any], bound_s: float) -> None:
+    async def file(self, session: str, stored: StoredMessage, bound_s: float) -> None:
         """File a line that is passed on to a session of this node, unless it has been.
 
         *Durability*: synced when this returns. *Errors*: SotbusError.
         """
-        filing = _read_filing(session, value)
+        filing = _read_filing(session, stored)
         token = str(filing.more[PASSED])
         async with self._filing:
             if not await run_in_thread(partial(self._has_token, session, token), self._threads):
@@ -177,52 +178,52 @@ class Forwarder:
         while (heir := self._successors.heir(name)) is not None:
             has_passed = False
             with Step(f"mail of {name}"), suppress(SotbusError):
-                if not (values := await run_in_thread(partial(self._take, name, heir), self._threads)):
+                if not (batch := await run_in_thread(partial(self._take, name, heir), self._threads)):
                     break
-                has_passed = await self._pass_batch(name, values, heir)
+                has_passed = await self._pass_batch(name, batch, heir)
             if not has_passed:
                 await trio.sleep(wait_s)
                 wait_s = min(wait_s * 2, RETRY_MAX_S)
         busy.remove(name)
         self._due.set()  # mail may have come since the last look
 
-    async def _pass_batch(self, name: str, values: list[tuple[str, dict[str, Any]]], heir: tuple[str, str]) -> bool:
+    async def _pass_batch(self, name: str, batch: list[tuple[str, StoredMessage]], heir: tuple[str, str]) -> bool:
         """Pass on lines while ``heir`` is the heir. Return False if one crashed. *Errors*: SotbusError."""
         is_complete = True
-        for token, value in values:
+        for token, stored in batch:
             if self._successors.heir(name) == heir:
                 with Step(f"message {token} of {name}") as step:
-                    await self._pass(name, token, value, *heir)
+                    await self._pass(name, token, stored, *heir)
                 if step.has_crashed:
                     is_complete = False
         return is_complete
 
-    async def _pass(self, name: str, token: str, value: dict[str, Any], target: str, node: str) -> None:
+    async def _pass(self, name: str, token: str, stored: StoredMessage, target: str, node: str) -> None:
         if node:
-            await folder_nodes.call(self._router, node, PeerMoved(node, target, FILE, value), FILE_S)
+            await folder_nodes.call(self._router, node, PeerMoved(node, target, FILE, dict(stored.raw)), FILE_S)
         else:
-            await self.file(target, value, FILE_S)
-        await run_in_thread(partial(self._record, name, token, value, target, node), self._threads)
+            await self.file(target, stored, FILE_S)
+        await run_in_thread(partial(self._record, name, token, stored, target, node), self._threads)
 
-    def _record(self, name: str, token: str, value: Mapping[str, Any], target: str, node: str) -> None:
-        fields = value["sotbus"]
-        if "notice" in fields:  # unlike other mail, it is shown only once
-            self._notices.note_passed(fields["id"])
-        if "notice" in fields or ("re" in fields and self._is_continuation(target, name)):
-            shown_replies.add(self._client.folder, name, fields.get("id", ""), value["ts"])
-        self._passed.add(token, fields.get("id", ""), target, node)
+    def _record(self, name: str, token: str, stored: StoredMessage, target: str, node: str) -> None:
+        is_notice = stored.notice is not None
+        if is_notice:  # unlike other mail, it is shown only once
+            self._notices.note_passed(stored.filing_id)
+        if is_notice or (stored.re and self._is_continuation(target, name)):
+            shown_replies.add(self._client.folder, name, stored.filing_id, stored.ts)
+        self._passed.add(token, stored.filing_id, target, node)
 
-    def _take(self, name: str, heir: tuple[str, str]) -> list[tuple[str, dict[str, Any]]]:
+    def _take(self, name: str, heir: tuple[str, str]) -> list[tuple[str, StoredMessage]]:
         """Return the next lines to pass on, with their tokens. After the last, mark those that have left as read."""
         version = file_version(self._client.folder.inbox(name))
         seen = reader.look_at(self._client, name, lambda _: None)
-        if not (values := self._choose(name, seen, *heir) if seen.has_lines else []):
+        if not (batch := self._choose(name, seen, *heir) if seen.has_lines else []):
             if heir[0] == name:
                 reader.advance(self._client, name, seen)
             elif self._is_continuation(heir[0], name):
                 self._skip_passed(name, seen)
             self._done[name] = version and (version, heir)
-        return values
+        return batch
 
     def _skip_passed(self, name: str, seen: Snapshot) -> None:
         """Move a mailbox's cursor past the leading lines that were passed on. Only replies and notices take marks."""
@@ -234,30 +235,32 @@ class Forwarder:
         if lines := [line for line, _ in takewhile(has_left, seen.flagged_lines())]:
             reader.advance(self._client, name, seen.head(lines))
 
-    def _choose(self, name: str, seen: Snapshot, target: str, node: str) -> list[tuple[str, dict[str, Any]]]:
-        values = []
+    def _choose(self, name: str, seen: Snapshot, target: str, node: str) -> list[tuple[str, StoredMessage]]:
+        batch = []
         is_awaited = self._awaited(name)
         takes_all = self._takes_all(target, name)
         for line in seen.new_lines():
-            value, token = message.parse(line) or {}, make_token(line, is_move=target == name)
-            if not isinstance(fields := value.get("sotbus"), dict) or self._passed.has(token):
+            stored = StoredMessage.parse_or_empty(line)
+            token = make_token(line, is_move=target == name)
+            if not stored.has_fields or self._passed.has(token):
                 continue
-            if (notice := fields.get("notice")) and (
-                notice.get("kind") == NoticeKind.TURN_FAILED or (not node and self._notices.will_redirect(fields["id"]))
+            if (notice := stored.notice) and (
+                notice.get("kind") == NoticeKind.TURN_FAILED
+                or (not node and self._notices.will_redirect(stored.filing_id))
             ):
                 continue
             if takes_all and "~" not in target:  # it may have had this message before, and passed it on
                 mark = token
             else:  # it may be offered a message by two of its predecessors
-                mark = make_token(ascii((fields.get("id"), value.get("msg"))).encode(), is_move=False)
-            fields |= {AWAITED: is_awaited(value), PASSED: mark}
-            if (waited_s := age_s(value.get("ts"), time.time()) or 0) > LATE_S:
-                fields[message.HELD_FOR] = min(fields.get(message.HELD_FOR, 0) + waited_s, message.MAX_HELD_S)
-            if takes_all or fields[AWAITED] or _is_inherited(fields):
-                values.append((token, value))
-            if len(values) == BATCH:
+                mark = make_token(ascii((stored.filing_id or None, stored.text)).encode(), is_move=False)
+            added: dict[str, object] = {AWAITED: is_awaited(stored), PASSED: mark}
+            if (waited_s := age_s(stored.ts, time.time()) or 0) > LATE_S:
+                added[message.HELD_FOR] = min(stored.held_s + waited_s, message.MAX_HELD_S)
+            if takes_all or added[AWAITED] or _is_inherited(stored):
+                batch.append((token, stored.with_fields(added)))
+            if len(batch) == BATCH:
                 break
-        return values
+        return batch
 
     def _has_token(self, session: str, token: str) -> bool:
         mark, path = f'"{PASSED}":"{token}"'.encode(), self._client.folder.inbox(session)
@@ -270,18 +273,16 @@ class Forwarder:
         return False
 
 
-def _is_inherited(fields: Mapping[str, object]) -> bool:
+def _is_inherited(stored: StoredMessage) -> bool:
     """Check whether a successor gets a message that nobody awaited. Other mail to an ID is for that ID alone."""
-    return "re" in fields or "notice" in fields or message.is_from_person(fields)
+    return bool(stored.re) or stored.notice is not None or stored.is_from_person
 
 
-def _read_filing(session: str, value: Mapping[str, Any]) -> Filing:
+def _read_filing(session: str, stored: StoredMessage) -> Filing:
     """Check a line that may come from another node, and address it to a session. *Errors*: BadRequest."""
-    more, given = message_fields.check_fields(value.get("sotbus")), value["sotbus"]
-    texts = [value.get("from"), value.get("repo"), value.get("msg"), given.get("via", ""), given.get(PASSED)]
-    sender, repo, text, via, token = map(str, texts)
-    if not all(isinstance(each, str) for each in texts) or not message.is_token(token):
+    more = message_fields.check_fields(stored.copy_fields())
+    if not (stored.can_be_refiled and message.is_token(stored.passing_token)):
         raise BadRequest("moved: 'body' is not a mailbox line; nothing was filed")
-    message.check_sender(sender)
-    more |= {PASSED: token, AWAITED: given.get(AWAITED) is True}
-    return Filing(sender, session, repo, text, via=via, more=more)
+    message.check_sender(stored.sender)
+    more |= {PASSED: stored.passing_token, AWAITED: stored.is_awaited}
+    return Filing(stored.sender, session, stored.repo, stored.text, via=stored.via, more=more)

@@ -44,14 +44,15 @@ from sotbus.state.sessions.names import name_in_commands
 from sotbus.state.status_fields import add_status
 from sotbus.state.values import in_thread
 from sotbus.supervision.overview_jobs import JobsBySession
-from sotbus.wire.deadline import FOR_SERVICE, is_for_service
+from sotbus.wire.deadline import FOR_SERVICE
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
 from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP, project_name
-from sotbus.wire.message import parse_mail, stamp, to_valid_unicode
+from sotbus.wire.message import stamp, to_valid_unicode
 from sotbus.wire.resolve.directory import ServiceStatus
 from sotbus.wire.resolve.local import NEXT_RUN
 from sotbus.wire.results import Session
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -133,11 +134,11 @@ class UnreadCounts:
                 lines = list(mailbox.unread().new_lines())
             if not any(FOR_SERVICE_KEY in line for line in lines):
                 return found
-            unread = filter(None, (parse_mail(line, box.key) for line in lines))
-            waiting = [value for value in unread if not (is_for_service(value) and withdrawals.has_ended(value))]
+            unread = filter(None, (StoredMessage.parse_mail(line, box.key) for line in lines))
+            waiting = [mail for mail in unread if not (mail.is_for_service and withdrawals.has_ended(mail))]
         except OSError as error:
             raise SotbusError(f"cannot read the mailbox {box.path}: {error.strerror}") from error
-        return found._replace(unread=len(waiting), oldest=str(waiting[0].get("ts", "")) if waiting else "")
+        return found._replace(unread=len(waiting), oldest=waiting[0].ts if waiting else "")
 
 
 class Local(NamedTuple):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from sotbus.wire import message
 from sotbus.wire.message_fields import QUOTED_FIELDS, SENT_FIELDS, pick_fields
+from sotbus.wire.stored_message import StoredMessage
 
 ANSWER = "answer"
 """The kind of notice that quotes a message. Its fields ``author``, ``name`` and ``same_user`` describe the sender."""
@@ -54,24 +54,20 @@ def unpack_fields(structured: Mapping[str, object]) -> dict[str, object]:
     return fields
 
 
-def find_notice(value: dict[str, Any]) -> dict[str, Any]:
+def find_notice(stored: StoredMessage) -> Mapping[str, Any]:
     """Return the notice fields of a stored message if a node of this user quotes an answer in it, or else ``{}``."""
-    fields = value.get("sotbus")
-    if not (isinstance(fields, dict) and message.is_from_node(fields) and message.is_from_own_user(fields)):
-        return {}
-    notice: Any = fields.get("notice")
-    return notice if is_quotation(notice) and "author" in notice else {}
+    notice = stored.notice or {}
+    return notice if stored.is_from_own_user and is_quotation(notice) and "author" in notice else {}
 
 
-def unquote(value: dict[str, Any]) -> dict[str, Any]:
+def unquote(stored: StoredMessage) -> StoredMessage:
     """Return a stored quotation as its author's message, for display. Return any other message unchanged."""
-    notice = find_notice(value)
+    notice = find_notice(stored)
     if not notice:
-        return value
+        return stored
     author, _, node = str(notice["author"]).rpartition("@")
-    fields = pick_fields(notice, QUOTED_FIELDS) | value["sotbus"]
-    del fields["notice"]
+    fields = pick_fields(notice, QUOTED_FIELDS) | stored.copy_fields(without=("notice",))
     fields["origin"] = {"id": author, "node": node, "label": notice.get("name"), "attested": True}
     fields["same_user"] = notice.get("same_user") is True
-    text = unquote_text(str(value.get("msg")))
-    return value | {"from": str(notice["author"]), "msg": text, "sotbus": fields}
+    text = unquote_text(stored.text)
+    return StoredMessage({**stored.raw, "from": str(notice["author"]), "msg": text, "sotbus": fields})

@@ -65,7 +65,7 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
     last: dict[str, Callable[[], None]] = {}
     part: TextPart | None = None
     more = False
-    for box, unread in merged(each, lambda pair: pair[1].message.raw):
+    for box, unread in merged(each, lambda pair: pair[1].message.stored):
         data = result.as_data(unread.message)
         fits = result.add(data)
         if found and (len(found) == MAX_MESSAGES or not fits):

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.session.mail import ULID_LENGTH
 from sotbus.client.state_folder import moved_id
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from sotbus.wire.history import StoredLine
 
 MOVED_ID_LENGTH = 64
@@ -25,7 +24,7 @@ STORE = "store"
 class FeedEntry(NamedTuple):
     """A stored message and its place.
 
-    :param value: the parsed ``line``.
+    :param stored: the parsed ``line``.
     :param id: the ID that other commands take, or ``""`` for plain mail.
     :param ts: the time stamp, or ``""`` if the line has no valid one.
     :param kind: the kind of its mailbox, or ``STORE``.
@@ -38,7 +37,7 @@ class FeedEntry(NamedTuple):
     """
 
     line: bytes
-    value: dict[str, Any]
+    stored: StoredMessage
     id: str
     ts: str
     kind: str
@@ -51,12 +50,8 @@ class FeedEntry(NamedTuple):
     place: str = ""
 
     @property
-    def fields(self) -> dict[str, Any]:
-        return read_fields(self.value)
-
-    @property
     def thread(self) -> str:
-        return read_text(self.fields, "thread") or self.id
+        return self.stored.thread or self.id
 
     @property
     def sort_key(self) -> str:
@@ -64,7 +59,7 @@ class FeedEntry(NamedTuple):
         if self._is_handed_over:  # its ID is a hash, and it is later than what the subagent has read
             return f"{self.ts}~"
         made = self.id if len(self.id) == ULID_LENGTH else ""
-        question = read_text(self.fields, "re")
+        question = self.stored.re
         if len(question) == ULID_LENGTH:
             made = max(made, f"{question}+")
         return self.ts + made
@@ -76,7 +71,7 @@ class FeedEntry(NamedTuple):
     @property
     def is_copy(self) -> bool:
         """Whether this is not the line in the mailbox to which the message was addressed."""
-        return self.kind == STORE or self._is_handed_over or message.PASSED in self.fields
+        return self.kind == STORE or self._is_handed_over or self.stored.is_passed_on
 
     @property
     def _is_handed_over(self) -> bool:
@@ -92,8 +87,7 @@ class FeedEntry(NamedTuple):
         message_id = self.link_id or self.id
         if not message_id:
             return f"{self.kind}/{self.mailbox}/{self.offset}/{_digest(self.line)}"
-        text = str(message.message_text(self.value))
-        return f"{read_origin(self.value).get('node')}/{message_id}/{_digest(text.encode())}"
+        return f"{self.stored.origin.node}/{message_id}/{_digest(self.stored.text.encode())}"
 
     def to(self, here: str) -> str:
         """Return the recipient as ``@handle``, or as an address with its node. ``here`` is the name of this node."""
@@ -102,31 +96,8 @@ class FeedEntry(NamedTuple):
         return f"@{self.mailbox}" if self.kind == RecipientKind.HANDLE else f"{self.mailbox}@{here}"
 
 
-def read_fields(value: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a stored message's ``sotbus`` object, or an empty one."""
-    fields = value.get("sotbus")
-    return fields if isinstance(fields, dict) else {}
-
-
-def read_origin(value: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a stored message's origin, or an empty one."""
-    origin = read_fields(value).get("origin")
-    return origin if isinstance(origin, dict) else {}
-
-
-def read_text(fields: dict[str, Any], key: str) -> str:
-    """Return a field if it is a string, and otherwise ``""``."""
-    text = fields.get(key)
-    return text if isinstance(text, str) else ""
-
-
-def _read_id(value: dict[str, Any]) -> str:
-    fields = read_fields(value)
-    return read_text(fields, "id") if "origin" in fields else ""
-
-
-def _read_ts(value: dict[str, Any]) -> str:
-    ts = read_text(value, "ts")
+def _read_ts(stored: StoredMessage) -> str:
+    ts = stored.ts
     return ts if message.is_stamp(ts) else ""
 
 
@@ -135,22 +106,21 @@ def parse_filed(line: bytes, kind: str, stem: str, offset: int, *, is_new: bool 
 
     :param stem: the mailbox's key, or its file name without the extension.
     """
-    value = message.parse(line) if line else None
-    if value is None:
+    stored = StoredMessage.parse(line) if line else None
+    if stored is None:
         return None
-    mailbox = read_text(value, "to") if kind == SUBAGENT else stem  # a subagent's file is named by a hash
-    return FeedEntry(line, value, _read_id(value), _read_ts(value), kind, mailbox, offset, is_new)
+    mailbox = stored.to if kind == SUBAGENT else stem  # a subagent's file is named by a hash
+    return FeedEntry(line, stored, stored.id, _read_ts(stored), kind, mailbox, offset, is_new)
 
 
-def parse_stored(stored: StoredLine) -> FeedEntry | None:
+def parse_stored(row: StoredLine) -> FeedEntry | None:
     """Parse a message from the node's store, or return None if it has no text."""
-    line = stored.line.encode()
-    value = message.parse(line)
-    if value is None:
+    line = row.line.encode()
+    stored = StoredMessage.parse(line)
+    if stored is None:
         return None
-    link_id = stored.link_id or read_text(read_fields(value), "id")
-    entry = FeedEntry(line, value, _read_id(value), _read_ts(value), STORE, stored.to)
-    return entry._replace(name=stored.name, link_id=link_id, state=stored.state)
+    entry = FeedEntry(line, stored, stored.id, _read_ts(stored), STORE, row.to)
+    return entry._replace(name=row.name, link_id=row.link_id or stored.filing_id, state=row.state)
 
 
 def _digest(data: bytes) -> str:

@@ -46,7 +46,7 @@ def build_filter(
         from sotbus.bus.feed.bounded_pattern import BoundedPattern
 
         pattern = BoundedPattern(grep)
-        tests.append(lambda entry: pattern.is_in(message.as_written(str(message.message_text(entry.value)))))
+        tests.append(lambda entry: pattern.is_in(message.as_written(entry.stored.text)))
     if threads:
         tests.append(lambda entry: entry.thread in threads)
     if sender is not None:

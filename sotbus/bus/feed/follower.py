@@ -10,7 +10,7 @@ from contextlib import closing
 from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.bus.feed.entry import STORE, parse_filed, parse_stored, read_text
+from sotbus.bus.feed.entry import STORE, parse_filed, parse_stored
 from sotbus.bus.feed.mailbox_files import SUFFIX, messages_backwards
 from sotbus.bus.feed.reader import with_places
 from sotbus.bus.feed.sorter import Sorter
@@ -19,6 +19,7 @@ from sotbus.errors import InboxBusy, SotbusError
 from sotbus.folder.mailbox.blocks import end_of_last_line, line_before, lines_between
 from sotbus.wire import message
 from sotbus.wire.history import AWAY, KEPT, NO_END, StoredMailRequest
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -188,7 +189,7 @@ def _find_after_prune(mailbox: OpenMailbox, seen: _Position) -> int:
         end = offset + len(line) + 1
         if zlib.crc32(line) == seen.last_line:
             return end
-        ts = read_text(message.parse(line) or {}, "ts")
+        ts = StoredMessage.parse_or_empty(line).ts
         if closest_ts < ts <= written:
             closest_ts = ts
             closest_end = end

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import re
 import time
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.bus.feed.entry import STORE, read_fields, read_origin, read_text
-from sotbus.bus.values import as_data, parse_message
+from sotbus.bus.feed.entry import STORE
+from sotbus.bus.values import as_data, make_message
 from sotbus.folder.registry.entry import age_s
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import bounded
 from sotbus.wire import message, quotations
 from sotbus.wire.address import UUID
-from sotbus.wire.label import ANONYMOUS, SHORT_ID, clean, is_reserved, qualify
+from sotbus.wire.label import ANONYMOUS, SHORT_ID, is_reserved, qualify
 from sotbus.wire.results import InboxMessage, PastMessage
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,25 +71,25 @@ class Naming:
         self._locate = locate
         self._look_up = lru_cache(NAMES_KEPT)(look_up)
 
-    def sender(self, value: dict[str, Any]) -> Party:
-        fields, origin = read_fields(value), read_origin(value)
-        claimed, via = read_text(value, "from"), read_text(fields, "via")
-        if not origin and (other := message.other_users_node(value)):
-            return Party(claimed, "", other, is_own=False)
-        if not origin:
-            return Party(claimed, "", via or self._locate(claimed), is_own=not via or self._is_own(via))
-        node = read_text(origin, "node")
-        is_own = (not via or fields.get("same_user") is True) and self._is_own(node)
+    def sender(self, stored: StoredMessage) -> Party:
+        origin = stored.origin
+        via = stored.via
+        if not origin.id:
+            if other := stored.other_users_node:
+                return Party(stored.sender, "", other, is_own=False)
+            return Party(stored.sender, "", via or self._locate(stored.sender), is_own=not via or self._is_own(via))
+        node = origin.node
+        is_own = (not via or stored.is_same_user) and self._is_own(node)
         return Party(
-            address=read_text(origin, "id"),
-            name=clean(origin.get("label")) or "",
+            address=origin.id,
+            name=origin.clean_label,
             node="" if is_own and node == self.here else node,
             is_own=is_own,
-            handle=read_text(origin, "handle") or claimed,
+            handle=origin.handle or stored.sender,
         )
 
     def recipient(self, entry: FeedEntry) -> Party:
-        to, name = entry.to(self.here), entry.name or read_text(entry.fields, message.TO_NAME)
+        to, name = entry.to(self.here), entry.name or entry.stored.to_name
         if to.startswith("@"):
             node = self._locate(to[1:])
             return Party(to[1:], name, node, is_placed=bool(node) or entry.kind != STORE)
@@ -126,35 +126,32 @@ class Naming:
             return nickname
         return node.rpartition(".")[2]
 
-    def format_sender(self, value: dict[str, Any]) -> str:
+    def format_sender(self, stored: StoredMessage) -> str:
         """Return the name of a stored message's sender, with a mark if nobody has verified it."""
-        return mark_sender(self.format(self.sender(value)), is_verified=_is_verified(value))
+        return mark_sender(self.format(self.sender(stored)), is_verified=_is_verified(stored))
 
     def describe(self, entry: FeedEntry) -> PastMessage:
         """Convert a message to the form in which commands show it."""
-        mail, origin = parse_message(entry.line, ""), read_origin(entry.value)
-        assert mail is not None
-        data = PastMessage(**as_data(mail, message.stamp()))
+        origin = entry.stored.origin
+        data = PastMessage(**as_data(make_message(entry.stored), message.stamp()))
         data["to"] = entry.to(self.here)
-        if origin:
-            data["sender"] = f"{origin.get('id')}@{origin.get('node')}"
-        data["from_name"] = self.format(self.sender(entry.value))
+        if origin.id:
+            data["sender"] = origin.address
+        data["from_name"] = self.format(self.sender(entry.stored))
         data["to_name"] = self.format(self.recipient(entry))
-        data["verified"] = _is_verified(entry.value)
+        data["verified"] = _is_verified(entry.stored)
         if entry.state:
             data["state"] = entry.state
         return data
 
     def describe_for_inbox(self, line: bytes, number: int, *, is_unread: bool) -> InboxMessage | None:
         """Convert a line of the person's inbox, or return None if it is no message."""
-        value = message.parse(line) or {}
-        if quotations.find_notice(value):
-            line = json.dumps(quotations.unquote(value)).encode()
-        mail = parse_message(line, "")
-        if mail is None:
+        stored = StoredMessage.parse(line)
+        if stored is None:
             return None
+        mail = make_message(quotations.unquote(stored))
         data = InboxMessage(**as_data(mail, message.stamp()), number=number, unread=is_unread)
-        data["from_name"] = self.format_sender(dict(mail.raw))
+        data["from_name"] = self.format_sender(mail.stored)
         if mail.notice:
             data["notice"] = mail.notice
         return data
@@ -170,9 +167,9 @@ def cut_text(data: PastMessage, most: int) -> None:
         data.update(cut=f"{len(data.text) - most} more characters", text=data.text[:most])
 
 
-def _is_verified(value: dict[str, Any]) -> bool:
-    origin = read_origin(value)
-    return origin.get("attested") is True and origin.get("id") != ANONYMOUS
+def _is_verified(stored: StoredMessage) -> bool:
+    origin = stored.origin
+    return origin.is_attested and origin.id not in ("", ANONYMOUS)
 
 
 def mark_sender(name: str, *, is_verified: bool) -> str:

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from sotbus.bus.feed.entry import read_fields, read_origin, read_text
-from sotbus.wire import message
 from sotbus.wire.address import PROGRAM_MARK, UUID
 from sotbus.wire.feed import REQUEST, RESPONSE
 from sotbus.wire.kinds import Proof
 from sotbus.wire.label import ANONYMOUS
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -39,23 +38,21 @@ def is_program_id(address: str) -> bool:
     return address == ANONYMOUS or (address[13:19] == PROGRAM_MARK and UUID.match(address) is not None)
 
 
-def is_from_program(value: dict[str, Any]) -> bool:
+def is_from_program(stored: StoredMessage) -> bool:
     """Check whether a stored message is from a named program, a service or an anonymous script."""
-    fields = read_fields(value)
-    origin = read_origin(value)
-    if message.is_from_node(fields) or origin.get("proof") == Proof.PERSON:
+    origin = stored.origin
+    if stored.is_from_node or origin.proof == Proof.PERSON:
         return False
-    is_service = origin.get("kind") == "service" or message.FROM_SERVICE in fields
-    return is_service or is_program_id(read_text(origin, "id"))
+    is_service = origin.kind == "service" or stored.is_service_reply
+    return is_service or is_program_id(origin.id)
 
 
-def find_part(value: dict[str, Any]) -> str:
+def find_part(stored: StoredMessage) -> str:
     """Return the part that a stored message would have in a run, or ``""`` if it can have none."""
-    fields = read_fields(value)
-    if is_from_program(value):
-        return RESPONSE if "re" in fields else REQUEST
-    is_request = message.is_question(value) and "re" not in fields
-    return REQUEST if is_request and not message.is_from_person(fields) else ""
+    if is_from_program(stored):
+        return RESPONSE if stored.re else REQUEST
+    is_request = stored.is_question and not stored.re
+    return REQUEST if is_request and not stored.is_from_person else ""
 
 
 class Run:

@@ -13,7 +13,7 @@ from itertools import count
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
-from sotbus.bus.feed.entry import STORE, read_text
+from sotbus.bus.feed.entry import STORE
 from sotbus.bus.feed.filters import build_filter, sift_ending
 from sotbus.bus.feed.naming import Naming, cut_text
 from sotbus.bus.feed.runs import find_part, is_from_program, is_program_id
@@ -22,7 +22,6 @@ from sotbus.errors import RegistryUnreadable
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.registry import Registry
 from sotbus.wire import message
-from sotbus.wire.deadline import FOR_SERVICE
 from sotbus.wire.feed import FeedEvent, FeedRow
 from sotbus.wire.id_endings import has_ending
 from sotbus.wire.kinds import RecipientKind
@@ -133,7 +132,7 @@ class BoxSearch:
             nonlocal parts_seen
             if not self._is_wanted(entry):
                 return False
-            is_part = bool(find_part(entry.value))
+            is_part = bool(find_part(entry.stored))
             parts_seen += is_part
             return not is_part
 
@@ -144,9 +143,9 @@ class BoxSearch:
         counts: Counter[tuple[str, str]] = Counter()
 
         def is_counted_part(entry: FeedEntry) -> bool:
-            if not (self._is_wanted(entry) and find_part(entry.value)):
+            if not (self._is_wanted(entry) and find_part(entry.stored)):
                 return False
-            pair = (read_text(entry.value, "from"), entry.mailbox)
+            pair = (entry.stored.sender, entry.mailbox)
             counts[pair] += 1
             return counts[pair] <= MAX_FOLDED
 
@@ -179,8 +178,8 @@ class BoxSearch:
         row = FeedRow(message=data, key=entry.key, place=place, weight=self._weigh(entry))
         if entry.link_id not in ("", entry.id):
             row["link_id"] = entry.link_id
-        if self._query.folds and (part := find_part(entry.value)):
-            row.update(part=part, from_program=is_from_program(entry.value), to_program=self._is_for_program(entry))
+        if self._query.folds and (part := find_part(entry.stored)):
+            row.update(part=part, from_program=is_from_program(entry.stored), to_program=self._is_for_program(entry))
         return FeedEvent(row=row)
 
     def _weigh(self, entry: FeedEntry) -> int:
@@ -191,7 +190,7 @@ class BoxSearch:
         return ELSEWHERE if entry.kind == RecipientKind.HANDLE and self._locate(entry.mailbox) else FILED
 
     def _is_for_program(self, entry: FeedEntry) -> bool:
-        if entry.kind == RecipientKind.SERVICE or entry.fields.get(FOR_SERVICE) is True:
+        if entry.kind == RecipientKind.SERVICE or entry.stored.is_for_service:
             return True
         if entry.kind == RecipientKind.HANDLE:
             return Entry.find_or_empty(self._agents, entry.mailbox).is_service

@@ -10,7 +10,7 @@ from sotbus.machine.text import SEPARATOR
 from sotbus.wire import message
 from sotbus.wire.address import UUID, without_label
 from sotbus.wire.history import NO_END
-from sotbus.wire.label import SHORT_ID, is_from
+from sotbus.wire.label import SHORT_ID
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -49,11 +49,11 @@ class NameMatcher:
         ]
 
     def has_sent(self, entry: FeedEntry) -> bool:
-        if self._may_be_pasted and is_from(entry.value, self._typed):
+        if self._may_be_pasted and entry.stored.is_from(self._typed):
             return True
         if SEPARATOR in self._typed:  # a printed sender means one script, and not all of them
             return False
-        return self._matches(self._naming.sender(entry.value), entry.ts)
+        return self._matches(self._naming.sender(entry.stored), entry.ts)
 
     def has_sent_or_received(self, entry: FeedEntry) -> bool:
         return self.has_sent(entry) or self._matches(self._naming.recipient(entry), entry.ts)

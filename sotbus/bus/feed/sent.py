@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.bus.feed.entry import read_origin, read_text
 from sotbus.bus.feed.filters import MailFilter
 from sotbus.bus.feed.sieve import ALL_LINES, Clue, choose_word
 from sotbus.folder.mailbox.owner import read_owner
@@ -25,15 +24,15 @@ def build_sent_filter(scope: Scope, here: str) -> MailFilter:
     taken_at = {box.key: _find_taken_at(box) for box in boxes if box.owner is not None}
 
     def is_sent(entry: FeedEntry) -> bool:
-        if origin := read_origin(entry.value):
-            address = read_text(origin, "id")
-            if origin.get("kind") == SenderKind.SERVICE:
+        if origin := entry.stored.origin:
+            address = origin.id
+            if origin.kind == SenderKind.SERVICE:
                 is_own = address.lower() in services
             else:
                 is_own = address in sessions or address.partition("/")[0] in sessions
-            return is_own and origin.get("node") == here
-        handle = read_text(entry.value, "from")
-        is_from_here = read_text(entry.fields, "via") in ("", here) and not message.other_users_node(entry.value)
+            return is_own and origin.node == here
+        handle = entry.stored.sender
+        is_from_here = entry.stored.via in ("", here) and not entry.stored.other_users_node
         return is_from_here and handle in taken_at and entry.ts >= taken_at[handle]
 
     words = [choose_word(name, ignores_case=True, begins_string=True) for name in (*services, *sessions, *taken_at)]

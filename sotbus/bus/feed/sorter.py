@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.entry import FeedEntry
 from sotbus.errors import SotbusError
-from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -67,9 +67,9 @@ class Sorter:
         """Yield the messages, oldest first."""
         query = f"SELECT {_ENTRY}, at FROM entries ORDER BY at, rank"
         with translated_errors():
-            for line, mailbox, message_id, ts, kind, offset, *stored in self._database.execute(query):
-                value = message.parse(line) or {}
-                yield FeedEntry(line, value, message_id, ts, kind, _to_text(mailbox), offset, False, *stored)
+            for line, mailbox, message_id, ts, kind, offset, *rest in self._database.execute(query):
+                stored = StoredMessage.parse_or_empty(line)
+                yield FeedEntry(line, stored, message_id, ts, kind, _to_text(mailbox), offset, False, *rest)
 
 
 def _to_bytes(text: str) -> bytes:

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING
 
 from sotbus import aio
 from sotbus.bus.program import client_maker
-from sotbus.bus.values import Message
+from sotbus.bus.values import Message, make_message
 from sotbus.cli.screen import unfinished
 from sotbus.client.session import join
 from sotbus.errors import SlotTaken
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -73,7 +74,7 @@ class UserSender:
 
     async def reply(self, message_id: str, text: str) -> Sent:
         """Reply in the thread of a message that this sender received. *Errors*: as :meth:`sotbus.Bus.reply`."""
-        received = Message("", "", "", "", "", False, {"sotbus": {"id": message_id, "origin": {}}})
+        received = make_message(StoredMessage.of_fields({"id": message_id, "origin": {}}))
         async with self._in_order:
             return await (await self._opened()).reply(received, text)
 

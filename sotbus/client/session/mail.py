@@ -15,7 +15,7 @@ idle agent, or keep a working agent from ending its turn.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from sotbus.client.session.budget import passes_pause
 from sotbus.client.session.mailboxes import list_mailboxes
@@ -31,6 +31,7 @@ from sotbus.machine.processes import ancestry, is_alive
 from sotbus.machine.text import suggest
 from sotbus.wire import message, plain_lines
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -416,26 +417,23 @@ def note_unfinished_read(client: Client) -> None:
             return
 
 
-def filed_at(value: Mapping[str, Any]) -> str:
+def filed_at(stored: StoredMessage) -> str:
     """Return a key that sorts messages by the time at which they were stored.
 
     The key is the time stamp, followed by the node-assigned message ID to break ties.
     """
-    ts, more = value.get("ts"), value.get("sotbus")
-    made = more.get("id") if isinstance(more, dict) and "origin" in more else None
-    if not isinstance(ts, str):
-        return ""
-    return ts + made if isinstance(made, str) and len(made) == ULID_LENGTH else ts
+    made = stored.id
+    return stored.ts + made if len(made) == ULID_LENGTH and stored.ts else stored.ts
 
 
-def merged(streams: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, Any]]) -> Iterator[T]:
+def merged(streams: Iterable[Iterable[T]], to_message: Callable[[T], StoredMessage]) -> Iterator[T]:
     """Merge the items of several mailboxes by the time they were stored, preserving the order within each mailbox.
 
-    :param value_of: returns the parsed message of an item.
+    :param to_message: returns the parsed message of an item.
     """
     from heapq import merge
 
-    return merge(*streams, key=lambda item: filed_at(value_of(item)))
+    return merge(*streams, key=lambda item: filed_at(to_message(item)))
 
 
 def merged_lines(streams: Iterable[Iterable[bytes]], *, few: bool = False) -> Iterator[bytes]:
@@ -444,8 +442,10 @@ def merged_lines(streams: Iterable[Iterable[bytes]], *, few: bool = False) -> It
     :param few: True if there are only a few lines. Their time stamps are then found by parsing the JSON, which is
         quicker than compiling the regular expression that is used otherwise.
     """
+    from heapq import merge
+
     stamp_of = (lambda _: None) if few else plain_lines.parse_stamp
-    return merged(streams, lambda line: {"ts": ts} if (ts := stamp_of(line)) else message.parse(line) or {})
+    return merge(*streams, key=lambda line: stamp_of(line) or filed_at(StoredMessage.parse_or_empty(line)))
 
 
 def in_order(snapshots: Sequence[Snapshot]) -> Iterator[bytes]:
@@ -525,13 +525,9 @@ def attention_deadline(line: bytes, handle: str, pause: str = "") -> str:
 
     :param pause: the reason for which the session is paused, or ``""``.
     """
-    value = message.parse_mail(line, handle)
-    if value is None:
+    stored = StoredMessage.parse_mail(line, handle)
+    if stored is None or stored.is_quiet:
         return ""
-    more = value.get("sotbus")
-    if not isinstance(more, dict):
-        return "" if pause else FOREVER
-    if pause and not passes_pause(more, pause):
+    if pause and not passes_pause(stored.copy_fields(), pause):
         return ""
-    expires = more.get("exp")
-    return "" if more.get("quiet") else expires if isinstance(expires, str) and message.is_stamp(expires) else FOREVER
+    return stored.expiry or FOREVER

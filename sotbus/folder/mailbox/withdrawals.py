@@ -18,7 +18,7 @@ import os
 import time
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import (
@@ -35,15 +35,11 @@ from sotbus.folder.mailbox.folder_clock import FolderClock
 from sotbus.machine import system
 from sotbus.machine.files import error_reason
 from sotbus.wire import message
-from sotbus.wire.deadline import is_for_service, read_deadline
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from sotbus.folder.folder import Folder
     from sotbus.folder.mailbox.reader import Snapshot
-
-    Stored = Mapping[str, Any]
 
 WITHDRAWN, NOT_RUN = "withdrawn", "not-run"
 """The marks of a request: it must not begin any more; and it has never begun."""
@@ -63,7 +59,7 @@ def marks_folder(folder: Folder, key: str) -> str:
 
 
 class Withdrawals:
-    """The requests in one mailbox that must not begin. A request is given as its stored object.
+    """The requests in one mailbox that must not begin.
 
     *Errors* of its methods, unless they name another: OSError.
     """
@@ -75,43 +71,43 @@ class Withdrawals:
         self._clock = FolderClock(folder)
         self._sweep_at = -math.inf
 
-    def left_s(self, request: Stored) -> float:
+    def left_s(self, request: StoredMessage) -> float:
         """Return the seconds in which a request may still begin. That is 0 or less once it has ended."""
-        deadline = read_deadline(request)
+        deadline = request.deadline
         if deadline is None:
-            expiry = message.expiry(request)
+            expiry = request.expiry
             return _to_seconds(expiry) - time.time() if expiry else math.inf
         if self._has_mark(request, WITHDRAWN, ABANDONED):  # its recipient may have become a service since
             return 0
         return deadline.left_s(self._clock.now)
 
-    def has_ended(self, request: Stored) -> bool:
+    def has_ended(self, request: StoredMessage) -> bool:
         """Check whether a request was withdrawn, or its time has run out."""
         return self.left_s(request) <= 0
 
-    def is_not_run(self, request: Stored) -> bool:
+    def is_not_run(self, request: StoredMessage) -> bool:
         """Check whether it is settled that a request has never begun, and never will."""
         return self._has_mark(request, NOT_RUN)
 
-    def is_awaited(self, question: Stored) -> bool:
+    def is_awaited(self, question: StoredMessage) -> bool:
         """Check whether the asker of a question that is not for a service may still be waiting."""
         return not (self.has_ended(question) or self._has_mark(question, ABANDONED, TURN_ENDED))
 
-    def abandon(self, question: Stored) -> None:
+    def abandon(self, question: StoredMessage) -> None:
         """Record that the asker has stopped waiting. Anybody but a service still reads the question."""
         if self.is_awaited(question):
             self._add_mark(question, ABANDONED)
             self._sweep(question)
 
-    def end_turn(self, question: Stored) -> None:
+    def end_turn(self, question: StoredMessage) -> None:
         """Record that a question's recipient has finished without replying. *Durability*: synced when this returns."""
         self._add_mark(question, TURN_ENDED)
         self._sweep(question)
 
-    def has_turn_ended(self, question: Stored) -> bool:
+    def has_turn_ended(self, question: StoredMessage) -> bool:
         return self._has_mark(question, TURN_ENDED)
 
-    def settle(self, request: Stored, number: int, *, sees_record: bool = True) -> bool:
+    def settle(self, request: StoredMessage, number: int, *, sees_record: bool = True) -> bool:
         """Withdraw a request, and return whether it has certainly never begun. This is the node's side.
 
         :param number: the request's line number.
@@ -128,22 +124,22 @@ class Withdrawals:
         """Check whether any reader has recorded the request in this line, or a later one."""
         return number <= self._last_reached()
 
-    def skip(self, request: Stored) -> None:
+    def skip(self, request: StoredMessage) -> None:
         """Record that the service passes an ended request without ever having begun it."""
-        if read_deadline(request) is None:  # no receipt looks for its marks
+        if request.deadline is None:  # no receipt looks for its marks
             return
         self._add_mark(request, WITHDRAWN)  # in case this service dies, and the next one has another clock
         self._add_mark(request, NOT_RUN)
         self._sweep(request)
 
-    def may_hand_out(self, request: Stored, number: int) -> bool:
+    def may_hand_out(self, request: StoredMessage, number: int) -> bool:
         """Check whether a reader other than ``serve`` may pass a message on. It records only the last such line.
 
         :param number: the message's line number.
 
         *Errors*: SotbusError.
         """
-        if not is_for_service(request):
+        if not request.is_for_service:
             return True
         try:
             if self.has_ended(request):
@@ -163,7 +159,7 @@ class Withdrawals:
         start = seen.start
         for before, line in enumerate(seen.each_line(), start=seen.offset):
             end = start + len(line) + 1
-            if not self.may_hand_out(message.parse(line) or {}, before + 1):
+            if not self.may_hand_out(StoredMessage.parse_or_empty(line), before + 1):
                 hidden.append(shown_replies.LineSpan(start, end, before, before + 1))
             start = end
         seen.marks = shown_replies.merge([*seen.marks, *hidden])
@@ -186,13 +182,13 @@ class Withdrawals:
             return 0
         return int(text) if text.isdigit() else 0  # a power loss can empty it
 
-    def _mark_path(self, request: Stored, kind: str) -> str:
+    def _mark_path(self, request: StoredMessage, kind: str) -> str:
         """Return the path of a mark. It includes the time, because a sender can reuse an ID after a prune."""
-        ts = str(request.get("ts"))
-        name = hashlib.sha256(shown_replies.mark_for(request["sotbus"].get("id"), ts)).hexdigest()[:32]
+        ts = request.ts
+        name = hashlib.sha256(shown_replies.mark_for(request.filing_id or None, ts)).hexdigest()[:32]
         return f"{self._path}/{ts.replace(':', '') if message.is_stamp(ts) else ''}-{name}.{kind}"
 
-    def _has_mark(self, request: Stored, *kinds: str) -> bool:
+    def _has_mark(self, request: StoredMessage, *kinds: str) -> bool:
         """Check whether a request has a mark of any of these kinds."""
         refresh_folder(self._folder.state)
         refresh_folder(self._path)
@@ -202,7 +198,7 @@ class Withdrawals:
                 return True
         return False
 
-    def _add_mark(self, request: Stored, kind: str) -> None:
+    def _add_mark(self, request: StoredMessage, kind: str) -> None:
         if self._has_mark(request, kind):
             return
         make_folders(self._path)
@@ -210,27 +206,27 @@ class Withdrawals:
         sync_folder(self._path)
         sync_folder(self._folder.state)
 
-    def _sweep(self, passed: Stored) -> None:
+    def _sweep(self, passed: StoredMessage) -> None:
         """Remove the marks of the requests that were filed long before one that the reader has reached."""
         if time.monotonic() < self._sweep_at:
             return
         self._sweep_at = time.monotonic() + SWEEP_EVERY_S
-        oldest = message.stamp(_to_seconds(passed.get("ts")) - KEPT_S).replace(":", "")
+        oldest = message.stamp(_to_seconds(passed.ts) - KEPT_S).replace(":", "")
         for name in os.listdir(self._path):
             if name < oldest:
                 remove_quietly(f"{self._path}/{name}")
 
 
-def may_be_forgotten(request: Stored) -> bool:
+def may_be_forgotten(request: StoredMessage) -> bool:
     """Check whether this machine has restarted since a request was filed. A power loss undoes what was not synced."""
-    deadline = read_deadline(request)
+    deadline = request.deadline
     if deadline is not None and deadline.is_of_this_boot:
         return False
-    return _to_seconds(request.get("ts")) < time.time() - system.elapsed_s()
+    return _to_seconds(request.ts) < time.time() - system.elapsed_s()
 
 
-def _to_seconds(stamp: Any) -> float:
+def _to_seconds(stamp: str) -> float:
     try:
         return datetime.fromisoformat(stamp).timestamp()
-    except (TypeError, ValueError):  # a time stamp need not be a real date
+    except ValueError:  # a time stamp need not be a real date
         return 0.0

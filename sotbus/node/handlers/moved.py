@@ -22,6 +22,7 @@ from sotbus.wire.kinds import SenderKind
 from sotbus.wire.operations import AckRequest, SendRequest
 from sotbus.wire.peer_operations import PeerMoved
 from sotbus.wire.resolve.errors import NotFound, UnknownNode
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -104,7 +105,7 @@ class MovedService:
             raise NotFound(f"{bounded(request.session)} has not moved to or from this node")
         if request.action == FILE:
             _require(node == self._node)
-            await self._forwarder.file(request.session, request.body, bound_s)
+            await self._forwarder.file(request.session, StoredMessage(request.body), bound_s)
             return {}
         _require(node == peer.name or peer.role == HUB)
         session = known[-1]

@@ -169,7 +169,7 @@ def read_history(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> l
     """
     lines = [*(entry for box in boxes for entry in _received(box)), *(_sent(sender, receipts) if sender else ())]
     parsed = [(entry, more) for line, more in lines if (entry := parse_message(line, "")) is not None]
-    parsed.sort(key=lambda pair: filed_at(pair[0].raw))
+    parsed.sort(key=lambda pair: filed_at(pair[0].stored))
     found, ids, size = [], set(), 0
     for entry, more in reversed(parsed[-LATEST:]):
         if entry.id and entry.id in ids:
@@ -185,8 +185,8 @@ def read_history(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> l
 
 def _past_message(mail: Message, more: Mapping[str, Any]) -> PastMessage:
     data = PastMessage(**as_data(mail, message.stamp()), **more)
-    if origin := mail.id and mail.raw["sotbus"]["origin"]:
-        data["sender"] = f"{origin.get('id')}@{origin.get('node')}" if isinstance(origin, dict) else ""
+    if mail.id:
+        data["sender"] = mail.stored.origin.address
     cut_text(data, MAX_MESSAGE_TEXT)
     return data
 

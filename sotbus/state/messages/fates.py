@@ -7,15 +7,13 @@ from typing import TYPE_CHECKING
 
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox.withdrawals import Withdrawals
-from sotbus.wire import message
-from sotbus.wire.deadline import is_for_service, read_deadline
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.receipts import ReceiptState, UnknownReason
 from sotbus.wire.results import Fact
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-    from typing import Any
+    from collections.abc import Callable, Sequence
 
     from sotbus.state.messages.index import MessageIndex
     from sotbus.state.values import Indexed
@@ -85,7 +83,7 @@ class Fates:
         try:
             if withdrawals.is_not_run(request):
                 return [Fact(state=ReceiptState.WILL_NOT_RUN, at="", by=NOT_BEGUN)]
-            if not is_for_service(request):
+            if not request.is_for_service:
                 if withdraw and not entry.exp:
                     withdrawals.abandon(request)
                 return (
@@ -93,7 +91,7 @@ class Fates:
                     if withdrawals.has_turn_ended(request)
                     else []
                 )
-            is_handled = ReceiptState.SHOWN in states and not message.is_question(request)
+            is_handled = ReceiptState.SHOWN in states and not request.is_question
             if is_handled or ReceiptState.ACKED in states:
                 return []
             if not ((withdraw and not entry.exp) or withdrawals.has_ended(request)):
@@ -126,9 +124,7 @@ class Fates:
     def _marks(self, entry: Indexed) -> Withdrawals:
         return Withdrawals(self._index.clients[entry.kind].folder, entry.mailbox)
 
-    def _read_request(self, entry: Indexed) -> Mapping[str, Any] | None:
+    def _read_request(self, entry: Indexed) -> StoredMessage | None:
         """Return a stored message, if it is a question or has a deadline. *Errors*: SotbusError."""
-        value = message.parse(self._index.line_of(entry) or b"")
-        if value is not None and (message.is_question(value) or read_deadline(value) is not None):
-            return value
-        return None
+        stored = StoredMessage.parse_or_empty(self._index.line_of(entry))
+        return stored if stored.is_question or stored.deadline is not None else None

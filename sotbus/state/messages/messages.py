@@ -24,6 +24,7 @@ from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.resolve.errors import NotFound
 from sotbus.wire.results import Fact, Message, Receipt, Thread
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -190,15 +191,14 @@ class MessageQueries:
         Return None if there is no such reply.
         """
         kept = self.receipts.kept_reply(message_id)
-        value = message.parse(kept[1]) if kept is not None else None
-        if kept is None or value is None:
+        stored = StoredMessage.parse(kept[1]) if kept is not None else None
+        if kept is None or stored is None:
             return None
-        origin = value["sotbus"]["origin"]
-        if (origin["node"], origin["id"]) != (sender.node, str(sender.recipient)):
+        if (stored.origin.node, stored.origin.id) != (sender.node, str(sender.recipient)):
             raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
-        fact = Fact(state=ReceiptState.FILED, at=str(value["ts"]), by=f"kept with {kept[0]}")
+        fact = Fact(state=ReceiptState.FILED, at=stored.ts, by=f"kept with {kept[0]}")
         return Receipt(
-            id=message_id, state=ReceiptState.FILED, address=f"{value['to']}@{self.receipts.node}", facts=[fact]
+            id=message_id, state=ReceiptState.FILED, address=f"{stored.to}@{self.receipts.node}", facts=[fact]
         )
 
     def replies(self, sender: Sender, message_id: str, after: str, *, mark: bool = False) -> list[Message]:
@@ -301,7 +301,7 @@ def find_state(receipts: Receipts, crossing: Crossing) -> str:
 def _parsed(lines: list[bytes]) -> list[tuple[Reply, bytes]]:
     """Parse lines into pairs of message and line, oldest first. Invalid lines are skipped."""
     found = [(reply, line) for line in lines if (reply := parse_message(line, "")) is not None]
-    return sorted(found, key=lambda entry: filed_at(entry[0].raw))
+    return sorted(found, key=lambda entry: filed_at(entry[0].stored))
 
 
 def _in_order(here: list[Indexed], away: Iterable[Crossing]) -> list[Indexed]:

@@ -69,11 +69,11 @@ class ServiceMailbox:
             size += len(part.message.text) + len(repr(fields) if fields else "")
             if found and (len(found) == AT_MOST or size > AT_MOST_BYTES):
                 return Messages(messages=found, more=True)
-            if not withdrawals.may_hand_out(part.message.raw, part.seen.total):
+            if not withdrawals.may_hand_out(part.message.stored, part.seen.total):
                 continue
             data = {"position": f"{part.seen.total}.{cksum(part.seen.last)}", **as_data(part.message, now)}
-            origin = part.message.raw.get("sotbus", {}).get("origin")
-            found.append(Message.read(data | {"origin": origin} | notice))
+            origin = part.message.stored.origin
+            found.append(Message.read(data | {"origin": origin.raw if origin else None} | notice))
         return Messages(messages=found, more=False)
 
     def _read_on(self, seen: Snapshot) -> Iterator[Part]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.config.all_boxes import is_named_for
 from sotbus.folder.folder import open_regular
@@ -16,9 +16,10 @@ from sotbus.state.sessions.directory import parse_instance
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.receipts import ReceiptState
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable
 
     from sotbus.supervision.expect.table import Expectation, ExpectationTable
     from sotbus.wire.results import Fact
@@ -83,68 +84,57 @@ def has_answer(
                 start = 0
                 earliest = max(message.stamp(expected.at), expected.unread_at)
             for line in lines_between(file.fileno(), start, end):
-                value = message.parse(line)
-                if not value:
+                stored = StoredMessage.parse(line)
+                if stored is None:
                     continue
-                if _fields(value).get("re") == expected.message_id:
+                if stored.re == expected.message_id:
                     return True
-                is_too_early = is_unread or str(value.get("ts")) < earliest
-                if not is_too_early and is_answer(expected, value, node, is_question):
+                is_too_early = is_unread or stored.ts < earliest
+                if not is_too_early and is_answer(expected, stored, node, is_question):
                     return True
             expected.ends[path] = info.st_ino, end
     return False
 
 
-def is_answer(expected: Expectation, value: Mapping[str, Any], node: str, is_question: Callable[[str], bool]) -> bool:
+def is_answer(expected: Expectation, stored: StoredMessage, node: str, is_question: Callable[[str], bool]) -> bool:
     """Check whether a stored message that arrived after a question answers it, although it is no reply to it.
 
     Any message from the recipient that wakes the asker does, because models often answer with a plain send. But it must
     have been written after the question was read, which for a reply to other mail must be certain. A reply to another
     question never counts, since each question needs its own answer.
     """
-    fields = _fields(value)
-    written_at = message.written(value) or str(value.get("ts"))
-    replied_to = fields.get("re")
+    written_at = stored.written or stored.ts
+    replied_to = stored.re
 
     # Unless it was held, its place in the mailbox shows that it came later, whatever its host's clock says.
-    was_held = message.HELD_FOR in fields
+    was_held = stored.held_s > 0
     if was_held and written_at < expected.unread_at:
         return False
     if replied_to and written_at <= expected.read_at:
         return False
 
-    wakes_asker = bool(value.get("to")) and not fields.get("quiet")
-    is_question_itself = fields.get("id") == expected.message_id
+    wakes_asker = bool(stored.to) and not stored.is_quiet
+    is_question_itself = stored.filing_id == expected.message_id
     if not wakes_asker or is_question_itself:
         return False
-    if not _is_from_recipient(expected, value, node):
+    if not _is_from_recipient(expected, stored, node):
         return False
-    answers_other_question = isinstance(replied_to, str) and is_question(replied_to)
+    answers_other_question = bool(replied_to) and is_question(replied_to)
     return not answers_other_question
 
 
-def _fields(value: Mapping[str, Any]) -> Mapping[str, Any]:
-    fields = value.get("sotbus")
-    return fields if isinstance(fields, dict) else {}
-
-
-def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Callable[[Mapping[str, Any]], bool]:
+def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Callable[[StoredMessage], bool]:
     """Return a function that checks whether a session has awaited a stored message. Both block on the store.
 
     That is a reply to a question, or other mail that its recipient sent while it was open.
     """
     asked = table.asked_by(session)
 
-    def is_awaited(value: Mapping[str, Any]) -> bool:
-        fields = _fields(value)
-        if fields.get(message.AWAITED) is True:
+    def is_awaited(stored: StoredMessage) -> bool:
+        if stored.is_awaited or (stored.re and table.has(stored.re)):
             return True
-        replied_to = fields.get("re")
-        if isinstance(replied_to, str) and table.has(replied_to):
-            return True
-        filed_at = str(value.get("ts"))
         for expected, ended_at in asked:
-            if _is_from_recipient(expected, value, node) and _was_open_at(filed_at, expected, ended_at):
+            if _is_from_recipient(expected, stored, node) and _was_open_at(stored.ts, expected, ended_at):
                 return True
         return False
 
@@ -158,19 +148,18 @@ def _was_open_at(stamp: str, expected: Expectation, ended_at: float) -> bool:
     return not ended_at or stamp <= message.stamp(ended_at)
 
 
-def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: str) -> bool:
+def _is_from_recipient(expected: Expectation, stored: StoredMessage, here: str) -> bool:
     """Check a message's ``from`` and ``origin`` against the names that a question's recipient is known by.
 
     :param here: this node's name.
     """
     name, node = _split_address(expected.address)
     names = {name, *expected.aliases}
-    sender = str(value.get("from"))
-    fields = _fields(value)
-    origin = fields.get("origin")
-    if not isinstance(origin, dict):  # plain handle mail names its sender only in ``from``
+    sender = stored.sender
+    origin = stored.origin
+    if not origin:  # plain handle mail names its sender only in ``from``
         return sender in names
-    if not origin.get("attested"):
+    if not origin.is_attested:
         return False
 
     is_handle = expected.kind == RecipientKind.HANDLE
@@ -178,19 +167,19 @@ def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: st
     if is_handle and may_be_local and sender == name:
         return True
 
-    author = str(origin.get("id")).partition("/")[0]
+    author = origin.id.partition("/")[0]
     author_matches = author.lower() in map(str.lower, names)
-    if author_matches and parse_instance(author) and _may_be_on_any_node(expected, fields, here):
+    if author_matches and parse_instance(author) and _may_be_on_any_node(expected, stored, here):
         return True
 
-    is_from_other_node = bool(node) and node != origin.get("node")
+    is_from_other_node = bool(node) and node != origin.node
     if is_from_other_node:
         return False
-    label_matches = is_handle and name in (origin.get("label"), origin.get("handle"))
+    label_matches = is_handle and name in (origin.label, origin.handle)
     return author_matches or label_matches
 
 
-def _may_be_on_any_node(expected: Expectation, fields: Mapping[str, Any], here: str) -> bool:
+def _may_be_on_any_node(expected: Expectation, stored: StoredMessage, here: str) -> bool:
     """Check whether the session ID in a message's origin counts, even from another node than the question went to.
 
     This user's own nodes are trusted for that. So are the nodes of a remote handle's user, because on a shared home the
@@ -199,9 +188,9 @@ def _may_be_on_any_node(expected: Expectation, fields: Mapping[str, Any], here: 
     _, node = _split_address(expected.address)
     recipient_user = node.rpartition(".")[0]
     is_remote_handle = expected.kind == RecipientKind.HANDLE and node != here
-    if is_remote_handle and is_named_for(str(fields["origin"].get("node")), recipient_user):
+    if is_remote_handle and is_named_for(stored.origin.node, recipient_user):
         return True
-    return message.is_from_own_user(fields)
+    return stored.is_from_own_user
 
 
 def _split_address(address: str) -> tuple[str, str]:

@@ -6,16 +6,15 @@ it does not matter what happened while no node ran.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.bus.feed.entry import read_origin, read_text
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.folder.registry.handles import is_handle
 from sotbus.wire import message
-from sotbus.wire.deadline import is_for_service, read_deadline
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.questions import OpenQuestion, OpenQuestionList
 from sotbus.wire.receipts import ReceiptState
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -35,14 +34,13 @@ class _Unanswered(NamedTuple):
     """A question in an agent's record that is neither answered nor marked as ``turn_ended``.
 
     :param shown_id: the ID under which it was shown. It has another if it was moved from a subagent to its parent.
-    :param stored: its stored object.
     :param is_read: false if a hook has only offered it.
     :param has_response: the agent has responded in a way that may not end the wait, such as an acknowledgement.
     """
 
     shown_id: str
     entry: Indexed
-    stored: dict[str, Any]
+    stored: StoredMessage
     is_read: bool
     has_response: bool
 
@@ -101,14 +99,14 @@ class OpenQuestions:
             states = {fact.state for fact in self._receipts.of(entry)}
             if ReceiptState.REPLIED in states or self._has_reply_on_its_way(entry):
                 continue
-            stored = message.parse(self._index.line_of(entry) or b"") or {}
-            if not message.is_question(stored) or is_for_service(stored):
+            stored = StoredMessage.parse_or_empty(self._index.line_of(entry))
+            if not stored.is_question or stored.is_for_service:
                 continue
             if self._marks(entry).has_turn_ended(stored):
                 continue
             # A plain send ends an expectation, but not an ``ask``. A question with an expiry may be from either.
-            may_be_ask = read_deadline(stored) is not None
-            may_be_expected = not may_be_ask or bool(message.expiry(stored))
+            may_be_ask = stored.deadline is not None
+            may_be_expected = not may_be_ask or bool(stored.expiry)
             has_sent = may_be_expected and self._is_answered_by_send(record, shown_id, stored)
             if may_be_ask or not has_sent:
                 has_response = has_sent or ReceiptState.ACKED in states
@@ -129,11 +127,11 @@ class OpenQuestions:
         """Check for a reply that is held for another node, or that this node has not seen confirmed."""
         return any(sent.re == question.message_id for sent in self._receipts.crossings.thread(question.thread))
 
-    def _is_answered_by_send(self, record: Record, shown_id: str, question: dict[str, Any]) -> bool:
+    def _is_answered_by_send(self, record: Record, shown_id: str, question: StoredMessage) -> bool:
         """Check whether a session has sent the asker a message that ends its expectation; see :func:`is_answer`."""
         for line in self._sent_to_asker(record.instance, question, since=record.questions[shown_id]):
-            fields = (message.parse(line) or {}).get("sotbus", {})
-            if not fields.get("quiet") and not self._is_question(record, fields.get("re", "")):
+            sent = StoredMessage.parse_or_empty(line)
+            if not sent.is_quiet and not self._is_question(record, sent.re):
                 return True
         return False
 
@@ -142,14 +140,14 @@ class OpenQuestions:
         if message_id in record.questions:
             return True
         entry = self._index.known(message_id) if message_id else None
-        return entry is not None and message.is_question(message.parse(self._index.line_of(entry) or b"") or {})
+        return entry is not None and StoredMessage.parse_or_empty(self._index.line_of(entry)).is_question
 
-    def _sent_to_asker(self, instance: str, question: dict[str, Any], since: str) -> Iterator[bytes]:
+    def _sent_to_asker(self, instance: str, question: StoredMessage, since: str) -> Iterator[bytes]:
         """Yield the lines that a session has sent to a question's sender since a time stamp, here or to other nodes."""
-        origin = read_origin(question)
-        node = read_text(origin, "node")
-        asker = read_text(origin, "id")
-        names = {asker, asker.partition("/")[0], read_text(origin, "label"), read_text(origin, "handle")} - {""}
+        origin = question.origin
+        node = origin.node
+        asker = origin.id
+        names = {asker, asker.partition("/")[0], origin.label, origin.handle} - {""}
         for handle in filter(is_handle, names):
             self._index.update_mailbox(RecipientKind.HANDLE, handle)
 
@@ -173,8 +171,8 @@ def _describe(question: _Unanswered) -> OpenQuestion:
     is_with_subagent = entry.kind == RecipientKind.SUBAGENT and question.shown_id == entry.message_id
     return OpenQuestion(
         id=question.shown_id,
-        sender=entry.label or str(question.stored.get("from")),
+        sender=entry.label or question.stored.sender,
         asked_at=entry.ts,
-        from_person=message.is_from_person(question.stored["sotbus"]),
+        from_person=question.stored.is_from_person,
         child=entry.mailbox.partition("/")[2] if is_with_subagent else "",
     )

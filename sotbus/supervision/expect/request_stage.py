@@ -8,8 +8,8 @@ from sotbus.folder.folder import refresh_folder
 from sotbus.folder.mailbox import served
 from sotbus.folder.mailbox.results import ResultFolder
 from sotbus.folder.mailbox.withdrawals import Withdrawals
-from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -40,7 +40,7 @@ def find_stage(receipts: Receipts, request: Indexed, *, is_up: bool, sees_record
     """
     folder = receipts.index.clients[request.kind].folder
     withdrawals = Withdrawals(folder, request.mailbox)
-    stored = message.parse(receipts.index.line_of(request) or b"")
+    stored = StoredMessage.parse(receipts.index.line_of(request) or b"")
     if stored is not None and withdrawals.is_not_run(stored):
         return EXPIRED
     has_ended = stored is not None and withdrawals.has_ended(stored)  # first, as the service records before it checks

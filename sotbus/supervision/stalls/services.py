@@ -270,7 +270,7 @@ def _read_requests(box: Mailbox, now: float) -> tuple[int, list[_Request]]:
         if mail is not None and not kind_to_skip(mail):
             is_running = any(span.before < number <= span.last for span in running)
             token = make_token(line, is_move=False)
-            ends_at = now + withdrawals.left_s(mail.raw)
+            ends_at = now + withdrawals.left_s(mail.stored)
             has_begun = find_recorded_state(steps, number) in RECORDED_AS_BEGUN
             requests.append(_Request(token, filed_at(mail.ts), ends_at, is_running, has_begun))
     lines_done = seen.offset + sum(span.last - span.before for span in seen.marks)

@@ -18,6 +18,7 @@ from sotbus.supervision.jobs.wording import KINDS as JOB_KINDS
 from sotbus.supervision.stalls.wording import REPLY
 from sotbus.wire import message
 from sotbus.wire.notices import NoticeKind
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -36,12 +37,14 @@ OTHER = "unread message"
 
 
 class _Letter(NamedTuple):
-    """A stored message, with its ``sotbus`` fields, and those of its notice if it is one."""
+    """A stored message and its token."""
 
     token: str
-    value: Mapping[str, Any]
-    fields: dict[str, Any]
-    notice: Mapping[str, Any]
+    stored: StoredMessage
+
+    @property
+    def notice(self) -> Mapping[str, Any]:
+        return self.stored.notice or {}
 
 
 @dataclass
@@ -76,11 +79,11 @@ class Unread:
 
     def add(self, letter: _Letter, kind: str) -> None:
         """Count one unread message of this kind."""
-        at = filed_at(str(letter.value.get("ts")))
+        at = filed_at(letter.stored.ts)
         self.counts[kind] += 1
         self.first[kind] = min(self.first.get(kind, at), at)
         if kind == REPLY and not self.reply:
-            self.reply = str(letter.value.get("msg", ""))
+            self.reply = letter.stored.text
 
         is_missed_deadline = letter.notice.get("kind") == "unanswered"
         is_own_job = letter.notice.get("own") is True
@@ -129,7 +132,7 @@ class UnreadReader:
 
 def read_unread(
     boxes: Iterable[Mailbox],
-    is_awaited: Callable[[Mapping[str, Any]], bool],
+    is_awaited: Callable[[StoredMessage], bool],
     was_passed: Callable[[str], bool] | None,
     now_s: float,
     *,
@@ -157,20 +160,18 @@ def read_unread(
     return unread
 
 
-def _classify(
-    letter: _Letter, is_awaited: Callable[[Mapping[str, Any]], bool], *, with_all_replies: bool
-) -> str | None:
+def _classify(letter: _Letter, is_awaited: Callable[[StoredMessage], bool], *, with_all_replies: bool) -> str | None:
     """Return the kind under which an unread message is counted, or None if it is left out."""
     notice_kind = letter.notice.get("kind")
     if notice_kind == NoticeKind.TURN_FAILED:
         return None
     if notice_kind in JOB_KINDS:
         return RESULT
-    if not letter.notice and is_awaited(letter.value):
+    if not letter.notice and is_awaited(letter.stored):
         return REPLY
-    if message.is_from_person(letter.fields):
+    if letter.stored.is_from_person:
         return PERSONS
-    is_reply = bool(letter.fields.get("re"))
+    is_reply = bool(letter.stored.re)
     if is_reply and not with_all_replies:
         return None
     return OTHER
@@ -183,7 +184,7 @@ def _without_dropped_jobs(letters: list[_Letter], is_forgotten: Callable[[str, i
     for letter in reversed(letters):  # backwards, to meet a cancellation before the notices that it makes obsolete
         number = letter.notice.get("job")
         if letter.notice.get("kind") in JOB_KINDS and isinstance(number, int):
-            node = str(letter.value.get("from")).partition("@")[2]
+            node = letter.stored.sender.partition("@")[2]
             if letter.notice.get("outcome") == JobOutcome.CANCELLED.value:
                 cancelled.add((node, number))
             if (node, number) in cancelled or is_forgotten(node, number):
@@ -210,16 +211,4 @@ def _waking_letters(box: Mailbox, now: str, was_passed: Callable[[str], bool] | 
         if was_passed is not None and was_passed(token):
             continue
         if attention_deadline(line, box.key) > now:
-            yield _parse_letter(line, token)
-
-
-def _parse_letter(line: bytes, token: str) -> _Letter:
-    """Parse a stored line. Malformed parts become empty, and so does a notice that no node has sent."""
-    value = message.parse(line) or {}
-    fields = value.get("sotbus")
-    if not isinstance(fields, dict):
-        fields = {}
-    notice = fields.get("notice")
-    if not message.is_from_node(fields) or not isinstance(notice, dict):
-        notice = {}
-    return _Letter(token, value, fields, notice)
+            yield _Letter(token, StoredMessage.parse_or_empty(line))

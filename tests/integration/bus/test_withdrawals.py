@@ -21,6 +21,7 @@ from sotbus.client.kept import ReplyWaits
 from sotbus.errors import NeedsNode
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.folder.registry.entry import Entry
+from sotbus.wire.stored_message import StoredMessage
 
 pytestmark = pytest.mark.never_rerun
 
@@ -300,7 +301,7 @@ def test_an_expectation_learns_that_its_question_has_expired(client, stage):
     """The service sends an error reply, unless the asker's node has fetched that verdict first."""
     sent = client.send(stage.address, "move 40", expires_s=1, expect_s=600)
     line = stage.site.lines(stage.name)[-1]
-    until(lambda: Withdrawals(stage.site.folder, stage.name).has_ended(line))
+    until(lambda: Withdrawals(stage.site.folder, stage.name).has_ended(StoredMessage(line)))
     with stage.serving(client):
         told = next(mail for mail in client.messages(WAIT_S) if mail.re == sent.id or sent.id in mail.text)
     assert "move 40" not in stage.begun
@@ -391,5 +392,5 @@ def test_hosts_of_one_folder_go_by_its_clock(federation, ahead_s):
             assert desk.command(*ASK, "--body", "--wait", "60s", stage.address, "move 1").stdout == "did move 1\n"
         assert desk.command("send", "--from", "cron", "--expires", "1s", stage.address, "move 40").returncode == 0
         line = rig.lines(stage.name)[-1]
-        until(lambda: Withdrawals(rig.folder, stage.name).has_ended(line))
+        until(lambda: Withdrawals(rig.folder, stage.name).has_ended(StoredMessage(line)))
         assert stage.after_restart(client) == ["move 1"]

@@ -40,6 +40,7 @@ from sotbus.state.filing.unread_limit import UnreadLimit
 from sotbus.wire.deadline import Moment
 from sotbus.wire.message import stamp
 from sotbus.wire.results import Addressed, SendResult
+from sotbus.wire.stored_message import StoredMessage
 
 __all__ = ["here"]
 
@@ -925,7 +926,7 @@ async def test_a_start_or_a_full_disk_lets_the_node_catch_up_with_withdrawals_fi
         lines = map(json.loads, node.world.inbox("stage").read_text().splitlines())
         for number, line in enumerate(lines, start=1):
             if line["msg"] in ended:
-                Withdrawals(node.world.folder, "stage").settle(line, number)
+                Withdrawals(node.world.folder, "stage").settle(StoredMessage(line), number)
 
     def fail_once(reader, seen):
         if begun and "on a full disk" not in ended:

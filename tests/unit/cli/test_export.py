@@ -4,6 +4,7 @@ import pytest
 
 from sotbus.cli.export import as_markdown
 from sotbus.wire.message import encode
+from sotbus.wire.stored_message import StoredMessage
 
 TS = "2026-12-21T09:30:00Z"
 
@@ -12,12 +13,15 @@ TS = "2026-12-21T09:30:00Z"
 def test_an_anonymous_sender_keeps_its_mark(label, shown):
     origin = {"kind": "anonymous", "id": "anon", "node": "u.vm", "label": label}
     line = encode(label, "bob", "", "hi", TS, "m1", more={"origin": origin})
-    assert as_markdown(line).decode() == f"### {shown} · anon@u.vm\n\n{TS}, id m1\n\n> hi\n\n"
+    assert as_markdown(StoredMessage.parse(line)).decode() == f"### {shown} · anon@u.vm\n\n{TS}, id m1\n\n> hi\n\n"
 
 
 def test_every_field_of_mail_to_a_handle_is_escaped():
     line = encode("a] b", "bob", "*r*\n", "hi", "# <img>")
-    assert as_markdown(line).decode().split("\n\n")[:2] == [r"### a\] b:\*r\*\\x0a", r"\# &lt;img&gt;"]
+    assert as_markdown(StoredMessage.parse(line)).decode().split("\n\n")[:2] == [
+        r"### a\] b:\*r\*\\x0a",
+        r"\# &lt;img&gt;",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -38,4 +42,5 @@ def test_every_field_of_mail_to_a_handle_is_escaped():
     ],
 )
 def test_text_is_not_markup(text, written):
-    assert as_markdown(encode("a", "b", "r", text, TS)).decode() == f"### a:r\n\n{TS}\n\n> {written}\n\n"
+    line = encode("a", "b", "r", text, TS)
+    assert as_markdown(StoredMessage.parse(line)).decode() == f"### a:r\n\n{TS}\n\n> {written}\n\n"

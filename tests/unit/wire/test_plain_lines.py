@@ -13,6 +13,7 @@ from sotbus.cli import messages
 from sotbus.folder.registry.entry import is_time
 from sotbus.machine.times import local_stamp
 from sotbus.wire import message, plain_lines
+from sotbus.wire.stored_message import StoredMessage
 
 TEXTS = st.one_of(
     st.sampled_from(["", "b", "a", "two\nlines", 'a "quoted" \\ text', "\x7f", "\u202e", "ключ", "b,b", "}", "%s"]),
@@ -59,7 +60,7 @@ def test_bulk_reading_matches_line_by_line_reading(lines: list[bytes], handle: s
             assert value is not None
             assert (
                 plain_lines.as_text(line + b"\n", lambda ts: local_stamp(ts.decode()).encode()).decode()
-                == messages.as_text(value, raw=False) + "\n"
+                == messages.as_text(StoredMessage(value), raw=False) + "\n"
             )
             assert messages.as_json(line) == line.decode()
     for line in lines:

@@ -59,7 +59,7 @@ class Box:
 
 
 def texts(entries):
-    return [entry.value["msg"] for entry in entries]
+    return [entry.stored.text for entry in entries]
 
 
 @pytest.fixture
@@ -104,7 +104,7 @@ def test_a_copy_is_shown_once_but_a_reused_id_hides_nothing(box):
     box.append("heir", "answer", START_S + 9, passed="token", **fields)
     box.append("heir", "another text", START_S + 10, **fields)
     with box.reader.search(lambda _: True, None) as found:
-        assert [(entry.to("u.vm"), entry.value["msg"]) for entry in found] == [
+        assert [(entry.to("u.vm"), entry.stored.text) for entry in found] == [
             ("old@u.vm", "answer"),
             ("heir@u.vm", "another text"),
         ]

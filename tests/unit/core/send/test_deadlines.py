@@ -11,6 +11,7 @@ from sotbus.links import clocks
 from sotbus.machine import system
 from sotbus.wire import message, message_fields
 from sotbus.wire.deadline import UNTIL, Moment
+from sotbus.wire.stored_message import StoredMessage
 
 
 @pytest.fixture
@@ -61,8 +62,8 @@ def test_an_expiry_is_never_early(monkeypatch, now):
     here = {"exp": message_fields.expiry_after(1)}
     beyond_a_link = message_fields.check_fields(message_fields.with_time_left(here))
     for fields in (here, beyond_a_link):
-        assert not message.is_expired({"sotbus": fields}, message.stamp(now + 0.999))
-        assert message.is_expired({"sotbus": fields}, message.stamp(now + 2))
+        assert not StoredMessage.of_fields(fields).is_expired(message.stamp(now + 0.999))
+        assert StoredMessage.of_fields(fields).is_expired(message.stamp(now + 2))
 
 
 @pytest.mark.parametrize(("has_rebooted", "is_certain"), [(False, True), (True, False)])
@@ -70,5 +71,5 @@ def test_a_request_from_before_a_reboot_may_have_begun(tmp_path, uptime, has_reb
     until = Moment.now().fields() | ({"boot": "earlier"} if has_rebooted else {})
     request = {"ts": message.stamp(time.time() - 2 * uptime[0]), "sotbus": {"id": "m1", UNTIL: until}}
     withdrawals = Withdrawals(Folder(str(tmp_path)), "stage")
-    assert withdrawals.settle(request, 1) == is_certain
-    assert withdrawals.has_ended(request)
+    assert withdrawals.settle(StoredMessage(request), 1) == is_certain
+    assert withdrawals.has_ended(StoredMessage(request))
