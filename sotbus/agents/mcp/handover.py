@@ -17,7 +17,7 @@ from sotbus.folder.mailbox.bookmark import Bookmark
 from sotbus.machine import harnesses
 
 if TYPE_CHECKING:
-    from sotbus.agents.mcp.tools import Call
+    from sotbus.agents.mcp.tools import ToolCall
 
 CROSSING_S = 2.0
 """Seconds after a response in which a cancellation is taken to have crossed it.
@@ -29,7 +29,7 @@ A later one is ignored. A client may also cancel the calls that a turn has compl
 class Handover:
     """The mail in the response to one call. Its methods block, and may be called from any thread."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: ToolCall) -> None:
         self.call = call
         self._lock = threading.Lock()
         self._is_cancelled = False

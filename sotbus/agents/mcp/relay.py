@@ -388,7 +388,7 @@ def close_all(*fds: int) -> None:
         os.close(fd)
 
 
-class Relay:
+class McpRelay:
     """The loop that moves lines between the client and the server, and starts and stops the server."""
 
     def __init__(self, command: list[str], rest_s: float) -> None:
@@ -544,4 +544,4 @@ def warn(text: str) -> None:
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if the client ignores it, the server could not be waited for
-    sys.exit(Relay(sys.argv[2:], float(sys.argv[1])).run())
+    sys.exit(McpRelay(sys.argv[2:], float(sys.argv[1])).run())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 import mcp_types as types
@@ -16,13 +17,11 @@ from sotbus.errors import SotbusError
 from sotbus.machine.text import quoted
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from mcp.server.context import ServerRequestContext
 
     from sotbus.client.session.client import Client
 
-    Updated = Callable[[str], Awaitable[None]]
+Updated = Callable[[str], Awaitable[None]]
 
 URI = "sotbus://inbox"
 

@@ -23,7 +23,7 @@ from sotbus.agents.mcp.handover import Handover
 from sotbus.agents.mcp.mail import escaped
 from sotbus.agents.mcp.relay import EXIT_S, RECEIPTS_FD, RESPONSES_FD, ClientMessage, id_key
 from sotbus.agents.mcp.resource import MailResource
-from sotbus.agents.mcp.tools import TOOLS, Call, Tool, answered, unanswered
+from sotbus.agents.mcp.tools import TOOLS, Tool, ToolCall, answered, unanswered
 from sotbus.client.ended_waits import WaitEnder
 from sotbus.client.kept import ReplyWaits
 from sotbus.client.session.record import load_own_record
@@ -89,7 +89,7 @@ class ResponseOutput:
         self._cancelled: deque[str] = deque(maxlen=CANCELLATIONS)
         self._thread = trio.CapacityLimiter(1)
 
-    def expect(self, request_id: object, call: Call) -> None:
+    def expect(self, request_id: object, call: ToolCall) -> None:
         """Note that the response to a request will have the mail of this call, if it has any."""
         if id_key(request_id) in self._cancelled or not (call.on_written or call.later):
             return
@@ -203,7 +203,9 @@ class McpServer:
         text = types.TextContent(type="text", text=escaped(found))
         return types.CallToolResult(content=[text], structured_content=structured)
 
-    async def _call(self, tool: Tool, new_call: Callable[[], Call], request_id: object) -> tuple[dict[str, Any], Call]:
+    async def _call(
+        self, tool: Tool, new_call: Callable[[], ToolCall], request_id: object
+    ) -> tuple[dict[str, Any], ToolCall]:
         """Run a tool's function. Return its result and its call."""
         async with self._reading if tool.has_mail and not tool.operation.begins else nullcontext():
             await self._out.wait_until_marked()
@@ -211,7 +213,7 @@ class McpServer:
             self._out.expect(request_id, call)
             return found, call
 
-    async def _await_reply(self, call: Call, wait: Wait) -> dict[str, Any]:
+    async def _await_reply(self, call: ToolCall, wait: Wait) -> dict[str, Any]:
         """Wait for the reply to the message that the ``ask`` tool has sent, and return the tool's result."""
         question = call.question
         assert question is not None
@@ -262,7 +264,7 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
         watching.cancel_scope.cancel()
 
 
-def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call]:
+def _run(tool: Tool, new_call: Callable[[], ToolCall]) -> tuple[dict[str, Any], ToolCall]:
     """Run a tool. If the session is not registered, register it and retry. *Errors*: SotbusError, OSError."""
     call = new_call()
     try:
@@ -281,8 +283,8 @@ def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call
     return tool.run(call), call
 
 
-def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, object], added: object) -> Call:
-    """Build the :class:`Call` for a tool request, identifying the calling conversation and subagent by ``meta``.
+def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, object], added: object) -> ToolCall:
+    """Build the :class:`ToolCall` for a tool request, identifying the calling conversation and subagent by ``meta``.
 
     ``meta``, the request's metadata, selects the conversation only if the agent program runs several conversations in
     one process. Any other session is identified by its process.
@@ -298,7 +300,7 @@ def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[st
         client = open_client(os.environ | inherited | {kind.variable: caller["session_id"]})
     tool, session = caller.get("tool_use_id", ""), client.session
     session.subagent = session.subagent or caller.get("agent_id") or load_own_record(client).tools.get(tool, "")
-    return Call(client, dict(given), tool, script=caller.get("script_id", ""))
+    return ToolCall(client, dict(given), tool, script=caller.get("script_id", ""))
 
 
 def _caller(

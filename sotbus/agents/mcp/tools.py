@@ -42,7 +42,7 @@ ASK_S = 45
 
 
 @dataclass
-class Call:
+class ToolCall:
     """The arguments and state of one MCP tool call.
 
     :param given: the tool's arguments, under the names that they have in the request to the node.
@@ -140,12 +140,12 @@ class Tool:
     """
 
     operation: PublishedOperation
-    run: Callable[[Call], dict[str, Any]]
+    run: Callable[[ToolCall], dict[str, Any]]
     has_mail: bool = False
     invites_mail: bool = False
 
 
-def _list(call: Call) -> dict[str, Any]:
+def _list(call: ToolCall) -> dict[str, Any]:
     """List each recipient once, beginning with the address to send to."""
     listing = call.node.listing(**call.given)
     rows = [_describe_recipient(row, handles) for row, handles in with_handles(listing.recipients)]
@@ -163,7 +163,7 @@ def _describe_recipient(row: Listed, handles: list[Listed]) -> dict[str, Any]:
     return described
 
 
-def _send(call: Call) -> dict[str, Any]:
+def _send(call: ToolCall) -> dict[str, Any]:
     """Send to the one kind of target that the call names."""
     to_all = call.given.pop("all", False)
     topic = call.given.pop("topic", "")
@@ -172,18 +172,18 @@ def _send(call: Call) -> dict[str, Any]:
     return _with_advice(call, call.send_to_many(topic or None) if to_all or topic else call.send())
 
 
-def _with_advice(call: Call, sent: dict[str, Any]) -> dict[str, Any]:
+def _with_advice(call: ToolCall, sent: dict[str, Any]) -> dict[str, Any]:
     if not call.given.get("expect_s"):
         return sent
     return {**sent, "note": advice.for_answer(call.client, is_subagent=bool(call.child))}
 
 
-def _track(call: Call) -> dict[str, Any]:
+def _track(call: ToolCall) -> dict[str, Any]:
     job = call.node.call(TrackRequest(**call.given, needs_session=True))
     return job if call.given.get("to") else {**job, "note": advice.for_job(call.client)}
 
 
-def _topics(call: Call) -> dict[str, Any]:
+def _topics(call: ToolCall) -> dict[str, Any]:
     _, topics = set_topics(call.client, call.given["topics"])
     return {"topics": topics}
 
@@ -202,7 +202,7 @@ def unanswered(sent: dict[str, Any], no_way_back: str, receipt: Receipt | None) 
     return {**sent, "reply": None, "note": note}
 
 
-def answered(call: Call, sent: dict[str, Any], line: str) -> dict[str, Any]:
+def answered(call: ToolCall, sent: dict[str, Any], line: str) -> dict[str, Any]:
     """Build the result of the ``ask`` tool.
 
     :param sent: the result of sending the question.
@@ -215,7 +215,7 @@ def answered(call: Call, sent: dict[str, Any], line: str) -> dict[str, Any]:
     return result
 
 
-def _inbox(call: Call) -> dict[str, Any]:
+def _inbox(call: ToolCall) -> dict[str, Any]:
     child = call.child
     rest = call.given.get("rest")
     if rest:
@@ -234,7 +234,7 @@ def _inbox(call: Call) -> dict[str, Any]:
     return found
 
 
-def _ack(call: Call) -> dict[str, Any]:
+def _ack(call: ToolCall) -> dict[str, Any]:
     request = AckRequest([call.given["id"]], call.given.get("note", ""), call.child)
     return {"acknowledged": call.node.call(request).ids[0]}
 
@@ -271,7 +271,7 @@ TOOLS = (
     Tool(LIST, _list),
     Tool(OPERATIONS["inbox"], _inbox, has_mail=True),
     Tool(SEND, _send),
-    Tool(OPERATIONS["ask"], Call.ask, has_mail=True),
+    Tool(OPERATIONS["ask"], ToolCall.ask, has_mail=True),
     Tool(OPERATIONS["reply"], lambda call: _with_advice(call, call.send())),
     Tool(OPERATIONS["ack"], _ack),
     Tool(OPERATIONS["message"], lambda call: call.node.call(MessageRequest(**call.given, child=call.child))),

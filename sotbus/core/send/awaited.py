@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from sotbus.state.values import Indexed, Sender
 
-    Key = tuple[str, str]
+Key = tuple[str, str]
 
 GAP_S = 15.0
 """Maximum seconds between two requests of a waiting asker. In between, it may ask another node for the receipt."""

@@ -18,7 +18,7 @@ MAX_OPEN = 1000
 
 
 @dataclass(slots=True)
-class Question:
+class TrackedQuestion:
     """A message that may get a reply.
 
     :param is_open: whether it is known to have none.
@@ -34,21 +34,21 @@ class Questions:
     """The open questions, by message ID. Only a request that is waiting keeps an answered one. Trio thread only."""
 
     def __init__(self) -> None:
-        self._open: OrderedDict[str, Question] = OrderedDict()
+        self._open: OrderedDict[str, TrackedQuestion] = OrderedDict()
 
     def add(self, sender: Sender, message_id: str) -> None:
         """Follow a message whose ID was just generated, before anybody can reply to it."""
-        self._open[message_id] = Question(sender)
+        self._open[message_id] = TrackedQuestion(sender)
         if len(self._open) > MAX_OPEN:
             _, oldest = self._open.popitem(last=False)
             oldest.is_open = False
 
-    def find(self, sender: Sender, message_id: str) -> Question:
+    def find(self, sender: Sender, message_id: str) -> TrackedQuestion:
         """Return a sender's own open question. For any other ID, return one of which nothing is known."""
         question = self._open.get(message_id)
         if question is not None and question.sender == sender:
             return question
-        return Question(sender, is_open=False)
+        return TrackedQuestion(sender, is_open=False)
 
     def close(self, new: Outgoing, sent: Dispatch | None) -> None:
         """Close the question that a send has replied to, if any. Even a send that has failed may leave a reply.

@@ -5,20 +5,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from sotbus.wire.address import parse, without_subagent
 from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from sotbus.core.send.deliveries import Deliveries
     from sotbus.links.routing import Router
     from sotbus.state.values import Dispatch, Indexed, Outgoing
     from sotbus.wire.resolve.local import ResolvedTarget, ResolveResult
 
-    FindHeir = Callable[[str], tuple[str, str] | None]
+FindHeir = Callable[[str], tuple[str, str] | None]
 
 
 class Resolver:

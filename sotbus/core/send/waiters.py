@@ -10,7 +10,7 @@ import trio
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.core.send.questions import Question
+    from sotbus.core.send.questions import TrackedQuestion
     from sotbus.errors import SotbusError
     from sotbus.state.values import Dispatch, Outgoing
 
@@ -91,7 +91,7 @@ class Waiters:
         for event in self._events.values():
             event.set()
 
-    async def reply_at_once(self, message_id: str, question: Question, wait_s: float) -> bytes:
+    async def reply_at_once(self, message_id: str, question: TrackedQuestion, wait_s: float) -> bytes:
         """Return the first reply to a question if it comes within ``AT_ONCE_S`` and ``wait_s``, or else ``b""``.
 
         Only one of an asker's questions waits like this, since its connection carries only a few requests at a time.

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 import trio
 from hypercorn.protocol.events import Event, Response
@@ -10,12 +11,8 @@ from hypercorn.protocol.h11 import H11Protocol
 from hypercorn.trio.tcp_server import TCPServer
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, MutableMapping
-
-    from starlette.types import ASGIApp
-
-    Message = MutableMapping[str, Any]
     import h11
+    from starlette.types import ASGIApp, Message, Scope
 
 
 class WithoutUpgrade(H11Protocol):
@@ -60,7 +57,7 @@ class Draining:
 
     async def __call__(
         self,
-        scope: MutableMapping[str, Any],
+        scope: Scope,
         receive: Callable[[], Awaitable[Message]],
         send: Callable[[Message], Awaitable[None]],
     ) -> None:

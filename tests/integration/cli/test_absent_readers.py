@@ -21,7 +21,7 @@ from support.agents import OWN
 from support.world import WAIT_S, until
 
 from sotbus.agents.mcp import handover
-from sotbus.agents.mcp.tools import Call
+from sotbus.agents.mcp.tools import ToolCall
 from sotbus.client.session.join import join
 from sotbus.machine import processes
 
@@ -429,7 +429,7 @@ def test_a_late_or_routine_cancellation_is_ignored(world, monkeypatch, harness, 
     client = world.client("b")
     join(client, name="b")
     cursor = Path(client.folder.cursor("b"))
-    call = Call(client, {}, on_written=[lambda: cursor.write_text("1")])
+    call = ToolCall(client, {}, on_written=[lambda: cursor.write_text("1")])
     handed = handover.Handover(call)
     assert handed.mark_read()
     client.session.harness = harness

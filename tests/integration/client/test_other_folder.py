@@ -10,7 +10,7 @@ from support.bus.bus import enter
 from support.setup_home import setup_home
 
 import sotbus
-from sotbus.agents.mcp.tools import Call
+from sotbus.agents.mcp.tools import ToolCall
 from sotbus.aio import Monitor
 from sotbus.cli.context import load_client
 from sotbus.client.served_folder import is_served
@@ -65,7 +65,7 @@ def test_a_program_does_not_reach_the_node_of_another_folder(nodes, laser, scrat
     with pytest.raises(NeedsNode):
         sotbus.send("laser", "fire")
     with pytest.raises(SotbusError):
-        Call(load_client(print), {"to": "laser", "text": "fire"}).send()
+        ToolCall(load_client(print), {"to": "laser", "text": "fire"}).send()
     assert_out_of_reach(laser)
 
 

@@ -8,7 +8,7 @@ from support import sot07
 from support.bus.bus import enter
 from support.world import MACHINE, until
 
-from sotbus.agents.mcp.tools import Call
+from sotbus.agents.mcp.tools import ToolCall
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.handles import for_sender, is_handle
 from sotbus.sync import open_bus
@@ -84,7 +84,7 @@ def test_the_library_and_the_mcp_tool_take_the_same_route(lab, monkeypatch):
         bus.send("@far", "two")
     client = lab.nodes.client("a")
     client.environ = {**client.environ, "XDG_RUNTIME_DIR": str(lab.nodes.runtime)}
-    assert Call(client, {"to": "@far", "text": "three"}).send().outcome == "delivered"
+    assert ToolCall(client, {"to": "@far", "text": "three"}).send().outcome == "delivered"
     assert lab.mail() == ["[program:daemon] one", "[program:daemon] two", "[a:daemon] three"]
 
 
