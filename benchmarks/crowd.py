@@ -92,7 +92,7 @@ def crowd(
         for number in range(count):
             pid, instance = forker.stdout.readline().split(maxsplit=1)
             record, handle, root = records.Record(), f"worker-{number}", f"/home/u/project/{number}"
-            record.harness, record.instance, record.sees_person = harness, instance.strip(), True
+            record.harness, record.instance, record.budget.sees_person = harness, instance.strip(), True
             record.conversation, record.since, record.activity = record.instance, time.time(), records.IDLE
             record.pid, record.start, record.pidns, record.boot = processes.named(int(pid), int(start_ticks(pid) or 0))
             record.handle = record.handles[root] = handle

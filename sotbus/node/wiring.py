@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.client.session.budget import pause_reason
 from sotbus.client.session.mail import Mailbox
 from sotbus.config.loader import config_folder
 from sotbus.config.pool import members
@@ -509,7 +508,8 @@ def _build_stall_watch(
         return state.reconciler.version, state.endings.version, state.jobs.table.version
 
     def is_paused(session: RegisteredSession) -> bool:
-        return bool(pause_reason(bus.waking.mail.last_record(session), budget))
+        record = bus.waking.mail.last_record(session)
+        return record is not None and bool(record.budget.pause_reason(budget))
 
     services = ServiceStalls(
         recipients=state.sessions.recipients,

@@ -122,7 +122,7 @@ class FailedTurns:
             and (
                 key in self._attempts.runs
                 or record.activity in (WORKING, BLOCKED)
-                or (record.failure and record is not self._checked.get(key))
+                or (record.failure.kind and record is not self._checked.get(key))
             )
         ]
         return chosen, self._attempts.runs.keys() - running.keys()

@@ -1,16 +1,14 @@
 """The node's side of pauses: charging wakes, and pausing at the person's request.
 
-The rules are in :mod:`sotbus.client.session.budget`. The state is in each session's record file.
+The rules are in :class:`~sotbus.client.session.record_parts.WakeBudget`. The state is in each session's record file.
 """
 
 from __future__ import annotations
 
 import time
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING
 
-from sotbus.client.session import budget
 from sotbus.errors import FolderError
 from sotbus.state.sessions.names import name_or_id
 from sotbus.wire.resolve.errors import Unavailable
@@ -43,12 +41,12 @@ class Pauses:
         record = self._reconciler.cached(session)
         if self._size and record is not None and session.harness:
             with suppress(OSError):
-                self._reconciler.edit(session, lambda record: budget.spend(record, self._size + credit, time.time()))
+                self._reconciler.edit(session, lambda record: record.budget.spend(self._size + credit, time.time()))
 
     def refund(self, session: RegisteredSession, woken_at: float) -> None:
         """Give back the unit of a session's wake at this time. Best effort."""
         with suppress(OSError):
-            self._reconciler.edit(session, partial(budget.refund, woken_at=woken_at))
+            self._reconciler.edit(session, lambda record: record.budget.refund(woken_at))
 
     def change(self, action: str, instance: str, after: str, within_s: float) -> tuple[list[RegisteredSession], str]:
         """Pause or resume the running session with this ID, or every running agent if the ID is ``""``.
@@ -59,9 +57,10 @@ class Pauses:
         *Errors*: Unavailable, FolderError.
         """
         deadline = time.monotonic() + within_s
+        now = time.time()
         actions: dict[str, Callable[[Record], None]] = {
-            "pause": partial(budget.pause, now_s=time.time()),
-            "resume": budget.resume,
+            "pause": lambda record: record.budget.pause(now),
+            "resume": lambda record: record.budget.resume(),
         }
         if not after:
             self._reconciler.run()  # a session may have just started
@@ -92,7 +91,7 @@ class Pauses:
             is_meant = _id(session) == instance
         else:  # a terminal is paused only by name
             record = self._reconciler.cached(session)
-            is_meant = bool(session.harness or (action == "resume" and record and record.paused))
+            is_meant = bool(session.harness or (action == "resume" and record and record.budget.paused))
         return is_meant and self._instances.is_live(session)
 
 

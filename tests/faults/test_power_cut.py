@@ -127,4 +127,4 @@ def test_a_record_still_tells_that_its_agent_was_in_a_turn(loop_disk):
     records.write(path, record)
     loop_disk.commit_journal()
     loop_disk.cut_power()
-    assert vars(records.read(path)) == vars(record)
+    assert records.read(path).flatten() == record.flatten()

@@ -343,10 +343,10 @@ def person(sender, recipient, target, text):
 
 SPEND_BUDGET = """
 import os, sys, time
-from sotbus.client.session import budget, record
+from sotbus.client.session import record, states
 for path in record.paths_in(os.path.expanduser(sys.argv[1])):
     if (found := record.read(path)) and found.instance == sys.argv[2]:
-        found.paused, found.paused_at = budget.SPENT, time.time()
+        found.budget.paused, found.budget.paused_at = states.PauseReason.SPENT, time.time()
         record.write(path, found)
 """
 

@@ -29,6 +29,7 @@ from sotbus.supervision.jobs.job import TrackedJob
 from sotbus.wire import message
 from support.address_node import Folder
 from support.agent_world import conversation
+from support.records import update_record
 
 MINUTE, HOUR = 60, 3600
 
@@ -141,13 +142,13 @@ class Agent:
         instances.register(harness, self.id, named, name)
         self.record = record = records.Record()
         record.pid, record.start, record.pidns, record.boot = named
-        record.harness, record.instance, record.conversation, record.label = harness, self.id, self.id, name
+        record.harness, record.instance, record.conversation, record.names.label = harness, self.id, self.id, name
         record.since, record.folder = time.time(), "/"
         self._path = records.Records(night.client.folder, night.client.box).path(f"{harness}-{pid}")
         self.hook(records.IDLE)
 
     def hook(self, activity=None, **fields):
-        vars(self.record).update(fields, activity=activity or self.record.activity, active_at=time.time())
+        update_record(self.record, **fields | {"activity": activity or self.record.activity, "active_at": time.time()})
         records.write(self._path, self.record)
         self.night.parts.state.reconciler.sync(self._path.rpartition("/")[2].removesuffix(".json"))
 

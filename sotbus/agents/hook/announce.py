@@ -8,7 +8,6 @@ from sotbus.agents.hook.ends import AnnouncedEnds
 from sotbus.agents.hook.offer import make_offer, offer_unread
 from sotbus.agents.hook.one_shot import without_earlier_mail
 from sotbus.agents.hook.presence import MAIL_TICK, Tick
-from sotbus.client.session import budget
 from sotbus.client.session.mail import has_new_batch, line_counts, own_mailboxes
 from sotbus.client.session.record import OwnRecordEditor
 
@@ -31,7 +30,7 @@ def announce_after_tool(call: HookCall, client: Client) -> str:
         snapshots = unread
         if record.leaves_mail:
             snapshots = [without_earlier_mail(record, box, seen) for box, seen in zip(boxes, unread, strict=True)]
-        is_new = has_new_batch(boxes, snapshots, record.told, budget.pause_reason(record, size))
+        is_new = has_new_batch(boxes, snapshots, record.told, record.budget.pause_reason(size))
         record.told = line_counts(boxes, snapshots)
         if not is_new:
             return ""
@@ -39,7 +38,7 @@ def announce_after_tool(call: HookCall, client: Client) -> str:
         is_whole = not any(box.name in ends.after and seen.cursor is None for box, seen in pairs)
         offer = make_offer(call, client, boxes, snapshots, has_text=is_whole)
         if offer.text:
-            budget.spend(record, size, client.clock())
+            record.budget.spend(size, client.clock())
         elif snapshots != unread:  # a poll would take the earlier mail too
             return ""
     waiting = f"Mail{offer.senders} is waiting for @{boxes[0].key} on sotbus."

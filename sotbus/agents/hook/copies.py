@@ -69,7 +69,7 @@ def take_over(client: Client, original: Record) -> None:
     entry = client.registry.find(handle)
     if entry is None or (entry.has_slot and entry.instance == original.instance):
         client.enter_project(Project(root, os.path.basename(root)))  # the agent may have changed its folder since
-        register.join(client, name=handle, repin=True, expertise=register.parse_expertise(original.topics))
+        register.join(client, name=handle, repin=True, expertise=register.clean_topics(original.topics))
         if entry is not None and entry.summary and entry.state in work_state.STATES:
             work_state.declare(client, entry.state, entry.summary)
 
@@ -102,12 +102,5 @@ def inherit(record: Record, original: Record) -> None:
     record.follows = register.lineage(original)
     record.copy_of = original.instance
     record.moved_from = " ".join([*original.moved_from.split(), original.instance][-register.MAX_PREDECESSORS :])
-    record.label = original.label
-    record.registered_label = original.registered_label
-    record.given_name = original.given_name
-    record.sees_person = original.sees_person
-    record.spent = original.spent
-    record.spent_at = original.spent_at
-    record.paused = original.paused
-    record.paused_at = original.paused_at
-    record.scheduled = original.scheduled
+    record.names = original.names
+    record.budget = original.budget

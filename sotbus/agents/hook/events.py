@@ -129,7 +129,7 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
         # This postpones the next tool hook, and new mail cancels that delay. Do it before the check for mail below, so
         # that mail which arrives after the check still triggers a hook.
         presence.stamp(client)
-    if event == "prompt" and call.fields.get("by_person") is not True and load_own_record(client).failure:
+    if event == "prompt" and call.fields.get("by_person") is not True and load_own_record(client).failure.kind:
         presence.make_due()  # the first tool call then shows that the model is back
     is_subagent = call.text("agent_id") or client.session.subagent
     may_greet = event in ("prompt", "tool") and not is_subagent and call.fields.get("text_lasts") is not False

@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.failure import ERRORS, MAX_TIME, STOPPED, TurnEvent, add_event, catch_up, is_in_attempt
+from sotbus.client.session.failure import ERRORS, MAX_TIME, TurnEvent, add_event, catch_up, is_in_attempt
+from sotbus.client.session.states import OwnRetry
 
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
@@ -22,33 +23,33 @@ def note_failure(call: HookCall, record: Record, now: float) -> None:
     """Add the failed turn that a hook reports to the record. The transcript, if it shows the turn, knows more of it."""
     deadline = time.monotonic() + FLUSH_S
     while record.transcript and time.monotonic() < deadline:
-        if catch_up(record, call.harness.turn_events(record.transcript)):
+        if catch_up(record.failure, call.harness.turn_events(record.transcript)):
             return
         time.sleep(LOOK_S)
     kind, resets_at = call.text("failure"), call.fields.get("resets_at")
     resets_at = resets_at if isinstance(resets_at, int | float) and 0 < resets_at < MAX_TIME else 0
-    add_event(record, TurnEvent(kind if kind in ERRORS else "other", now, resets_at))
+    add_event(record.failure, TurnEvent(kind if kind in ERRORS else "other", now, resets_at))
 
 
 def note_unreported(call: HookCall, record: Record, now: float) -> None:
     """Add to the record what has happened without a hook, before a turn that the person did not begin."""
     if record.transcript:
-        catch_up(record, call.harness.turn_events(record.transcript))
+        catch_up(record.failure, call.harness.turn_events(record.transcript))
     was_interrupted = is_in_attempt(record) and now - record.active_at > SAME_TURN_S
-    if record.failure and was_interrupted and not call.harness.ends_every_turn:
-        record.end_failure(now, has_work=False)
+    if record.failure.kind and was_interrupted and not call.harness.ends_every_turn:
+        record.failure.end(now, has_work=False)
 
 
 def note_missed(call: HookCall, record: Record, since: float) -> None:
     """Add the turns since about a given time to a record that no hook could write then."""
     record.transcript = record.transcript or call.text("transcript_path")
-    record.turns_at = max(record.turns_at, since - SAME_TURN_S)
+    record.failure.turns_at = max(record.failure.turns_at, since - SAME_TURN_S)
     if record.transcript:
-        catch_up(record, call.harness.turn_events(record.transcript))
+        catch_up(record.failure, call.harness.turn_events(record.transcript))
 
 
 def note_wait_stopped(call: HookCall, record: Record, now: float) -> None:
     """Note in the record that the agent program will not continue by itself after all."""
     if record.transcript:
-        catch_up(record, call.harness.turn_events(record.transcript))
-    add_event(record, TurnEvent(STOPPED, now))
+        catch_up(record.failure, call.harness.turn_events(record.transcript))
+    record.failure.note_own_retry(OwnRetry.STOPPED, now)

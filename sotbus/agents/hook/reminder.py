@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.client.session import budget
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.questions import forget_questions
 from sotbus.client.session.record import OwnRecordEditor
@@ -40,7 +39,7 @@ def remind(call: HookCall, client: Client) -> str:
         forget_questions(record, listed.settled)
         unreminded = record.list_unreminded()
         due = [question for question in listed.questions if question.id in unreminded and not question.child]
-        if budget.pause_reason(record, client.settings.wake_budget):
+        if record.budget.pause_reason(client.settings.wake_budget):
             due = [question for question in due if question.from_person]
         output = ""
         if due:

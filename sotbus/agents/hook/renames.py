@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.given_name import is_new_name, note_name
 from sotbus.client.session.record import OwnRecordEditor, is_current, load_own_record, own_conversation
 from sotbus.errors import SotbusError
 from sotbus.machine.files import file_version
@@ -38,12 +37,12 @@ def _store(client: Client, name: str) -> bool:
     from sotbus.client.session.register import sync
 
     try:
-        if not is_new_name(load_own_record(client), name):
+        if not load_own_record(client).names.is_new(name):
             return True
         with OwnRecordEditor(client) as record:
             if not is_current(client, record):
                 return False
-            note_name(record, name)
+            record.names.rename(name)
         sync(client)
     except (SotbusError, OSError):
         return False

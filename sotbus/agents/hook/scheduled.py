@@ -21,8 +21,8 @@ def note_scheduled(event: str, call: HookCall, record: Record) -> None:
     """Store the list that a turn's end gives, or correct the ``by_person`` of a prompt that is in it."""
     prompts = call.fields.get("scheduled")
     if isinstance(prompts, list):
-        record.scheduled = " ".join(_checksum(str(prompt)) for prompt in prompts)
-    elif event == "prompt" and _checksum(call.text("prompt")) in record.scheduled.split():
+        record.budget.scheduled = [_checksum(str(prompt)) for prompt in prompts]
+    elif event == "prompt" and _checksum(call.text("prompt")) in record.budget.scheduled:
         call.fields = {**call.fields, "by_person": False}
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.agents.hook.outcome import forget_turn, note_outcome
 from sotbus.agents.hook.presence import FAULT_TICK, MAIL_TICK, Presence, Tick, gate_path, remove_old
-from sotbus.client.session import budget, self_file
+from sotbus.client.session import self_file
 from sotbus.client.session.autostart import ensure_node
 from sotbus.client.session.record import (
     BLOCKED,
@@ -27,6 +27,7 @@ from sotbus.client.session.record import (
     load_own_record,
     previous_handle,
 )
+from sotbus.client.session.states import Restricted
 from sotbus.config.loader import cache_folder
 from sotbus.errors import NotJoined, RegistryUnreadable, SlotTaken, SotbusError
 from sotbus.folder.registry.entry import SPAWNING, Entry
@@ -90,7 +91,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
         was_pending = record.pending
         subagents_before = _copy_subagents(record)
         may_replace = not was_current and (call.text("source") == "fork" or "opened_at" in call.fields)
-        if record.scheduled or call.fields.get("scheduled"):
+        if record.budget.scheduled or call.fields.get("scheduled"):
             from sotbus.agents.hook.scheduled import note_scheduled
 
             note_scheduled(event, call, record)
@@ -104,8 +105,8 @@ def report(event: str, call: HookCall, client: Client) -> None:
                 _reset_earlier_mail(call, client, record)
         finally:  # record the event even if the session could not join
             if not was_current:
-                record.end_failure(0.0, has_work=False)
-                record.restrictions = ""
+                record.failure.forget_conversation()
+                record.restrictions = Restricted.UNKNOWN
                 record.reminded = " ".join(record.questions)  # it does not know them, but their waits must still end
                 record.activity_since = float(client.clock())
                 record.dialog_at = 0.0
@@ -203,7 +204,7 @@ def _note_restrictions(call: HookCall, client: Client, record: Record) -> None:
     from sotbus.client.session import restrictions
     from sotbus.client.session.provider import find_provider
 
-    record.restrictions = restrictions.STORED
+    record.restrictions = Restricted.STORED
     arguments = call.fields.get("arguments")
     names = (*call.harness.settings_variables, *call.harness.restricting_variables)
     variables = {name: call.environ[name] for name in names if name in call.environ}
@@ -219,13 +220,9 @@ def _note_restrictions(call: HookCall, client: Client, record: Record) -> None:
 
 def _note_given_name(name: str, record: Record) -> bool:
     """Store the name that the user gave the conversation, if there is one. Return whether the label has changed."""
-    if not name:
-        return False
-    from sotbus.client.session.given_name import note_name
-
-    label_before = record.label
-    note_name(record, name)
-    return record.label != label_before
+    label_before = record.names.label
+    record.names.rename(name)
+    return record.names.label != label_before
 
 
 def _note_person(event: str, call: HookCall, record: Record) -> None:
@@ -233,9 +230,9 @@ def _note_person(event: str, call: HookCall, record: Record) -> None:
     by_person = call.fields.get("by_person")
     if not isinstance(by_person, bool):
         return
-    record.sees_person = True
+    record.budget.sees_person = True
     if by_person and event == "prompt":
-        budget.resume(record)
+        record.budget.resume()
 
 
 def _note_replaced_conversation(call: HookCall, client: Client, record: Record) -> None:
@@ -256,20 +253,20 @@ def _note_turn(event: str, call: HookCall, record: Record, now: float) -> None:
     """Update the session's run of failed turns. ``record.activity`` must still be the one before this event."""
     by_person = call.fields.get("by_person") if event == "prompt" else False
     if by_person is True or event == "tool" or call.fields.get("answered") is True:
-        record.end_failure(now, has_work=True)
-    elif event == "prompt" and (record.failure or record.activity in (WORKING, BLOCKED)):
+        record.failure.end(now, has_work=True)
+    elif event == "prompt" and (record.failure.kind or record.activity in (WORKING, BLOCKED)):
         from sotbus.agents.hook.failure import note_unreported
 
         note_unreported(call, record, now)
     elif event == "prompt":
-        record.end_failure(now, has_work=by_person is None and not call.is_wake)
+        record.failure.end(now, has_work=by_person is None and not call.is_wake)
     ends_turn = event in ("turn-end", "turn-abort") and record.activity == WORKING  # extensions repeat these while idle
     if event == "turn-abort" and call.fields.get("failure"):
         from sotbus.agents.hook.failure import note_failure
 
         note_failure(call, record, now)
     elif ends_turn or (event == "start" and call.text("source") != "compact"):
-        record.end_failure(now, has_work=False)
+        record.failure.end(now, has_work=False)
 
 
 def report_wait_stopped(call: HookCall, client: Client) -> None:

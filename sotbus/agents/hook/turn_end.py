@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from sotbus.agents.hook.ends import AnnouncedEnds
 from sotbus.agents.hook.presence import FAULT_TICK, MAIL_TICK, Tick
-from sotbus.client.session import budget
 from sotbus.client.session.mail import READS, has_new_batch, line_counts, own_mailboxes
 from sotbus.client.session.record import OwnRecordEditor, load_own_record
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
@@ -154,7 +153,7 @@ class TurnEnd:
         boxes.check(faults.append, has_mail=True)
         if isinstance(boxes.missing, NotJoined):
             faults[-1] += f"; {boxes.missing.hint}."
-        waits = has_new_batch(boxes, snapshots, told, budget.pause_reason(record, self._client.settings.wake_budget))
+        waits = has_new_batch(boxes, snapshots, told, record.budget.pause_reason(self._client.settings.wake_budget))
         counts = enumerate((line_counts(boxes, snapshots) | ({READS: reads} if reads else {})).items())
         totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
         fault = self._new_fault(name, " ".join(faults))
@@ -170,7 +169,7 @@ class TurnEnd:
         client, call, offer = self._client, self._call, Offer()
         try:
             with OwnRecordEditor(client) as record:
-                budget.spend(record, client.settings.wake_budget, client.clock())
+                record.budget.spend(client.settings.wake_budget, client.clock())
             is_whole = all(seen.cursor is not None for seen in snapshots)  # no read began at a saved position
             offer = make_offer(call, client, boxes, snapshots, has_text=is_whole and not self._is_in_doubt)
         except (SotbusError, OSError) as error:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.budget import MANUAL, REFILL_S, pause_reason
 from sotbus.client.session.recipient_note import will_be_woken
 from sotbus.client.session.record import load_own_record
+from sotbus.client.session.record_parts import REFILL_S
+from sotbus.client.session.states import PauseReason
 from sotbus.machine import harnesses
 
 if TYPE_CHECKING:
@@ -19,10 +20,10 @@ def for_job(client: Client) -> str:
         return "Your inbox will get one message when it ends; read it with 'sotbus poll --wait'."
     if client.session.subagent:
         return "Your parent session will get one message when it ends. Do not wait or poll for it."
-    if load_own_record(client).paused == MANUAL:
+    if load_own_record(client).budget.paused == PauseReason.MANUAL:
         return "You will get one message when it ends, once your user has resumed this session. You can end your turn."
     is_woken = will_be_woken(client)
-    if pause_reason(load_own_record(client), client.settings.wake_budget) and is_woken:
+    if load_own_record(client).budget.pause_reason(client.settings.wake_budget) and is_woken:
         return (
             f"This session is paused, so the result wakes you only if the job takes {REFILL_S / 60:.0f} minutes or "
             "more, or once your user has resumed it. Do not wait or poll for it; you can end your turn."
@@ -38,7 +39,7 @@ def for_answer(client: Client, *, is_subagent: bool) -> str:
     """Tell the sender of a message with ``--expect`` how it gets the answer."""
     if is_subagent or client.session.subagent:
         return "the answer, or one notice that none came, goes to your parent session if your turn has ended by then"
-    if pause_reason(load_own_record(client), client.settings.wake_budget):
+    if load_own_record(client).budget.pause_reason(client.settings.wake_budget):
         return "this session is paused, so the answer wakes you only once your user has resumed it. End your turn"
     if will_be_woken(client):
         return "the answer, or one notice that none came, will wake you. Do not wait or poll; you can end your turn"

@@ -6,23 +6,39 @@ agent program's transcript, and the next hook stores them.
 
 from __future__ import annotations
 
+from dataclasses import dataclass, replace
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.record import WORKING
-from sotbus.client.session.status import FAILED, FAILURES, LIMIT, LOGIN, OUTAGE, Failure
+from sotbus.client.session.states import FailureKind, OwnRetry
+from sotbus.client.session.status import FAILURES, Failure
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from sotbus.client.session.record import Record
+    from sotbus.client.session.record_parts import FailureRun
 
-ERRORS = {"limit": LIMIT, "outage": OUTAGE, "login": LOGIN, "other": FAILED}
+
+class Recovery(StrEnum):
+    """The kinds of event that end a run of failed turns."""
+
+    OUTPUT = "output"
+    ENDED = "ended"
+
+
+ERRORS = {
+    "limit": FailureKind.LIMIT,
+    "outage": FailureKind.OUTAGE,
+    "login": FailureKind.LOGIN,
+    "other": FailureKind.FAILED,
+}
 """The obstacle for each kind of error that a plugin may report."""
 
-OUTPUT, ENDED = "output", "ended"
-WAITING, CANCELLED, STOPPED = WAITS = ("waiting", "cancelled", "stopped")
+RECOVERIES = tuple(Recovery)
 
-KINDS = (*ERRORS, OUTPUT, ENDED, *WAITS)
+KINDS = (*ERRORS, *RECOVERIES, OwnRetry.WAITING, OwnRetry.CANCELLED, OwnRetry.STOPPED)
 
 OVERDUE_S = 600.0
 """Seconds after a limit's reset from which an agent program is no longer expected to continue by itself."""
@@ -34,6 +50,7 @@ MAX_TIME = 1e11
 """No valid time is later. A record may come from a container, and so hold any number."""
 
 
+@dataclass(unsafe_hash=True, slots=True)
 class TurnEvent:
     """An event in a conversation's transcript. It holds no text, because an error's text may contain a key.
 
@@ -48,31 +65,30 @@ class TurnEvent:
     *Errors*: ValueError for any other kind; TypeError if a time is not a number.
     """
 
-    __slots__ = ("at", "kind", "resets_at")
+    kind: str
+    at: float
+    resets_at: float = 0.0
 
-    def __init__(self, kind: str, at: float, resets_at: float = 0.0) -> None:
-        if kind not in KINDS:
+    def __post_init__(self) -> None:
+        if self.kind not in KINDS:
             raise ValueError(f"the kind of a TurnEvent must be one of {', '.join(KINDS)}")
-        self.kind, self.at, self.resets_at = kind, at + 0.0, resets_at + 0.0
-
-    def __repr__(self) -> str:
-        return f"TurnEvent({self.kind!r}, {self.at}, {self.resets_at})"
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, TurnEvent) and repr(self) == repr(other)
-
-    def __hash__(self) -> int:
-        return hash(repr(self))
+        self.at += 0.0  # unlike float(), this refuses a string
+        self.resets_at += 0.0
 
 
 def recorded_failure(record: Record | None) -> Failure | None:
     """Return the run of failed turns in a session's record, or None if there is none."""
-    if record is None or record.failure not in FAILURES or not 0 < record.failed_since <= record.failed_at < MAX_TIME:
+    return None if record is None else _describe(record.failure)
+
+
+def _describe(run: FailureRun) -> Failure | None:
+    if run.kind not in FAILURES or not 0 < run.since <= run.at < MAX_TIME:
         return None
-    resets_at = record.resets_at if 0 < record.resets_at - record.failed_at < MAX_RESET_S else 0.0
-    failure = Failure(record.failure, record.failed_since, record.failed_at, resets_at)
-    failure.had_output = record.has_work
-    failure.continues, failure.is_cancelled = record.own_retry == WAITING, record.own_retry == CANCELLED
+    resets_at = run.resets_at if 0 < run.resets_at - run.at < MAX_RESET_S else 0.0
+    failure = Failure(run.kind, run.since, run.at, resets_at)
+    failure.had_output = run.has_work
+    failure.continues = run.own_retry == OwnRetry.WAITING
+    failure.is_cancelled = run.own_retry == OwnRetry.CANCELLED
     return failure
 
 
@@ -82,8 +98,8 @@ def find_failure(record: Record, events: Iterable[TurnEvent], now: float, *, is_
     :param events: those of its transcript, newest first. Only the new ones are read.
     :param is_busy: whether the agent program's own files showed a turn, after the record was read.
     """
-    record = record.copy()
-    catch_up(record, events)
+    record = replace(record, failure=replace(record.failure))  # the caller's record stays as it is
+    catch_up(record.failure, events)
     if (failure := recorded_failure(record)) is None or (is_busy is False and is_in_attempt(record)):
         return None  # the attempt has ended without an error or a hook, as by Esc
     failure.continues &= now < (failure.resets_at or failure.at) + OVERDUE_S
@@ -92,38 +108,31 @@ def find_failure(record: Record, events: Iterable[TurnEvent], now: float, *, is_
 
 def is_in_attempt(record: Record) -> bool:
     """Check whether a turn has begun since the last failed one, and nothing has reported its end."""
-    return record.activity == WORKING and record.active_at > record.failed_at
+    return record.activity == WORKING and record.active_at > record.failure.at
 
 
-def catch_up(record: Record, events: Iterable[TurnEvent]) -> bool:
-    """Add a transcript's new events to a record, and return whether a turn has failed among them.
+def catch_up(run: FailureRun, events: Iterable[TurnEvent]) -> bool:
+    """Add a transcript's new events to a run, and return whether a turn has failed among them.
 
     :param events: newest first. None is read beyond the first that ends a run.
     """
     new = []
     for event in events:
-        if not record.turns_at < event.at < MAX_TIME:
+        if not run.turns_at < event.at < MAX_TIME:
             break
         new.append(event)
-        if event.kind in (OUTPUT, ENDED):
+        if event.kind in RECOVERIES:
             break
     for event in reversed(new):
-        add_event(record, event)
+        add_event(run, event)
     return any(event.kind in ERRORS for event in new)
 
 
-def add_event(record: Record, event: TurnEvent) -> None:
-    """Update the run of failed turns in a record."""
-    if event.kind in (OUTPUT, ENDED):
-        record.end_failure(event.at, has_work=event.kind == OUTPUT)
+def add_event(run: FailureRun, event: TurnEvent) -> None:
+    """Update a run of failed turns with one event."""
+    if event.kind in RECOVERIES:
+        run.end(event.at, has_work=event.kind == Recovery.OUTPUT)
     elif event.kind in ERRORS:
-        # If the clock was set back, the run must keep its beginning, and each failure still needs a time of its own.
-        at = max(event.at, record.failed_at + 0.001) if record.failure else event.at
-        record.failed_since = min(record.failed_since, at) if record.failure else at
-        record.failure, record.failed_at = ERRORS[event.kind], at
-        record.resets_at = event.resets_at if record.failure == LIMIT else 0.0
-        if record.own_retry == WAITING and not record.resets_at:  # at another limit it goes on waiting, silently
-            record.own_retry = ""
-    elif record.failure and (event.kind, record.own_retry) != (STOPPED, CANCELLED):
-        record.own_retry = event.kind
-    record.turns_at = event.at
+        run.add_error(ERRORS[event.kind], event.at, event.resets_at)
+    else:
+        run.note_own_retry(OwnRetry(event.kind), event.at)

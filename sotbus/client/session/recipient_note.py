@@ -151,7 +151,7 @@ def judge_holder(client: Client, handle: str, entry: Entry) -> Status:
         facts.ending = find_ending(facts.record, 0.0, is_local=False)  # only a node knows when
     if facts.is_alive and entry.process and entry.pidns == client.session.pidns:
         facts.is_stopped = is_stopped(entry.process.pid, client.box.proc)
-    if facts.record is not None and facts.record.failure:
+    if facts.record is not None and facts.record.failure.kind:
         from sotbus.client.session.failure import recorded_failure
 
         facts.failure = recorded_failure(facts.record)

@@ -3,6 +3,8 @@
 A session's hooks and commands write its record, and the node reads it. A record holds current state rather than events,
 so a reader that missed one version is up to date again with the next.
 
+The file is one flat object. In memory, each subject has a part (:mod:`.record_parts`).
+
 The first half of this module stores the records of a box. The second loads and edits the calling session's own record,
 and chooses its ID.
 """
@@ -12,9 +14,14 @@ from __future__ import annotations
 import json
 import os
 import time
-from typing import TYPE_CHECKING, Any, Protocol
+from dataclasses import dataclass, field
+from enum import StrEnum
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from sotbus.client.session.conversation import conversation_uuid, format_uuid4, named_in
+from sotbus.client.session.record_parts import FailureRun, Naming, WakeBudget
+from sotbus.client.session.states import FailureKind, OwnRetry, PauseReason, Restricted
 from sotbus.client.state_folder import find_state_folder
 from sotbus.errors import RegistryUnreadable
 from sotbus.folder.folder import make_folders, open_regular, read_file, remove_quietly, replace_file
@@ -23,7 +30,7 @@ from sotbus.folder.registry.entry import Entry
 from sotbus.machine.processes import ProcessId, is_alive, pid_namespace
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from sotbus.client.session.session import Project, Session
     from sotbus.client.state_folder import Located
@@ -59,178 +66,321 @@ MAX_KEY_BYTES = 160
 Longer keys are hashed, to leave room for a temporary file's suffix.
 """
 
-LINE_COUNTS = ("told", "earlier", "begun", "scripts")
-"""The fields that map names to numbers. All other dicts hold strings."""
+COUNT_KEYS = ("told", "earlier", "begun", "scripts")
+"""The keys of the stored objects that map names to numbers. All others hold strings."""
+
+Kind = TypeVar("Kind", bound=StrEnum)
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class Record:
-    """The stored state of one session, which is an agent's conversation, a terminal or a script."""
+    """The stored state of one session, which is an agent's conversation, a terminal or a script.
 
-    def __init__(self) -> None:
-        self.harness = ""
-        self.conversation = ""
-        """The agent program's ID for the conversation, in lower case."""
-        self.native = ""
-        """The conversation ID in its original case; set only if the process runs several conversations."""
-        self.pid = 0
-        self.start = 0
-        self.pidns = ""
-        self.boot = ""
-        self.shared = False
-        """True if the process runs other conversations too."""
-        self.pin = ""
-        """See :attr:`Session.pin`."""
-        self.instance = ""
-        """The session's ID, which also names its mailbox in the state folder."""
-        self.former = ""
-        """The temporary ID that the session used until a node assigned its final one. Its mailbox is still read.
+    Its own fields say who the session is and where it has joined. Each other subject has a part.
+    """
 
-        This happens to a second process on one conversation, because only a node can number such forks.
-        """
-        self.follows = ""
-        """The IDs of the conversations that this one has replaced by ``/clear`` or ``/new``, oldest first, with spaces.
+    harness: str = ""
+    conversation: str = ""
+    """The agent program's ID for the conversation, in lower case."""
+    native: str = ""
+    """The conversation ID in its original case; set only if the process runs several conversations."""
+    pid: int = 0
+    start: int = 0
+    pidns: str = ""
+    boot: str = ""
+    shared: bool = False
+    """True if the process runs other conversations too."""
+    pin: str = ""
+    """See :attr:`Session.pin`."""
+    instance: str = ""
+    """The session's ID, which also names its mailbox in the state folder."""
+    former: str = ""
+    """The temporary ID that the session used until a node assigned its final one. Its mailbox is still read.
 
-        Their notices go to this conversation.
-        """
-        self.copy_of = ""
-        """The last ID in ``follows``, if this conversation is a copy of it; see :mod:`sotbus.agents.hook.copies`."""
-        self.moved_from = ""
-        """The IDs of the originals that it is a copy of, with spaces. Unlike ``follows``, this outlasts a resume."""
-        self.label = ""
-        self.registered_label = ""
-        """The last label from ``sotbus register --label``, which other users may see."""
-        self.given_name = ""
-        """The last name that the user gave the conversation through the agent; see :mod:`.given_name`."""
-        self.topics = ""
-        """The session's topics, with commas. A resumed conversation gets them back."""
-        self.handle = ""
-        """The handle that the session joined under most recently."""
-        self.handles: dict[str, str] = {}
-        """The session's handle for each project root, in the order of joining."""
-        self.left: dict[str, str] = {}
-        """The items of ``handles`` that the session has since released, or lost to another session."""
-        self.row = ""
-        """The workspace ID of the row in which the session runs, if it knows one."""
-        self.made_self_file = False
-        """True if a hook's join created the session's self file. In a row, another program may have done so."""
-        self.services: dict[str, str] = {}
-        """The services that the session has registered: for each name, the token (claim) that lets it read the mail.
+    This happens to a second process on one conversation, because only a node can number such forks.
+    """
+    follows: str = ""
+    """The IDs of the conversations that this one has replaced by ``/clear`` or ``/new``, oldest first, with spaces.
 
-        See :mod:`sotbus.client.session.mail`.
-        """
-        self.since = 0.0
-        """The time at which the session last registered or ended, in seconds since the epoch."""
-        self.began_at = 0.0
-        """The time at which the hooks first saw this conversation in this process."""
-        self.needs_greeting = False
-        """True until a hook has shown the greeting to this conversation. Its ``start`` hook may have failed."""
-        self.greeted = ""
-        """The hooks' key for the conversation that was greeted last. A greeting can precede a failed registration."""
-        self.ended = False
-        self.closed = False
-        """True if the conversation was ended on purpose: by the person, by ``/clear`` or by ``sotbus despawn``."""
-        self.moving = False
-        """True if it has ended only because it goes on in a copy, which may take a while to start."""
-        self.folder = ""
-        """The working directory in which an agent's conversation started, and can be resumed."""
-        self.restrictions = ""
-        """Whether its process has options that a resume must repeat; see :mod:`.restrictions`. Empty if unknown."""
-        self.mode = ""
-        """The agent program's permission mode, as its hooks last reported it."""
-        self.pending = False
-        """True if the node has not stored the last registration, so that the next hook must repeat it."""
+    Their notices go to this conversation.
+    """
+    copy_of: str = ""
+    """The last ID in ``follows``, if this conversation is a copy of it; see :mod:`sotbus.agents.hook.copies`."""
+    moved_from: str = ""
+    """The IDs of the originals that it is a copy of, with spaces. Unlike ``follows``, this outlasts a resume."""
+    topics: list[str] = field(default_factory=list)
+    """The session's topics. A resumed conversation gets them back."""
+    handle: str = ""
+    """The handle that the session joined under most recently."""
+    handles: dict[str, str] = field(default_factory=dict)
+    """The session's handle for each project root, in the order of joining."""
+    left: dict[str, str] = field(default_factory=dict)
+    """The items of ``handles`` that the session has since released, or lost to another session."""
+    row: str = ""
+    """The workspace ID of the row in which the session runs, if it knows one."""
+    made_self_file: bool = False
+    """True if a hook's join created the session's self file. In a row, another program may have done so."""
+    services: dict[str, str] = field(default_factory=dict)
+    """The services that the session has registered: for each name, the token (claim) that lets it read the mail.
 
-        self.activity = ""
-        """``IDLE``, ``WORKING`` or ``BLOCKED``; empty for a session without hooks."""
-        self.active_at = 0.0
-        self.activity_since = 0.0
-        self.dialog_at = 0.0
-        """The time of the last dialog's request, or 0 once it is over. Read that with :mod:`.agent_text`."""
-        self.dialog_by = ""
-        """The ID of the subagent that opened that dialog, or ``""`` for the main agent."""
-        self.woken = False
-        """True if the last turn began without the person, as by mail."""
-        self.tick = 0
-        """The start time, in clock ticks, of the newest hook process that has reported the session's activity.
+    See :mod:`sotbus.client.session.mail`.
+    """
+    since: float = 0.0
+    """The time at which the session last registered or ended, in seconds since the epoch."""
+    began_at: float = 0.0
+    """The time at which the hooks first saw this conversation in this process."""
+    needs_greeting: bool = False
+    """True until a hook has shown the greeting to this conversation. Its ``start`` hook may have failed."""
+    greeted: str = ""
+    """The hooks' key for the conversation that was greeted last. A greeting can precede a failed registration."""
+    ended: bool = False
+    closed: bool = False
+    """True if the conversation was ended on purpose: by the person, by ``/clear`` or by ``sotbus despawn``."""
+    moving: bool = False
+    """True if it has ended only because it goes on in a copy, which may take a while to start."""
+    folder: str = ""
+    """The working directory in which an agent's conversation started, and can be resumed."""
+    restrictions: Restricted = Restricted.UNKNOWN
+    mode: str = ""
+    """The agent program's permission mode, as its hooks last reported it."""
+    pending: bool = False
+    """True if the node has not stored the last registration, so that the next hook must repeat it."""
+    activity: str = ""
+    """``IDLE``, ``WORKING`` or ``BLOCKED``; empty for a session without hooks."""
+    active_at: float = 0.0
+    activity_since: float = 0.0
+    dialog_at: float = 0.0
+    """The time of the last dialog's request, or 0 once it is over. Read that with :mod:`.agent_text`."""
+    dialog_by: str = ""
+    """The ID of the subagent that opened that dialog, or ``""`` for the main agent."""
+    woken: bool = False
+    """True if the last turn began without the person, as by mail."""
+    tick: int = 0
+    """The start time, in clock ticks, of the newest hook process that has reported the session's activity.
 
-        It is needed because background hooks can finish out of order.
-        """
-        self.interactive = True
-        self.transcript = ""
-        self.running: dict[str, str] = {}
-        """The names of the subagents that are currently working, by agent ID."""
-        self.finished: dict[str, str] = {}
-        """The names of the subagents that finished most recently, by agent ID."""
-        self.tools: dict[str, str] = {}
-        """The ID of the agent that made each recent tool call, by tool-use ID."""
-        self.watcher = 0
-        """The PID of the session's current ``sotbus hook wait`` process."""
-        self.gate = ""
-        """The path of a timer file that lets the agent's hook for tool calls skip most of its runs.
+    It is needed because background hooks can finish out of order.
+    """
+    interactive: bool = True
+    transcript: str = ""
+    running: dict[str, str] = field(default_factory=dict)
+    """The names of the subagents that are currently working, by agent ID."""
+    finished: dict[str, str] = field(default_factory=dict)
+    """The names of the subagents that finished most recently, by agent ID."""
+    tools: dict[str, str] = field(default_factory=dict)
+    """The ID of the agent that made each recent tool call, by tool-use ID."""
+    watcher: int = 0
+    """The PID of the session's current ``sotbus hook wait`` process."""
+    gate: str = ""
+    """The path of a timer file that lets the agent's hook for tool calls skip most of its runs.
 
-        The file's modification time is when the hook must next run. New mail resets that time.
-        """
-        self.told: dict[str, int] = {}
-        """The line count of each mailbox when the agent was last notified of mail."""
-        self.earlier: dict[str, int] = {}
-        """The line count of the handle's inbox, if mail for another conversation waited there when the run began."""
-        self.offer = ""
-        """The token of the mail that a hook has given to the agent, until there is proof that the model got it."""
-        self.offered: dict[str, str] = {}
-        """The number and checksum of each mailbox's last line in that mail; see :mod:`sotbus.agents.hook.offer`."""
-        self.begun: dict[str, int] = {}
-        """The number of characters shown of each unread long message; see :mod:`sotbus.bus.long_texts`."""
-        self.scripts: dict[str, int] = {}
-        """The size of the mail that each of the model's latest scripts has got; see :mod:`sotbus.agents.mcp.mail`."""
-        self.unfinished_reads = 0
-        """The number of size-limited reads that left mail unread.
+    The file's modification time is when the hook must next run. New mail resets that time.
+    """
+    told: dict[str, int] = field(default_factory=dict)
+    """The line count of each mailbox when the agent was last notified of mail."""
+    earlier: dict[str, int] = field(default_factory=dict)
+    """The line count of the handle's inbox, if mail for another conversation waited there when the run began."""
+    offer: str = ""
+    """The token of the mail that a hook has given to the agent, until there is proof that the model got it."""
+    offered: dict[str, str] = field(default_factory=dict)
+    """The number and checksum of each mailbox's last line in that mail; see :mod:`sotbus.agents.hook.offer`."""
+    begun: dict[str, int] = field(default_factory=dict)
+    """The number of characters shown of each unread long message; see :mod:`sotbus.bus.long_texts`."""
+    scripts: dict[str, int] = field(default_factory=dict)
+    """The size of the mail that each of the model's latest scripts has got; see :mod:`sotbus.agents.mcp.mail`."""
+    unfinished_reads: int = 0
+    """The number of size-limited reads that left mail unread.
 
-        After each such read, the remaining mail counts as new, so that the agent is notified again.
-        """
+    After each such read, the remaining mail counts as new, so that the agent is notified again.
+    """
+    words_at: float = 0.0
+    """The time of the latest turn's last words, or 0 if it has none yet. Read them with :mod:`.agent_text`."""
+    open_work: str = ""
+    """The kinds of work that will continue the agent after its last turn, with spaces, such as ``task``."""
+    questions: dict[str, str] = field(default_factory=dict)
+    """The time stamp at which the agent was shown each of its latest questions, by ID; see :mod:`.questions`."""
+    reminded: str = ""
+    """The IDs of those that get no further reminder, with spaces."""
+    is_reminding: bool = False
+    """True while the turn continues only because of a reminder. Its last words are then the earlier ones."""
 
-        self.words_at = 0.0
-        """The time of the latest turn's last words, or 0 if it has none yet. Read them with :mod:`.agent_text`."""
-        self.open_work = ""
-        """The kinds of work that will continue the agent after its last turn, with spaces, such as ``task``."""
-        self.questions: dict[str, str] = {}
-        """The time stamp at which the agent was shown each of its latest questions, by ID; see :mod:`.questions`."""
-        self.reminded = ""
-        """The IDs of those that get no further reminder, with spaces."""
-        self.is_reminding = False
-        """True while the turn continues only because of a reminder. Its last words are then the earlier ones."""
+    names: Naming = field(default_factory=Naming)
+    budget: WakeBudget = field(default_factory=WakeBudget)
+    failure: FailureRun = field(default_factory=FailureRun)
 
-        self.sees_person = False
-        """True if the session's hooks can tell the person's prompts from wakes. Only then has it a wake budget."""
-        self.scheduled = ""
-        """The checksums of the agent's scheduled prompts, with spaces; see :mod:`sotbus.agents.hook.scheduled`."""
-        self.spent = 0.0
-        """The units of the wake budget that were used up at the time ``spent_at``; see :mod:`.budget`."""
-        self.spent_at = 0.0
-        self.paused = ""
-        """The reason for the session's pause, or ``""``. Read it with :func:`.budget.pause_reason`."""
-        self.paused_at = 0.0
+    def flatten(self) -> dict[str, Any]:
+        """Return the object that the record's file holds, with its keys in their stored order. Dicts are shared."""
+        return {
+            "harness": self.harness,
+            "conversation": self.conversation,
+            "native": self.native,
+            "pid": self.pid,
+            "start": self.start,
+            "pidns": self.pidns,
+            "boot": self.boot,
+            "shared": self.shared,
+            "pin": self.pin,
+            "instance": self.instance,
+            "former": self.former,
+            "follows": self.follows,
+            "copy_of": self.copy_of,
+            "moved_from": self.moved_from,
+            "label": self.names.label,
+            "registered_label": self.names.registered_label,
+            "given_name": self.names.given_name,
+            "topics": ",".join(self.topics),
+            "handle": self.handle,
+            "handles": self.handles,
+            "left": self.left,
+            "row": self.row,
+            "made_self_file": self.made_self_file,
+            "services": self.services,
+            "since": self.since,
+            "began_at": self.began_at,
+            "needs_greeting": self.needs_greeting,
+            "greeted": self.greeted,
+            "ended": self.ended,
+            "closed": self.closed,
+            "moving": self.moving,
+            "folder": self.folder,
+            "restrictions": self.restrictions,
+            "mode": self.mode,
+            "pending": self.pending,
+            "activity": self.activity,
+            "active_at": self.active_at,
+            "activity_since": self.activity_since,
+            "dialog_at": self.dialog_at,
+            "dialog_by": self.dialog_by,
+            "woken": self.woken,
+            "tick": self.tick,
+            "interactive": self.interactive,
+            "transcript": self.transcript,
+            "running": self.running,
+            "finished": self.finished,
+            "tools": self.tools,
+            "watcher": self.watcher,
+            "gate": self.gate,
+            "told": self.told,
+            "earlier": self.earlier,
+            "offer": self.offer,
+            "offered": self.offered,
+            "begun": self.begun,
+            "scripts": self.scripts,
+            "unfinished_reads": self.unfinished_reads,
+            "words_at": self.words_at,
+            "open_work": self.open_work,
+            "questions": self.questions,
+            "reminded": self.reminded,
+            "is_reminding": self.is_reminding,
+            "sees_person": self.budget.sees_person,
+            "scheduled": " ".join(self.budget.scheduled),
+            "spent": self.budget.spent,
+            "spent_at": self.budget.spent_at,
+            "paused": self.budget.paused,
+            "paused_at": self.budget.paused_at,
+            "failure": self.failure.kind,
+            "failed_since": self.failure.since,
+            "failed_at": self.failure.at,
+            "resets_at": self.failure.resets_at,
+            "own_retry": self.failure.own_retry,
+            "has_work": self.failure.has_work,
+            "turns_at": self.failure.turns_at,
+        }
 
-        self.failure = ""
-        """The kind of the last error in a run of failed turns, or ``""``. Read the run with :mod:`.failure`."""
-        self.failed_since = 0.0
-        self.failed_at = 0.0
-        self.resets_at = 0.0
-        self.own_retry = ""
-        """The state of the agent program's own wait to continue after that error, if it has begun one."""
-        self.has_work = False
-        """True if the person began the current turn or the model has answered in it; in a run, its first turn."""
-        self.turns_at = 0.0
-        """The time up to which these fields include the events in the transcript."""
+    @classmethod
+    def unflatten(cls, stored: Mapping[str, Any]) -> Record:
+        """Build a record from an object that has all the keys and types of :meth:`flatten`. Dicts are shared."""
+        return cls(
+            harness=stored["harness"],
+            conversation=stored["conversation"],
+            native=stored["native"],
+            pid=stored["pid"],
+            start=stored["start"],
+            pidns=stored["pidns"],
+            boot=stored["boot"],
+            shared=stored["shared"],
+            pin=stored["pin"],
+            instance=stored["instance"],
+            former=stored["former"],
+            follows=stored["follows"],
+            copy_of=stored["copy_of"],
+            moved_from=stored["moved_from"],
+            topics=stored["topics"].split(",") if stored["topics"] else [],
+            handle=stored["handle"],
+            handles=stored["handles"],
+            left=stored["left"],
+            row=stored["row"],
+            made_self_file=stored["made_self_file"],
+            services=stored["services"],
+            since=stored["since"],
+            began_at=stored["began_at"],
+            needs_greeting=stored["needs_greeting"],
+            greeted=stored["greeted"],
+            ended=stored["ended"],
+            closed=stored["closed"],
+            moving=stored["moving"],
+            folder=stored["folder"],
+            restrictions=_member(Restricted, stored["restrictions"]),
+            mode=stored["mode"],
+            pending=stored["pending"],
+            activity=stored["activity"],
+            active_at=stored["active_at"],
+            activity_since=stored["activity_since"],
+            dialog_at=stored["dialog_at"],
+            dialog_by=stored["dialog_by"],
+            woken=stored["woken"],
+            tick=stored["tick"],
+            interactive=stored["interactive"],
+            transcript=stored["transcript"],
+            running=stored["running"],
+            finished=stored["finished"],
+            tools=stored["tools"],
+            watcher=stored["watcher"],
+            gate=stored["gate"],
+            told=stored["told"],
+            earlier=stored["earlier"],
+            offer=stored["offer"],
+            offered=stored["offered"],
+            begun=stored["begun"],
+            scripts=stored["scripts"],
+            unfinished_reads=stored["unfinished_reads"],
+            words_at=stored["words_at"],
+            open_work=stored["open_work"],
+            questions=stored["questions"],
+            reminded=stored["reminded"],
+            is_reminding=stored["is_reminding"],
+            names=Naming(
+                label=stored["label"],
+                registered_label=stored["registered_label"],
+                given_name=stored["given_name"],
+            ),
+            budget=WakeBudget(
+                sees_person=stored["sees_person"],
+                scheduled=stored["scheduled"].split(),
+                spent=stored["spent"],
+                spent_at=stored["spent_at"],
+                paused=_member(PauseReason, stored["paused"]),
+                paused_at=stored["paused_at"],
+            ),
+            failure=FailureRun(
+                kind=_member(FailureKind, stored["failure"]),
+                since=stored["failed_since"],
+                at=stored["failed_at"],
+                resets_at=stored["resets_at"],
+                own_retry=_member(OwnRetry, stored["own_retry"]),
+                has_work=stored["has_work"],
+                turns_at=stored["turns_at"],
+            ),
+        )
 
     def __repr__(self) -> str:
         return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
 
     def copy(self) -> Record:
         """Return a copy that later changes of this record leave alone."""
-        copied = Record()
-        for name, value in vars(self).items():
-            setattr(copied, name, value.copy() if isinstance(value, dict) else value)
-        return copied
+        stored = self.flatten()
+        for key in _ITEM_TYPES:
+            stored[key] = stored[key].copy()
+        return Record.unflatten(stored)
 
     def set_activity(self, activity: str, at: float) -> None:
         """Note that a hook has reported this activity."""
@@ -243,12 +393,6 @@ class Record:
         """Return the IDs of the questions that the end of a turn has yet to check. They may have been answered."""
         reminded = self.reminded.split()
         return [question_id for question_id in self.questions if question_id not in reminded]
-
-    def end_failure(self, at: float, *, has_work: bool) -> None:
-        """End the run of failed turns, if there is one, and ignore the transcript up to this time."""
-        self.failure = self.own_retry = ""
-        self.failed_since = self.failed_at = self.resets_at = 0.0
-        self.has_work, self.turns_at = has_work, at
 
     @property
     def process(self) -> ProcessId:
@@ -268,6 +412,45 @@ class Record:
         """
         around = [root for root in self.handles if f"{folder}/".startswith(f"{root}/")]
         return max(around, key=len) if around else next(iter(self.handles), "")
+
+
+def _member(kind: type[Kind], text: str) -> Kind:
+    """Return the member with this value, or the text itself if it is unknown, so that it is written back unchanged."""
+    try:
+        return kind(text)
+    except ValueError:
+        return cast("Kind", text)
+
+
+def _encode(record: Record) -> bytes:
+    return json.dumps(record.flatten()).encode()
+
+
+_BLANK = json.loads(_encode(Record()))
+_get_values = itemgetter(*_BLANK)
+_VALUE_TYPES = list(map(type, _BLANK.values()))
+_ITEM_TYPES = {key: {int if key in COUNT_KEYS else str} for key, value in _BLANK.items() if isinstance(value, dict)}
+
+
+def _parse(data: bytes) -> Record | None:
+    """Return the record in a file's bytes, or None if they are not a JSON object, or a value has the wrong type."""
+    try:
+        stored = json.loads(data.decode("ascii"))
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(stored, dict):
+        return None
+    try:
+        values = _get_values(stored)
+    except KeyError:  # an older release wrote it
+        stored = json.loads(_encode(Record())) | stored
+        values = _get_values(stored)
+    if list(map(type, values)) != _VALUE_TYPES:
+        return None
+    for key, allowed in _ITEM_TYPES.items():
+        if stored[key] and not allowed.issuperset(map(type, stored[key].values())):
+            return None
+    return Record.unflatten(stored)
 
 
 class Records:
@@ -322,7 +505,7 @@ class Records:
         The copy then shows how the session ended. One that a later run has written, or a prune has removed, stays so.
         """
         kept = read(path := self.path_of_id(record.instance))
-        if kept is not None and kept.since <= record.since and vars(kept) != vars(record):
+        if kept is not None and kept.since <= record.since and kept.flatten() != record.flatten():
             try:
                 times = os.stat(path)
                 write(path, record)
@@ -418,24 +601,6 @@ class RecordReader:
         return record
 
 
-def _parse(data: bytes) -> Record | None:
-    try:
-        stored = json.loads(data.decode("ascii"))
-    except (ValueError, RecursionError):
-        return None
-    if not isinstance(stored, dict):
-        return None
-    record = Record()
-    for name, default in vars(record).items():
-        value = stored.get(name, default)
-        if type(value) is not type(default):
-            return None
-        if type(value) is dict and not set(map(type, value.values())) <= {int if name in LINE_COUNTS else str}:
-            return None
-        setattr(record, name, value)
-    return record
-
-
 def write(path: str, record: Record, *, sweeps: bool = True) -> None:
     """Write a session's record file atomically. See :func:`replace_file` for ``sweeps``.
 
@@ -443,7 +608,7 @@ def write(path: str, record: Record, *, sweeps: bool = True) -> None:
     """
     import errno
 
-    data = json.dumps(vars(record)).encode()
+    data = _encode(record)
     try:
         make_folders(os.path.dirname(path))
         replace_file(path, data, sweeps=sweeps)
@@ -507,7 +672,7 @@ class OwnRecordEditor:
             self._path = own_record_path(client)
             self._lock = lock(self._path, client.settings.lock_wait_s)
             stored = read(self._path)
-            self._before = (repr(vars(stored)), stored.copy()) if stored else ("", None)
+            self._before = (_encode(stored), stored.copy()) if stored else (b"", None)
             client.edited = _completed(client, stored)
         return client.edited
 
@@ -516,13 +681,13 @@ class OwnRecordEditor:
         if record is None or not self._is_outermost:
             return
         client.edited = None
-        text, before = self._before
+        encoded, before = self._before
         since = before and before.since
         with self._lock:
             if before is not None and before.harness and before.instance != record.instance:
                 before.closed |= before.process.matches(record.process)
                 Records(client.folder, client.box).keep(before)
-            if repr(vars(record)) != text:
+            if _encode(record) != encoded:
                 write(self._path, record)
             if record.since != since and record.harness and record.instance:
                 write(Records(client.folder, client.box).path_of_id(record.instance), record)

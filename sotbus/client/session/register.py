@@ -269,7 +269,7 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
 
     was_pending, record.pending = record.pending, True
     agents = client.registry.agents()
-    record.topics = ",".join(Entry.find_or_empty(agents, handle).expertise)
+    record.topics = list(Entry.find_or_empty(agents, handle).expertise)
     if change({"agents": agents}):
         client.registry.update(change, client.settings.lock_wait_s)
     record.pending = was_pending
@@ -278,9 +278,7 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
 def _restore_last_run(client: Client, record: Record, instance: str) -> None:
     """Give ``record`` the label and the originals that the conversation ``instance`` had in its last run."""
     last = _read_last_run(client, instance)
-    record.label = last.label
-    record.registered_label = last.registered_label
-    record.given_name = last.given_name
+    record.names = last.names
     record.moved_from = last.moved_from or record.moved_from  # a process keeps them through /clear
 
 
@@ -290,7 +288,7 @@ def last_topics(client: Client) -> list[str]:
         instance = choose_id(client, client.registry.agents())
     except RegistryUnreadable:  # the join reports it
         return []
-    return parse_expertise(_read_last_run(client, instance).topics)
+    return clean_topics(_read_last_run(client, instance).topics)
 
 
 def _read_last_run(client: Client, instance: str) -> Record:
@@ -354,8 +352,8 @@ def register_session(client: Client, **named: str) -> str:
     with OwnRecordEditor(client) as record:
         _store_id(client, record, found.id, handle, own_conversation(client))
         record.harness = record.harness if record.shared else named.get("harness") or record.harness
-        record.label = named.get("label", record.label)
-        record.registered_label = named.get("label", record.registered_label)
+        if "label" in named:
+            record.names.register(named["label"])
     return found.address
 
 
@@ -393,4 +391,9 @@ def leave(client: Client, name: str | None = None, *, repin: bool = False) -> tu
 
 def parse_expertise(text: str) -> list[str]:
     """Split a comma-separated list of topics, such as ``$SOT_COMM_EXPERTISE``, and drop the empty items."""
-    return [word for part in text.split(",") if (word := part.strip())]
+    return clean_topics(text.split(","))
+
+
+def clean_topics(topics: list[str]) -> list[str]:
+    """Strip each topic, and drop the empty ones. Another program may have written them into a registry entry."""
+    return [word for topic in topics if (word := topic.strip())]

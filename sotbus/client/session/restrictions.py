@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.conversation import conversation_uuid
 from sotbus.client.session.provider import Provider
 from sotbus.client.session.record import Records, paths_in
+from sotbus.client.session.states import Restricted
 from sotbus.client.state_folder import state_path
 from sotbus.folder.folder import make_folders, read_file, remove_quietly, replace_file
 
@@ -22,9 +23,6 @@ if TYPE_CHECKING:
 
     from sotbus.client.session.record import Record
     from sotbus.client.state_folder import Located
-
-NONE, STORED = "none", "stored"
-"""The values of ``Record.restrictions``, once a hook has set it."""
 
 UUID_CHARACTERS = 36
 
@@ -82,7 +80,7 @@ def store(client: Located, record: Record, restrictions: Restrictions) -> None:
     except OSError:
         if is_needed:
             raise
-    record.restrictions = STORED if is_needed else NONE
+    record.restrictions = Restricted.STORED if is_needed else Restricted.NO
 
 
 def load(client: Located, record: Record) -> Restrictions | None:
@@ -92,7 +90,7 @@ def load(client: Located, record: Record) -> Restrictions | None:
         provider = stored.pop("provider", None)
         return Restrictions(**stored, provider=Provider(**provider) if provider else None)
     except FileNotFoundError:
-        return None if record.restrictions == STORED else Restrictions((), {}, record.folder)
+        return None if record.restrictions == Restricted.STORED else Restrictions((), {}, record.folder)
     except (OSError, ValueError, TypeError):
         return None
 

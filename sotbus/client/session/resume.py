@@ -118,7 +118,9 @@ class Resumable:
     def _choose(self, name: str) -> Record:
         """Return the record of the conversation that a name means, and check that this is not running."""
         named = [
-            record for record in self._all if name and name in (record.label, record.handle, *record.handles.values())
+            record
+            for record in self._all
+            if name and name in (record.names.label, record.handle, *record.handles.values())
         ]
         by_id = [record for record in self._all if len(name) >= MIN_PREFIX and record.instance.startswith(name.lower())]
         if named:
@@ -128,7 +130,7 @@ class Resumable:
             if len({other.instance.partition("~")[0] for other in by_id}) > 1:
                 raise SotbusError(f"several IDs begin with {name}; nothing was started", hint="give the whole ID")
         else:
-            known = {other for record in self._all for other in (record.label, record.handle) if other}
+            known = {other for record in self._all for other in (record.names.label, record.handle) if other}
             hint = "run this on the box where it ran; 'sotbus recipients --status parked' lists the conversations"
             raise NotHere(
                 f"no agent called {quoted(name)} has run on this box; nothing was started",

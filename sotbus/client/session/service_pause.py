@@ -10,8 +10,8 @@ import os
 import threading
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.budget import MANUAL
 from sotbus.client.session.record import RecordReader, own_record_path
+from sotbus.client.session.states import PauseReason
 from sotbus.errors import FolderError, RegistryUnreadable
 from sotbus.folder.folder import open_regular, sync_folder
 from sotbus.folder.registry.registry import RegistryFile
@@ -79,7 +79,7 @@ class ProgramPause:
         """Check whether the program is paused now. While the registry is unreadable, the last answer stands."""
         if not self._client.bus_name:
             record = None if self._client.session.harness else self._record.read()
-            return record is not None and record.paused == MANUAL
+            return record is not None and record.budget.paused == PauseReason.MANUAL
         with self._mutex:
             if self._registry.changed():
                 self._read_entry()

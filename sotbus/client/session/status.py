@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.budget import MANUAL, PAUSE_REASONS, SPENT, how_to_resume, pause_reason
+from sotbus.client.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.client.session.record import BLOCKED, IDLE, WORKING
+from sotbus.client.session.states import PauseReason
 from sotbus.machine.times import local_minute
 from sotbus.wire.listing import DOWN, INBOX, UP
 from sotbus.wire.message import stamp
@@ -29,7 +30,7 @@ LIMIT, OUTAGE, LOGIN, FAILED = FAILURES = ("limit", "outage", "login", "failed")
 DIED, ENDED, CLOSED = ENDINGS = ("died", "ended", "closed")
 """The obstacles of a session that is not running. ``ENDED``: a signal may have ended it, or nothing shows how."""
 
-BUDGET, UNWAKEABLE, UNREAD, SILENT = SPENT, "unwakeable", "unread", "silent"
+BUDGET, UNWAKEABLE, UNREAD, SILENT = PauseReason.SPENT, "unwakeable", "unread", "silent"
 
 ASLEEP = "asleep"
 """The obstacle of an agent that sleeps in its turn, if no wake can end that."""
@@ -150,8 +151,8 @@ OBSTACLES = {
         "",
         300,
     ),
-    BUDGET: Obstacle(f"is {PAUSE_REASONS[SPENT]}", _RESUME_PAUSED, 0, "", SETTLE_S),
-    PAUSED: Obstacle(f"is {PAUSE_REASONS[MANUAL]}", _RESUME_PAUSED, NEVER, "", SETTLE_S),
+    BUDGET: Obstacle(f"is {PAUSE_REASONS[PauseReason.SPENT]}", _RESUME_PAUSED, 0, "", SETTLE_S),
+    PAUSED: Obstacle(f"is {PAUSE_REASONS[PauseReason.MANUAL]}", _RESUME_PAUSED, NEVER, "", SETTLE_S),
     LIMIT: Obstacle("has hit a usage limit", "type a prompt into it once the limit has reset", 600, _NO_SUCCESS, 600),
     OUTAGE: Obstacle("cannot reach its model", "type a prompt into it once the model is back", 600, _NO_SUCCESS, 600),
     LOGIN: Obstacle(
@@ -378,7 +379,7 @@ class Status:
         """The time until which only the person's mail wakes it, because a turn would probably fail again."""
         self.again_at = 0.0
         """When the mail for which it was woken wakes it again; 0 if the wake loop's own rule applies."""
-        self.pause = ""
+        self.pause: PauseReason | str = PauseReason.NONE
         """The reason for a pause, even if another obstacle outranks it."""
         self.is_confirmed = True
         """False if only a hook has reported the turn or dialog, whose end can go unreported."""
@@ -502,13 +503,13 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
     return status
 
 
-def _find_pause(facts: Facts) -> str:
+def _find_pause(facts: Facts) -> PauseReason:
     """Return why a running session is paused. A program's pause is in its entry, or belongs to its service."""
     if facts.service is not None:
-        return MANUAL if facts.service.is_paused else ""
+        return PauseReason.MANUAL if facts.service.is_paused else PauseReason.NONE
     if facts.entry is not None and facts.entry.is_paused:
-        return MANUAL
-    return pause_reason(facts.record, facts.budget)
+        return PauseReason.MANUAL
+    return facts.record.budget.pause_reason(facts.budget) if facts.record is not None else PauseReason.NONE
 
 
 def judge_service(service: ServiceRun, now: float) -> Status:
@@ -520,7 +521,7 @@ def judge_service(service: ServiceRun, now: float) -> Status:
 
 def _judge_down(service: ServiceRun, now: float) -> Status:
     status = Status(DOWN, *_service_obstacle(service, now))
-    status.pause = MANUAL if service.is_paused else ""
+    status.pause = PauseReason.MANUAL if service.is_paused else PauseReason.NONE
     status.delay = "the service is down"
     status.mail_wakes = False
     status.person_wakes = False
@@ -686,7 +687,7 @@ def _obstacle(facts: Facts, status: Status, now: float, *, waits_for_wake: bool)
             return facts.failure.kind, facts.failure.since
         return BLOCKED, active_at if activity == BLOCKED else 0.0
     if status.pause and record is not None:
-        return BUDGET if status.pause == SPENT else PAUSED, record.paused_at
+        return BUDGET if status.pause == PauseReason.SPENT else PAUSED, record.budget.paused_at
     if facts.failure is not None:
         return facts.failure.kind, facts.failure.since
     if not facts.is_agent or facts.is_asking or (record is not None and not record.interactive):

@@ -29,5 +29,5 @@ def set_topics(client: Client, listed: str) -> tuple[str, list[str]]:
     handle = edit_own_entry(client, change)
     if load_own_record(client).instance:
         with OwnRecordEditor(client) as record:
-            record.topics = ",".join(topics)
+            record.topics = list(topics)
     return handle, topics

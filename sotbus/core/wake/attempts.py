@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.client.session.budget import pause_reason
 from sotbus.client.session.record import BLOCKED
 from sotbus.client.session.status import LIMIT, OUTAGE
 
@@ -122,4 +121,4 @@ class Attempts:
             has_dialog = record.activity == BLOCKED
         if has_dialog:
             return False
-        return not pause_reason(record, facts.budget)
+        return not record.budget.pause_reason(facts.budget)

@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from sotbus.client.session.budget import MANUAL
+from sotbus.client.session.states import PauseReason
 from sotbus.client.session.status import judge
 from sotbus.core.wake.decision import Delay, WakeFacts, WakeNow, decide
 from sotbus.core.wake.foreign_rows import is_woken_by_sotd
@@ -100,7 +100,9 @@ class Gatherer:
         waking = read_mail(status.pause) if status.pause else unread
         passes_pause = waking is not None
         if passes_pause and self._clock() < status.defer_until:
-            waking = read_mail(MANUAL)  # the wait after a failed turn holds back the same mail as a manual pause
+            waking = read_mail(
+                PauseReason.MANUAL
+            )  # the wait after a failed turn holds back the same mail as a manual pause
         facts = WakeFacts(
             now=self._clock(),
             last=last,

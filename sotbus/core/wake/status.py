@@ -217,7 +217,7 @@ class TurnFacts:
         record = facts.record
         if record is None:
             return
-        may_have_failed = bool(record.failure) or record.activity in IN_TURN
+        may_have_failed = bool(record.failure.kind) or record.activity in IN_TURN
         if not may_have_failed:
             return
         harness = self._harnesses.get(session.harness)

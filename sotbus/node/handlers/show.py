@@ -238,7 +238,7 @@ def _find_since(facts: Facts, status: Status) -> float:
     if status.state == PARKED or record is None:
         return status.since
     if status.state == PAUSED:
-        return record.paused_at
+        return record.budget.paused_at
     if status.doing == BLOCKED and record.dialog_at:
         return record.dialog_at
     if status.doing == record.activity or (status.doing, record.activity) == (DONE, IDLE):

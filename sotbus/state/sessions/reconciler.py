@@ -12,7 +12,6 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import record as records
-from sotbus.client.session.given_name import has_private_label
 from sotbus.client.session.mailboxes import list_mailboxes
 from sotbus.client.session.record import Record, Records
 from sotbus.client.session.session import find_pin
@@ -132,9 +131,9 @@ class Reconciler:
                 return False
             before = record.copy()
             change(record)
-            if vars(record) != vars(before):
+            if record.flatten() != before.flatten():
                 records.write(path, record, sweeps=False)  # the session's own writes do that
-        if (record.paused, record.given_name) != (before.paused, before.given_name):
+        if (record.budget.paused, record.names.given_name) != (before.budget.paused, before.names.given_name):
             self._apply_file(path)
         return True
 
@@ -247,7 +246,7 @@ class Reconciler:
         described = RegisteredSession(
             instance,
             record.harness,
-            clean(record.label),
+            clean(record.names.label),
             native=native if is_other_name and record.conversation != instance.uuid else "",
             handle=record.handle,
             cwd=record.root_for(""),
@@ -256,10 +255,10 @@ class Reconciler:
             since=record.since,
             seen=record.since,
             pin=record.pin,
-            has_private_label=has_private_label(record),
+            has_private_label=record.names.has_private_label,
         )
         self._instances.restore(described, is_open=not record.ended)
-        if record.given_name or record.label:
+        if record.names.given_name or record.names.label:
             self._apply_label(described)
         self._successors.note([*record.follows.split(), record.instance], record.since, record.copy_of)
         self._instances.end_move(record.copy_of)

@@ -5,12 +5,10 @@ from __future__ import annotations
 import threading
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.client.session.given_name import is_new_name, note_name
 from sotbus.errors import SotbusError
 from sotbus.machine.files import file_version
 from sotbus.machine.processes import environ_at_start
@@ -103,6 +101,6 @@ class Renames:
             file.version = version
             file.name = harness.given_name(file.path, session.conversation)
         record = self._reconciler.cached(session)
-        if record is not None and is_new_name(record, file.name):
+        if record is not None and record.names.is_new(file.name):
             with Step(f"name of session {session.instance}", OSError):
-                self._reconciler.edit(session, partial(note_name, name=file.name))
+                self._reconciler.edit(session, lambda edited: edited.names.rename(file.name))

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.client.session.budget import MANUAL
 from sotbus.client.session.other_hosts import list_other_hosts
 from sotbus.client.session.record import IDLE
 from sotbus.client.session.service_mark import service_subject
 from sotbus.client.session.starting import judge_spawn, spawn_subject
+from sotbus.client.session.states import PauseReason
 from sotbus.client.session.status import BUDGET, CLEARED, DONE, ENDED, PARKED, PAUSED, PERSON, RUNNING, UNREAD, judge
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
@@ -280,7 +280,7 @@ class RecipientStates:
         if not status.is_in_turn:
             return True
         # The wake that spends the last of the budget may be the one for this message, which it is about to read.
-        may_be_woken_for_it = status.pause != MANUAL and filed.ts <= stamp(status.since)
+        may_be_woken_for_it = status.pause != PauseReason.MANUAL and filed.ts <= stamp(status.since)
         if may_be_woken_for_it:
             return False
         return not self._read_at(filed)

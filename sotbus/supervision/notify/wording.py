@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.budget import PAUSE_REASONS, SPENT
+from sotbus.client.session.budget import PAUSE_REASONS
+from sotbus.client.session.states import PauseReason
 from sotbus.machine.text import bounded
 from sotbus.supervision.notify.digest import BLOCKED, MAIL, PAUSED, STALLED, Alert, make_alert
 from sotbus.wire.kinds import SenderKind
@@ -23,7 +24,7 @@ MAX_WHY = 200
 MAX_SUBJECT = 100
 """Maximum length of the name in another node's notice, in characters. A longer one could push the node's name out."""
 
-EVENTS = {BLOCKED: BLOCKED, SPENT: PAUSED}
+EVENTS = {BLOCKED: BLOCKED, PauseReason.SPENT: PAUSED}
 """The causes of a stall that have their own kind of event."""
 
 OUTCOMES = {"succeeded": "succeeded", "failed": "failed", "cancelled": "was cancelled"}
@@ -46,7 +47,7 @@ def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: boo
     kind = str(notice.get("kind"))
     name = f"{str(notice.get('name'))[:MAX_SUBJECT]} on {sender.node}"
     if kind == PAUSED:
-        return stall(SPENT, name, f"is {PAUSE_REASONS[SPENT]}")
+        return stall(PauseReason.SPENT, name, f"is {PAUSE_REASONS[PauseReason.SPENT]}")
     if kind == STALLED:
         count, why = notice.get("count"), shown(str(notice.get("why"))[:MAX_WHY])
         others = f" (and {count - 1} more)" if isinstance(count, int) and count > 1 else ""

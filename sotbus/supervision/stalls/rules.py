@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from sotbus.client.session import budget
 from sotbus.client.session.record import BLOCKED
+from sotbus.client.session.states import PauseReason
 from sotbus.client.session.status import (
     BUDGET,
     CLOSED,
@@ -72,8 +72,8 @@ def running_stalls(
     waits = counted(unread, "unread message") if unread else ""
     stall = _stall(session, status, waits)
 
-    if status.pause == budget.SPENT and record is not None:
-        yield _spent_budget(session, name, status, size=facts.budget, at=record.paused_at, waits=waits)
+    if status.pause == PauseReason.SPENT and record is not None:
+        yield _spent_budget(session, name, status, size=facts.budget, at=record.budget.paused_at, waits=waits)
 
     if status.obstacle == BLOCKED:
         yield _open_dialog(stall, status, record)
@@ -141,7 +141,7 @@ def _spent_budget(session: RegisteredSession, name: str, status: Status, size: i
         f"{stall.name} is paused: mail woke it so often that its budget of {size} wakes ran out. It may be in a "
         f"loop with another agent. Its mail is still filed. To let it go on, {stall.remedy} on its box."
     )
-    fields = {"kind": PAUSED, "session": stall.subject, "name": stall.name, "reason": budget.SPENT}
+    fields = {"kind": PAUSED, "session": stall.subject, "name": stall.name, "reason": PauseReason.SPENT}
     return replace(stall, mark=at, notice=(text, fields))
 
 

@@ -233,7 +233,7 @@ class Watchlist:
         """Check whether a change of a session's record calls for an immediate look."""
         if watched.record is None:
             return True
-        if new_record is not None and new_record.paused != watched.record.paused:
+        if new_record is not None and new_record.budget.paused != watched.record.budget.paused:
             return True
         # The person sees a stall that has outlasted its patience in 'sotbus top', and may just have removed its cause.
         return any(self._clock() >= stall.counts_from + stall.patience_s for stall in watched.stalls)

@@ -121,7 +121,7 @@ def test_a_dialog_must_last_a_minute():
 )
 def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, pause, sent_at, is_read, obstacle):
     record = Record()
-    record.paused, record.paused_at, record.activity = pause, 1000.0, state
+    record.budget.paused, record.budget.paused_at, record.activity = pause, 1000.0, state
     assert look_up(record, sent_at=sent_at, is_read=is_read).obstacle == obstacle
 
 

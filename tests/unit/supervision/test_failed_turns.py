@@ -8,8 +8,8 @@ from uuid import uuid4
 import pytest
 import trio
 
-from sotbus.client.session import budget
 from sotbus.client.session.record import IDLE, Record
+from sotbus.client.session.states import PauseReason
 from sotbus.client.session.status import FAILED, LIMIT, LOGIN, OUTAGE, Failure
 from sotbus.core.wake import loop, recording
 from sotbus.core.wake.attempts import STAGGER_S, Attempts
@@ -39,7 +39,11 @@ class Agent:
         self.box = box
         self.session = RegisteredSession(Instance(str(uuid4())), "claude", process=ProcessId(1, 1, "", ""))
         self.record = Record()
-        self.record.instance, self.record.activity, self.record.sees_person = str(self.session.instance), IDLE, True
+        self.record.instance, self.record.activity, self.record.budget.sees_person = (
+            str(self.session.instance),
+            IDLE,
+            True,
+        )
         self.mail, self.read, self.wakes = [], 0, []
         self.error, self.resets_at, self.failure = OUTAGE, 0.0, None
         self.has_dialog = self.is_busy = self.hangs = False
@@ -49,11 +53,11 @@ class Agent:
         self.failure = Failure(self.error, before.since if before else now, now, self.resets_at)
         self.failure.had_output = before.had_output if before else had_output
         self.record = self.record.copy()
-        self.record.failure = self.error
+        self.record.failure.kind = self.error
 
     def take_over(self):
         self.failure, self.is_busy, self.record = None, False, self.record.copy()
-        self.record.failure = ""
+        self.record.failure.kind = ""
 
     async def turn(self):
         self.wakes.append(self.box.clock())
@@ -226,7 +230,7 @@ async def test_attempts_back_off_for_twelve_hours_across_a_restart_and_spend_no_
         await trio.sleep(13 * HOUR)
         assert agent.gaps() == [2, 4, 8, 16, *[30] * 22]
         assert (node.status(agent).obstacle, node.status(agent).retry_at) == (OUTAGE, 0)
-    assert (agent.record.paused, agent.record.spent, node.notices) == ("", 0, [])
+    assert (agent.record.budget.paused, agent.record.budget.spent, node.notices) == ("", 0, [])
 
 
 async def test_only_the_wake_that_the_model_answers_is_charged(node, autojump_clock):
@@ -236,7 +240,7 @@ async def test_only_the_wake_that_the_model_answers_is_charged(node, autojump_cl
         await trio.sleep(3 * MINUTE)
         agent.error = ""
         await trio.sleep(HOUR)
-    assert (agent.gaps(), agent.read, agent.record.spent) == ([2, 4], 1, 1)
+    assert (agent.gaps(), agent.read, agent.record.budget.spent) == ([2, 4], 1, 1)
 
 
 async def test_turns_that_fail_after_output_use_up_the_budget(node, autojump_clock):
@@ -246,7 +250,7 @@ async def test_turns_that_fail_after_output_use_up_the_budget(node, autojump_clo
     agent.fail = lambda: (agent.take_over(), fail(had_output=True))
     async with node.run():
         await trio.sleep(HOUR)
-    assert agent.record.paused == budget.SPENT
+    assert agent.record.budget.paused == PauseReason.SPENT
 
 
 async def test_during_a_known_limit_only_the_persons_mail_is_tried(node, autojump_clock):
@@ -305,7 +309,7 @@ OBSTACLES = {
     "reset in three days": lambda agent: setattr(agent.failure, "resets_at", agent.failure.at + 72 * HOUR),
     "wait cancelled": lambda agent: setattr(agent.failure, "is_cancelled", True),
     "menu": lambda agent: setattr(agent, "has_dialog", True),
-    "pause": lambda agent: budget.pause(agent.record, 1),
+    "pause": lambda agent: agent.record.budget.pause(1),
     "twelve hours asleep": lambda agent: setattr(agent.box, "asleep_s", 12 * HOUR),
 }
 

@@ -11,7 +11,7 @@ from support.jobs import read_mail
 from support.world import until
 
 from sotbus.client.session import record as records
-from sotbus.client.session.budget import MANUAL
+from sotbus.client.session.states import PauseReason
 from sotbus.wire.message import stamp
 
 __all__ = ["desk"]
@@ -172,7 +172,9 @@ def test_the_prompt_of_a_loop_does_not_end_the_pause_of_a_copy(desk):
     desk.nodes.command("pause", HANDLE)
     press_left(old).hook("prompt", prompt="check the build")
     paths = desk.nodes.base.rglob("sessions/*/current/*claude*.json")
-    assert [record.paused for record in map(records.read, map(str, paths)) if record.instance == NEW] == [MANUAL]
+    assert [record.budget.paused for record in map(records.read, map(str, paths)) if record.instance == NEW] == [
+        PauseReason.MANUAL
+    ]
 
 
 @pytest.mark.parametrize("move", [press_left, branch, clear], ids=lambda move: move.__name__)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.agent_world import conversation, desk, kill
+from support.records import update_record
 from support.tmux import end_server
 from support.tools import require_tool
 from support.world import entries, until
@@ -44,8 +45,8 @@ def ran(client, instance=ONE, **fields):
     record, process = records.Record(), client.session.identify(os.getpid(), "1")
     record.pid, record.start, record.pidns, record.boot = process
     record.harness, record.instance, record.conversation, record.activity = "claude", instance, instance, "idle"
-    record.handle, record.label, record.folder, record.since = "api", "tests", client.project.root, time.time()
-    vars(record).update(fields)
+    record.handle, record.names.label, record.folder, record.since = "api", "tests", client.project.root, time.time()
+    update_record(record, **fields)
     records.write(records.Records(client.folder, client.box).path_of_id(instance), record)
     return record
 
@@ -135,7 +136,7 @@ def test_a_resume_that_would_lose_a_restriction_is_refused(client, option, forge
 
 @pytest.mark.quick
 def test_a_record_without_the_fields_for_restrictions_is_resumed_as_unknown(client):
-    stored = vars(ran(client))
+    stored = ran(client).flatten()
     del stored["restrictions"], stored["mode"]
     Path(records.Records(client.folder, client.box).path_of_id(ONE)).write_text(json.dumps(stored))
     assert not Resumable(client, "api", []).has_known_restrictions

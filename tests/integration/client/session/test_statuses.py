@@ -14,6 +14,7 @@ from support.agent_world import Claude, Desk, conversation, desk, kill, kill_wat
 from support.federation import Federation
 from support.jobs import read_mail
 from support.mcp_client import use
+from support.records import update_record
 from support.world import until
 
 from sotbus.client.session import record as records
@@ -59,7 +60,7 @@ def find_record(desk, named):
 
 def edit_record(desk, named, **fields):
     with records.lock(path := find_record(desk, named)[0], 5):
-        vars(record := records.read(path)).update(fields)
+        record = update_record(records.read(path), **fields)
         records.write(path, record)
 
 

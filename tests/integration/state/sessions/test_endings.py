@@ -4,6 +4,7 @@ import json
 
 import pytest
 from support.instances import U, node
+from support.records import update_record
 
 from sotbus.client.session import record as records
 from sotbus.client.session.client import Client
@@ -57,7 +58,7 @@ class Watch:
         records.write(self.records.path_of_id(U), record)
 
     def write(self, **fields):
-        vars(self.record).update(fields)
+        update_record(self.record, **fields)
         records.write(self.records.path(self.key), self.record)
 
     def kill(self):

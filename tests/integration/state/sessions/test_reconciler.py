@@ -2,6 +2,7 @@
 
 import pytest
 from support.instances import U, node
+from support.records import update_record
 
 from sotbus.client.session import record as records
 from sotbus.client.session.client import Client
@@ -29,7 +30,7 @@ def test_the_mail_version_rises_only_when_mailboxes_or_partial_reads_change(node
 
     def rises(**fields):
         before = reconciler.mail_version
-        vars(record).update(fields)
+        update_record(record, **fields)
         records.write(reconciler.records.path("key"), record)
         reconciler.sync("key")
         return reconciler.mail_version > before

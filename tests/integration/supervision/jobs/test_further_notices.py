@@ -18,7 +18,8 @@ from support.world import WAIT_S, until
 
 from sotbus.admin.doctor.checks.jobs import judge
 from sotbus.bus.jobs import source
-from sotbus.client.session.budget import SPENT, passes_pause
+from sotbus.client.session.budget import passes_pause
+from sotbus.client.session.states import PauseReason
 from sotbus.errors import BadRequest
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.manager import Plugins
@@ -432,7 +433,10 @@ async def test_a_late_job_gets_one_notice_with_its_current_state_for_each_time(l
     async with lab.running():
         (again,) = await lab.wait(HOUR, 30)
         origin = {"kind": "service", "id": "sotbus", "node": "u.vm"}
-        assert [passes_pause({"origin": origin, "notice": each}, SPENT) for each in (late, again)] == [True, False]
+        assert [passes_pause({"origin": origin, "notice": each}, PauseReason.SPENT) for each in (late, again)] == [
+            True,
+            False,
+        ]
         lab.local.finish(job_id)
         assert kinds(await lab.wait(MINUTE, 30)) == ["job"]
         with pytest.raises(BadRequest, match="already ended"):

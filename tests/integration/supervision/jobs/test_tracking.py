@@ -13,7 +13,8 @@ from support.agents import U, V
 from support.world import WAIT_S
 
 from sotbus.bus.jobs.folder import JobFolder
-from sotbus.client.session.budget import MANUAL, SPENT, passes_pause
+from sotbus.client.session.budget import passes_pause
+from sotbus.client.session.states import PauseReason
 from sotbus.errors import BadRequest
 from sotbus.folder.mailbox.reader import advance, look_at, read_marks
 from sotbus.machine.box import Box
@@ -145,8 +146,11 @@ def test_a_job_passes_a_budget_pause_only_if_its_owner_has_waited_three_minutes_
     send_notices(node, [node.jobs.get(job.id) for job in jobs])
     mail = [line["sotbus"] for line in node.mail("instance", U)]
     assert [fields["notice"]["own"] for fields in mail] == [True] * 5 + [False]
-    assert [passes_pause(fields, SPENT) for fields in mail] == [True] * 3 + [False] * 3
-    assert not any(passes_pause(fields, MANUAL) or passes_pause({**fields, "via": "hub"}, SPENT) for fields in mail)
+    assert [passes_pause(fields, PauseReason.SPENT) for fields in mail] == [True] * 3 + [False] * 3
+    assert not any(
+        passes_pause(fields, PauseReason.MANUAL) or passes_pause({**fields, "via": "hub"}, PauseReason.SPENT)
+        for fields in mail
+    )
 
 
 def test_notices_are_not_rate_limited_and_keep_their_order(node, monkeypatch):

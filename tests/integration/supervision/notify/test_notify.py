@@ -17,7 +17,6 @@ from support.push_server import SECRET
 from support.tools import require_module
 from support.world import until
 
-from sotbus.client.session import budget
 from sotbus.client.session import record as records
 
 COMMAND = """\
@@ -89,8 +88,8 @@ def edited_record(nodes: NodeWorld):
 
 def spend_budget(nodes: NodeWorld) -> None:
     with edited_record(nodes) as record:
-        record.sees_person = True
-        budget.spend(record, 1, time.time())
+        record.budget.sees_person = True
+        record.budget.spend(1, time.time())
 
 
 @pytest.mark.never_rerun

@@ -2,19 +2,19 @@
 
 import pytest
 
-from sotbus.client.session import budget
-from sotbus.client.session.budget import MANUAL, REFILL_S, SPENT
 from sotbus.client.session.record import Record
+from sotbus.client.session.record_parts import REFILL_S
+from sotbus.client.session.states import PauseReason
 
 NOW = 1_700_000_000.0
 
 
 def wakes_until_paused(every_s, size=30, most=1000, sees_person=True):
     record = Record()
-    record.sees_person = sees_person
+    record.budget.sees_person = sees_person
     for count in range(1, most + 1):
-        budget.spend(record, size, NOW + count * every_s)
-        if budget.pause_reason(record, size):
+        record.budget.spend(size, NOW + count * every_s)
+        if record.budget.pause_reason(size):
             return count
     return None
 
@@ -36,14 +36,14 @@ def test_there_is_no_budget_if_it_is_off_or_the_harness_reports_no_prompts():
 
 def test_a_pause_outlasts_the_refill_until_the_person_resumes():
     record = Record()
-    record.sees_person = True
+    record.budget.sees_person = True
     for _ in range(3):
-        budget.spend(record, 3, NOW)
-    budget.spend(record, 3, NOW + 100 * REFILL_S)
-    assert (budget.pause_reason(record, 3), budget.pause_reason(record, 0)) == (SPENT, "")
-    budget.pause(record, NOW)
-    assert budget.pause_reason(record, 0) == MANUAL
-    budget.resume(record)
+        record.budget.spend(3, NOW)
+    record.budget.spend(3, NOW + 100 * REFILL_S)
+    assert (record.budget.pause_reason(3), record.budget.pause_reason(0)) == (PauseReason.SPENT, "")
+    record.budget.pause(NOW)
+    assert record.budget.pause_reason(0) == PauseReason.MANUAL
+    record.budget.resume()
     for _ in range(2):
-        budget.spend(record, 3, NOW)
-    assert budget.pause_reason(record, 3) == ""
+        record.budget.spend(3, NOW)
+    assert record.budget.pause_reason(3) == ""

@@ -4,6 +4,7 @@ from itertools import count
 
 import pytest
 from sotbus_claude.harness import Claude
+from support.records import update_record
 
 from sotbus.agents.hook import failure, session
 from sotbus.agents.hook.call import HookCall
@@ -155,7 +156,7 @@ def test_a_hook_reports_a_failure_that_the_transcript_lacks(monkeypatch):
 def test_only_a_known_kind_and_a_plausible_reset_are_kept(resets_at):
     agent = Agent("")
     agent.hook("turn-abort", failure=KEY)
-    assert (agent.failure().kind, KEY in repr(vars(agent.record))) == ("failed", False)
+    assert (agent.failure().kind, KEY in repr(agent.record.flatten())) == ("failed", False)
     agent.hook("turn-abort", failure="limit", resets_at=resets_at)
     assert agent.failure().resets_at == 0
 
@@ -164,7 +165,7 @@ def test_only_a_known_kind_and_a_plausible_reset_are_kept(resets_at):
 def test_a_record_with_impossible_values_shows_no_failure(damage):
     agent = Agent("")
     agent.hook("turn-abort", failure="limit")
-    vars(agent.record).update(damage)
+    update_record(agent.record, **damage)
     assert recorded_failure(agent.record) is None
 
 

@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
+from support.records import update_record
 
 from sotbus.client.session import record as records
 from sotbus.folder.folder import Folder
@@ -15,7 +16,7 @@ from sotbus.machine.processes import pid_namespace, start_ticks
 
 def store(path, **fields):
     record = records.Record()
-    vars(record).update(fields)
+    update_record(record, **fields)
     records.write(str(path), record)
     return Path(path)
 

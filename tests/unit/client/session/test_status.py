@@ -33,7 +33,7 @@ def gather(*conditions, pause="manual", failure="limit"):
     facts.has_dialog = "dialog" in conditions
     facts.is_busy = facts.has_dialog or "turn" in conditions
     if "pause" in conditions:
-        record.paused = pause
+        record.budget.paused = pause
     if "failure" in conditions:
         facts.failure = Failure(failure, NOW - 60, NOW - 60)
     if "retry" in conditions:
@@ -119,11 +119,11 @@ def test_a_colleague_is_promised_only_what_ordinary_mail_does():
 def test_formatting_changes_neither_the_facts_nor_the_status():
     for conditions in all_combinations():
         facts = gather(*conditions)
-        known = dict(vars(facts)), dict(vars(facts.record))
+        known = dict(vars(facts)), facts.record.flatten()
         status = judge(facts, NOW)
         verdict = deepcopy(vars(status))
         _build_note(_Recipient("api", status, awaits=True), "api")
-        assert (vars(facts), vars(facts.record)) == known, conditions
+        assert (vars(facts), facts.record.flatten()) == known, conditions
         assert vars(status) == verdict, conditions
 
 

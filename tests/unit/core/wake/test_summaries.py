@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 from support.world import MACHINE
 
-from sotbus.client.session.budget import MANUAL
 from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.states import PauseReason
 from sotbus.client.state_folder import StateMail
 from sotbus.core.wake import summaries as summaries_module
 from sotbus.core.wake.backlog import read_backlog
@@ -160,7 +160,7 @@ def test_a_summary_equals_a_full_read(disk, box, seed, monkeypatch):
         elif action == "tick":
             disk.tick()
         if chance.random() < 0.8:
-            disk.check(chance.choice(["", "", MANUAL]))
+            disk.check(chance.choice(["", "", PauseReason.MANUAL]))
 
 
 def test_the_nodes_appends_need_no_read(disk):
@@ -191,7 +191,7 @@ def test_unread_mail_is_read_each_time_where_a_files_status_may_lag(disk):
 
 def test_a_cursor_that_could_not_be_read_once_is_read_again(disk, box, monkeypatch):
     reader.advance(box.client, "a", box.read(print))
-    disk.summaries.get(box, MANUAL)
+    disk.summaries.get(box, PauseReason.MANUAL)
     disk.tick()
     with monkeypatch.context() as patch:
         patch.setattr(cursor, "of", lambda *_: cursor.Cursor.parse(""))

@@ -15,9 +15,10 @@ from unittest.mock import Mock
 import pytest
 import trio
 import trio.testing
+from support.records import update_record
 
-from sotbus.client.session.budget import MANUAL
 from sotbus.client.session.record import IDLE, Record
+from sotbus.client.session.states import PauseReason
 from sotbus.core.wake import loop as wake_loop
 from sotbus.core.wake import recording, schedule
 from sotbus.core.wake.decision import AGAIN_S
@@ -231,14 +232,14 @@ async def test_no_other_waker_is_tried_while_one_holds_the_wake(state, autojump_
 
 async def test_a_paused_session_is_woken_only_after_its_pause(state, autojump_clock):
     record = Record()
-    vars(record).update(instance=X, activity=IDLE, paused=MANUAL)
+    update_record(record, instance=X, activity=IDLE, paused=PauseReason.MANUAL)
     session = Session(state, {"only": Waker()})
     session.record = lambda _: record
     async with session.watched() as loop:
         session.total = 1
         await trio.sleep(10)
         assert loop.recorder.woken == {}
-        record.paused = ""
+        record.budget.paused = ""
         loop.schedule.changed(session.known)
         await trio.sleep(10)
         assert loop.recorder.woken == {"only": 1}
