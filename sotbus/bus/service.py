@@ -27,10 +27,10 @@ from sotbus.bus import interrupts
 from sotbus.bus.arguments import read_count, read_flag
 from sotbus.bus.mail import find_oldest
 from sotbus.bus.service_exit import is_death
-from sotbus.bus.service_progress import Progress, Stretch, name_result
+from sotbus.bus.service_progress import MailboxProgress, Stretch, name_result
 from sotbus.bus.service_reader import NO_MESSAGE, Ending, ServicePausedError
 from sotbus.bus.service_reply import (
-    Reply,
+    OutgoingReply,
     check_reply,
     describe,
     format_failure,
@@ -151,7 +151,7 @@ class _Begun(NamedTuple):
 
     request: Message
     stretch: Stretch
-    progress: Progress
+    progress: MailboxProgress
     reader: ServiceReader
     ending: Ending | None = None
     refusal: str = ""
@@ -185,7 +185,7 @@ class Service:
         self._repeat = options.repeat
         self._workers = options.workers
         self._free_workers = trio.Semaphore(options.workers)
-        self._progress = {reader: Progress() for reader in readers}
+        self._progress = {reader: MailboxProgress() for reader in readers}
         self._readers = readers
         self._disk = disk
         self._watch = watch
@@ -194,7 +194,7 @@ class Service:
         self._unreplied = unreplied
         self._settings = readers[0].client.settings
         self._writing = trio.CapacityLimiter(options.workers)
-        self._backlog: dict[Reply, Progress] = {}
+        self._backlog: dict[OutgoingReply, MailboxProgress] = {}
         self._settled = trio.Event()
         self._cursor_lags = trio.Event()
         self._finished = trio.Event()
@@ -324,7 +324,7 @@ class Service:
             if reply is not None:
                 reply.uncache()
                 replies[name] = reply
-        progress = Progress(stretches, answered=replies)
+        progress = MailboxProgress(stretches, answered=replies)
         self._progress[reader] = progress
         for stretch in progress.unfinished():
             stretch.reply = replies.get(name_result(stretch.step))
@@ -443,12 +443,12 @@ class Service:
         begun.progress.set_running(begun.stretch, is_running=True)
         return True
 
-    async def _write_result(self, reply: Reply) -> None:
+    async def _write_result(self, reply: OutgoingReply) -> None:
         """Try to store a result before anybody can see its reply. The next save makes up for a failure."""
         with trio.move_on_after(AT_ONCE_S, shield=True), suppress(SotbusError, OSError):
             await run_briefly(reply.write, self._writing)
 
-    def _note_settled(self, reply: Reply) -> None:
+    def _note_settled(self, reply: OutgoingReply) -> None:
         progress = self._backlog.pop(reply, None)
         if progress is not None:
             progress.due.add(reply)
@@ -619,7 +619,7 @@ class Service:
         """Store the result of a handler that has outlasted :meth:`run`, for the next run to send. This blocks."""
         result = self._make_result(begun.request, text)
         try:
-            Reply(begun.reader.results, name_result(begun.stretch.step), result).sync()
+            OutgoingReply(begun.reader.results, name_result(begun.stretch.step), result).sync()
         except OSError as error:
             log.warning("%s is finished, but will count as interrupted: %s", describe(begun.request), error)
 
@@ -643,7 +643,7 @@ class Service:
     def _answer(self, begun: _Begun, result: Result) -> None:
         """Set a request's result. From now on, no stop of the service makes it run again."""
         if result.text is not None or result.report:
-            begun.stretch.reply = Reply(begun.reader.results, name_result(begun.stretch.step), result)
+            begun.stretch.reply = OutgoingReply(begun.reader.results, name_result(begun.stretch.step), result)
 
     async def _save(self) -> None:
         """Bring each mailbox's record and cursor up to date. *Errors*: SotbusError, OSError."""
@@ -653,7 +653,7 @@ class Service:
 
     @trio.lowlevel.enable_ki_protection  # the last save, after Ctrl-C, needs the lock too
     async def _save_mailbox(
-        self, reader: ServiceReader, progress: Progress, check: Callable[[], Ending | None] | None = None
+        self, reader: ServiceReader, progress: MailboxProgress, check: Callable[[], Ending | None] | None = None
     ) -> Ending | None:
         """Save one mailbox's progress. Then return the result of ``check``, which shares the thread hop."""
 
@@ -732,12 +732,12 @@ class Service:
             log.warning("this exit will count as a death of the service: %s", error)
 
 
-def _is_unsaved(progress: Progress) -> bool:
+def _is_unsaved(progress: MailboxProgress) -> bool:
     is_unrecorded = progress.version != progress.recorded or progress.needs_sync
     return is_unrecorded or bool(progress.due) or _find_due_position(progress) is not None
 
 
-def _find_due_position(progress: Progress) -> Snapshot | None:
+def _find_due_position(progress: MailboxProgress) -> Snapshot | None:
     """Return the position to which a mailbox's cursor must be moved now, if any."""
     return progress.finished() if trio.current_time() >= progress.cursor_at else None
 

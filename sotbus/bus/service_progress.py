@@ -12,7 +12,7 @@ from sotbus.folder.mailbox.served import DONE, LEFT, RUNNING, SUSPECT, WAITING, 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from sotbus.bus.service_reply import Reply
+    from sotbus.bus.service_reply import OutgoingReply
     from sotbus.bus.values import Message
     from sotbus.folder.mailbox.reader import Snapshot
 
@@ -34,10 +34,10 @@ class Stretch:
     is_running: bool = False
     is_resumed: bool = False
     is_suspect: bool = False
-    reply: Reply | None = None
+    reply: OutgoingReply | None = None
 
 
-class Progress:
+class MailboxProgress:
     """The stretches of one mailbox that its cursor has not passed.
 
     ``version`` rises with each change that belongs into the record, and ``recorded`` is its value at the last write.
@@ -54,7 +54,7 @@ class Progress:
         self.synced = 0
         self._sync_due = 0
         self.cursor_at = -math.inf
-        self.due: set[Reply] = set()
+        self.due: set[OutgoingReply] = set()
         self._answered = frozenset(answered)
         self._stretches = list(stretches)
 

@@ -328,13 +328,13 @@ async def test_a_request_that_had_expired_is_not_taken_for_an_interrupted_one(no
     node.put("old", exp=PAST)
     node.put("new")
     process = Process(monkeypatch)
-    add = service.Progress.add
+    add = service.MailboxProgress.add
 
     def add_and_stop(*arguments):
         process.stop()
         return add(*arguments)
 
-    monkeypatch.setattr(service.Progress, "add", add_and_stop)
+    monkeypatch.setattr(service.MailboxProgress, "add", add_and_stop)
     async with sotbus.open_bus("stage") as bus:
         await process.serve(bus, shout, 1, lambda: False)
     assert await serve_the_rest(node) == ["new"]
