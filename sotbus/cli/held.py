@@ -15,7 +15,7 @@ from sotbus.folder.registry.entry import age_s
 from sotbus.machine.text import SEPARATOR, ago
 from sotbus.wire.id_endings import choose_id, may_be_ending
 from sotbus.wire.operations import CancelHeldRequest, HeldRequest
-from sotbus.wire.results import HELD
+from sotbus.wire.receipts import ReceiptState
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -53,7 +53,7 @@ def run_held(given: Namespace) -> int:
         return max(_cancel(node, message_id, given) for message_id in given.ids)
     heading = None
     for entry in _cancel_all(node, given.node) if given.all else _listed(node, given.node):
-        if entry.state == HELD and not given.json and heading != (heading := (entry.to, entry.detail)):
+        if entry.state == ReceiptState.HELD and not given.json and heading != (heading := (entry.to, entry.detail)):
             to = f"{entry.to_name}{SEPARATOR}{entry.to}" if entry.to_name else entry.to
             output.out(output.shown(f"held for {to}" + (f": {entry.detail}" if entry.detail else "")))
             if entry.hint:
@@ -83,7 +83,9 @@ def _cancel(node: NodeClient, message_id: str, given: Namespace) -> int:
     """Cancel one message, and return the exit status. A failure does not keep the other IDs from being tried."""
     try:
         if may_be_ending(message_id):
-            message_id = choose_id(message_id, (entry.id for entry in _listed(node, given.node) if entry.state == HELD))
+            message_id = choose_id(
+                message_id, (entry.id for entry in _listed(node, given.node) if entry.state == ReceiptState.HELD)
+            )
         [entry] = node.call(CancelHeldRequest(message_id, node=given.node)).messages
     except SotbusError as error:
         if given.json:
@@ -99,7 +101,7 @@ def _show(entry: HeldEntry, given: Namespace) -> None:
     age = ago(max(0, age_s(entry.at, time.time()) or 0))
     if given.json:
         output.out(json.dumps(entry))
-    elif entry.state == HELD:
+    elif entry.state == ReceiptState.HELD:
         output.out(output.shown(f"  {entry.id}  {age:<8}  [{entry.from_}] {entry.text}"))
     else:
         output.out(output.shown(f"returned {entry.id} (for {entry.to}), {age}: {entry.reason}: {entry.detail}"))

@@ -9,7 +9,8 @@ from sotbus.cli.screen.needs import listing
 from sotbus.client.connection import NoResponse
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import SotbusError
-from sotbus.wire.boxes import MAIL, Needs, NeedsRequest, command_on
+from sotbus.wire.boxes import Needs, NeedsRequest, command_on
+from sotbus.wire.needs import NeedKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -52,7 +53,7 @@ def note_needs(client: Client) -> None:
 def note_mail(client: Client, inbox_node: str) -> None:
     """Print which other boxes have unread mail in an inbox of their own. ``inbox_node`` has this box's inbox."""
     for need in _ask(client).needs:
-        if need.kind == MAIL and need.node != inbox_node:
+        if need.kind == NeedKind.MAIL and need.node != inbox_node:
             output.err(output.shown(f"note: {need.box} has {need.text}; run '{command_on(need.box, 'poll')}'"))
 
 

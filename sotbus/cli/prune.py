@@ -42,9 +42,9 @@ from sotbus.folder.registry.entry import Entry
 from sotbus.machine import system
 from sotbus.machine.text import ago, bounded, counted
 from sotbus.state.messages.lines import canonical_id
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import HUMAN
 from sotbus.wire.operations import PruneRequest, ThreadRequest
-from sotbus.wire.resolve.local import INSTANCE, SERVICE
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -234,7 +234,7 @@ def _address_mailboxes(client: Client) -> tuple[list[Mailbox], list[str]]:
     persons = {HUMAN, client.settings.human_inbox.partition("@")[0].lower()}
     boxes: list[Mailbox] = []
     files: list[str] = []
-    for kind in (INSTANCE, SERVICE):
+    for kind in (RecipientKind.INSTANCE, RecipientKind.SERVICE):
         folder_client = client.with_folder(StateMail(state, kind))
         listed = _files(folder_client)
         boxes += (box for box in _mailboxes_among(folder_client, listed) if box.key not in persons)

@@ -12,6 +12,7 @@ from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.folder.folder import remove_quietly
 from sotbus.machine import NO_NODE, system
 from sotbus.machine.user_manager import FINAL_STATUS, FINAL_VARIABLE
+from sotbus.node.preflight import Severity
 from sotbus.node.sockets.node_lock import NodeRunsError
 from sotbus.state.log.log import Sink
 from sotbus.state.process import Notifier
@@ -161,11 +162,11 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
 
 def _check() -> int:
     """Print a line for each precondition of starting the node, without writing files or listening."""
-    from sotbus.node.preflight import FAULT, check
+    from sotbus.node.preflight import check
 
     status = 0
     for line in check(os.environ, None):
-        if line.level == FAULT:
+        if line.level == Severity.FAULT:
             status = EX_FAILED
         level = f"{line.level}: " if line.level else ""
         output.out(f"{line.name:<10} {level}{output.shown(line.text)}")

@@ -8,9 +8,9 @@ from sotbus.client.own_boxes import ask_about, ask_boxes, list_boxes
 from sotbus.errors import NoLiveSession, NotHere, Refused, SotbusError
 from sotbus.machine.text import bounded
 from sotbus.wire import subcodes
-from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import DOWN, PARKED
+from sotbus.wire.needs import NeedKind
 from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
 from sotbus.wire.show import ShowRequest, WordsRequest
 
@@ -102,7 +102,7 @@ def overview_with_words(node: NodeClient) -> Overview:
 
 def _list_answering(node: NodeClient, overview: Overview) -> list[OwnBox]:
     """List the boxes that have answered for an overview, so that nobody waits twice for one that is away."""
-    away = {need.node for need in overview.needs if need.kind == UNCHECKED and need.cause == DOWN}
+    away = {need.node for need in overview.needs if need.kind == NeedKind.UNCHECKED and need.cause == DOWN}
     is_alone = overview.boxes - len(away) <= 1
     return [box for box in list_boxes(node, overview.node if is_alone else "") if box.node not in away]
 

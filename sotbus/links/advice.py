@@ -8,27 +8,31 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.wire.boxes import command_on
-from sotbus.wire.results import KEY_REFUSED, REFUSED, UNREACHABLE, UNRESOLVED, WRONG_KEY
+from sotbus.wire.link_states import LinkCause
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
 
-FOR_COLLEAGUE = {
-    UNRESOLVED: "check this box's DNS, or ask {user} for a new invitation with an --address that it can reach",
-    UNREACHABLE: "ask {user} whether {host} is running; if it is, a firewall probably blocks {address}, and {user} "
-    "must have that port opened, or invite you with another --address",
-    REFUSED: "ask {user} to run '{restart}'; if that does not help, {user} has not accepted your invitation, "
+FOR_COLLEAGUE: dict[str, str] = {
+    LinkCause.UNRESOLVED: (
+        "check this box's DNS, or ask {user} for a new invitation with an --address that it can reach"
+    ),
+    LinkCause.UNREACHABLE: "ask {user} whether {host} is running; if it is, a firewall probably blocks {address}, "
+    "and {user} must have that port opened, or invite you with another --address",
+    LinkCause.REFUSED: "ask {user} to run '{restart}'; if that does not help, {user} has not accepted your invitation, "
     "or a firewall rejects {address}",
-    KEY_REFUSED: "ask {user} to accept your invitation on {host}, with --replace if your key is new; "
+    LinkCause.KEY_REFUSED: "ask {user} to accept your invitation on {host}, with --replace if your key is new; "
     "'sotbus link --invite' prints it",
-    WRONG_KEY: "ask {user} for a new invitation from {host}, and accept it with --replace",
+    LinkCause.WRONG_KEY: "ask {user} for a new invitation from {host}, and accept it with --replace",
 }
 
-FOR_OWNER = {
-    UNRESOLVED: "check this box's DNS, or link with {host} again and give its --address",
-    UNREACHABLE: "check that {host} is running; if it is, have its firewall pass {address}, or link with --via ssh",
-    REFUSED: "start its node with '{restart}'; if that node runs, a firewall rejects {address}",
-    KEY_REFUSED: "run 'sotbus link {host} --replace'; in a login pool, run 'sotbus doctor' on both hosts",
+FOR_OWNER: dict[str, str] = {
+    LinkCause.UNRESOLVED: "check this box's DNS, or link with {host} again and give its --address",
+    LinkCause.UNREACHABLE: (
+        "check that {host} is running; if it is, have its firewall pass {address}, or link with --via ssh"
+    ),
+    LinkCause.REFUSED: "start its node with '{restart}'; if that node runs, a firewall rejects {address}",
+    LinkCause.KEY_REFUSED: "run 'sotbus link {host} --replace'; in a login pool, run 'sotbus doctor' on both hosts",
 }
 
 
@@ -51,7 +55,7 @@ def needs_person(peer: Peer, cause: str) -> bool:
 
     A wrong key is only inferred from a broken handshake, which a tunnel between one's own boxes also causes.
     """
-    return cause == KEY_REFUSED or (cause == WRONG_KEY and peer.is_colleague)
+    return cause == LinkCause.KEY_REFUSED or (cause == LinkCause.WRONG_KEY and peer.is_colleague)
 
 
 def _restart(peer: Peer) -> str:

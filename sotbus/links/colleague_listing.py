@@ -17,13 +17,12 @@ from sotbus.links.links import LIST_S
 from sotbus.links.listing import (
     MAX_DETAIL,
     MAX_ROWS,
-    OK,
-    UNREACHABLE,
     Listing,
     checked_row,
     failed,
     timed_out,
 )
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.peer_operations import PeerAllRecipients
 from sotbus.wire.results import NodeAnswer, Recipients
 
@@ -104,13 +103,13 @@ def _split_by_node(whole: Recipients) -> list[Listing]:
     for answer in whole.nodes[:MAX_NODES]:
         if not rights.is_node_name(answer.node):
             continue
-        if answer.status == OK:
-            answered = NodeAnswer(node=answer.node, status=OK)
+        if answer.status == QueryStatus.OK:
+            answered = NodeAnswer(node=answer.node, status=QueryStatus.OK)
             answered.mark(roams=answer.roams)
             listings.append(Listing(answered, rows[answer.node], omitted))
             omitted = 0  # the number is for all nodes together
         else:
-            missing = NodeAnswer(node=answer.node, status=UNREACHABLE, detail=answer.detail[:MAX_DETAIL])
+            missing = NodeAnswer(node=answer.node, status=QueryStatus.UNREACHABLE, detail=answer.detail[:MAX_DETAIL])
             missing.mark(roams=answer.roams)
             listings.append(Listing(missing, []))
     return listings

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.machine.text import bounded
 from sotbus.wire import subcodes
+from sotbus.wire.link_states import LinkCause
 from sotbus.wire.releases import OLDEST_LINKED, can_link
-from sotbus.wire.results import OUTDATED
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
@@ -65,7 +65,9 @@ class Greetings:
             release = str(response.payload.get("version") or "")
             problem = self._check_names(peer, response) if can_link(release) else self._too_old(peer, release)
         elif response.subcode == subcodes.OUTDATED:
-            problem = LinkProblem(str(response.error), OUTDATED, "upgrade sotbus on this box, and run 'sotbus setup'")
+            problem = LinkProblem(
+                str(response.error), LinkCause.OUTDATED, "upgrade sotbus on this box, and run 'sotbus setup'"
+            )
         else:
             return
         self.forget(peer.name)
@@ -92,7 +94,7 @@ class Greetings:
         hint = f"upgrade sotbus on {peer.name}, and run 'sotbus setup' there"
         if peer.is_colleague:
             hint = f"ask {peer.user} to upgrade sotbus on {peer.name}, and to run 'sotbus setup' there"
-        return LinkProblem(why, OUTDATED, hint, is_peer_old=True)
+        return LinkProblem(why, LinkCause.OUTDATED, hint, is_peer_old=True)
 
     def _check_names(self, peer: Peer, hello: Response) -> LinkProblem | None:
         """Compare the names. A link that carries only mail for handles needs none."""

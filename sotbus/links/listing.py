@@ -20,6 +20,7 @@ from sotbus.state.status_fields import add_status, read_status
 from sotbus.wire.address import Address, Instance, Name, Subagent, is_service, parse
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter, project_name
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.peer_operations import PeerRecipients
@@ -147,7 +148,7 @@ async def list_node(
                 raise Refused(f"it lists more than {most} recipients", "too_large")
             rows += filter(None, (checked_row(listed, node, states) for listed in page.recipients))
             if not page.more:
-                return Listing(NodeAnswer(node=node, status=OK), rows, max(0, page.omitted))
+                return Listing(NodeAnswer(node=node, status=QueryStatus.OK), rows, max(0, page.omitted))
     except SotbusError as error:
         if trio.current_time() >= deadline:
             return timed_out(node)
@@ -156,14 +157,14 @@ async def list_node(
 
 def timed_out(node: str) -> Listing:
     """Build the listing of a node that has not answered in time."""
-    return Listing(NodeAnswer(node=node, status=TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
+    return Listing(NodeAnswer(node=node, status=QueryStatus.TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
 
 
 def failed(node: str, error: SotbusError, via: str = "") -> Listing:
     """Build the listing of a node that could not be queried, directly or through the hub ``via``."""
     detail = str(error).removeprefix(f"{via}: ").removeprefix(f"{node}: ").removeprefix(f"{node} is ")
     detail = detail.removesuffix("; nothing was sent").removesuffix("; the outcome is unknown") or "no reason given"
-    answer = NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL])
+    answer = NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=detail[:MAX_DETAIL])
     return Listing(answer, [], is_denied=error.code == "op_denied", retry_after_s=error.retry_after_s)
 
 

@@ -13,9 +13,10 @@ import trio
 from sotbus.errors import SotbusError
 from sotbus.links import rights
 from sotbus.links.links import LIST_S
-from sotbus.links.listing import MAX_DETAIL, OK, UNREACHABLE, Listing, checked_row, list_node, list_nodes
+from sotbus.links.listing import MAX_DETAIL, Listing, checked_row, list_node, list_nodes
 from sotbus.wire.address import Name
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.peer_operations import PeerSpokeMatches
 from sotbus.wire.resolve.errors import NotFound, Unavailable
 from sotbus.wire.resolve.view import (
@@ -142,14 +143,14 @@ class Lookup:
             listings.extend(await self._ask_spokes(hub))
 
         async with trio.open_nursery() as nursery:
-            if hub and (hub not in found or found[hub].answer.status == OK):
+            if hub and (hub not in found or found[hub].answer.status == QueryStatus.OK):
                 nursery.start_soon(ask_hub)
             listings.extend(await ask_own_boxes(links, outside, self._text, self._deadline))
         listings = [listing for listing in _without_repeats(listings) if listing.rows or self._blocks(listing)]
         return sorted(listings, key=lambda listing: listing.answer.node)
 
     def _blocks(self, listing: Listing) -> bool:
-        return listing.answer.status != OK and self._had(listing.answer.node) is not False
+        return listing.answer.status != QueryStatus.OK and self._had(listing.answer.node) is not False
 
     async def _ask_spokes(self, hub: str) -> list[Listing]:
         """Ask the hub for the matches on its other spokes, except those to which this node has a link."""
@@ -162,9 +163,9 @@ class Lookup:
             node = answer.node
             if not rights.is_node_name(node) or node == self._here or node in self._links.federated:
                 continue
-            if answer.status == OK:
+            if answer.status == QueryStatus.OK:
                 rows = filter(None, (checked_row(row, node, False) for row in page.recipients))
-                listings.append(Listing(NodeAnswer(node=node, status=OK), list(rows)))
+                listings.append(Listing(NodeAnswer(node=node, status=QueryStatus.OK), list(rows)))
             else:
                 listings.append(_down(node, answer.detail[:MAX_DETAIL] or "no reason given"))
         return listings
@@ -203,7 +204,7 @@ async def ask_own_boxes(links: Links, nodes: Iterable[str], name: str, deadline:
         bound_s = min(deadline - now, ROAMING_S if links.peers[node].roams and not had else LIST_S)
         listing = await list_node(links, node, now + bound_s, name)
         _remember(links, name, listing)
-        if listing.answer.status == OK or had:
+        if listing.answer.status == QueryStatus.OK or had:
             found[node] = listing
 
     async with trio.open_nursery() as nursery:
@@ -220,7 +221,7 @@ async def _ask_guests(links: Links, found: dict[str, Listing], name: str, deadli
     Return ``found``, with the answer of the guest that runs the handle's session in place of the owner's.
     """
     own = {node for node, peer in links.federated.items() if peer.same_user}
-    failed = {node for node, listing in found.items() if listing.answer.status != OK}
+    failed = {node for node, listing in found.items() if listing.answer.status != QueryStatus.OK}
     is_any_off = bool(failed & own) or not all(map(links.is_up, own - found.keys()))
     if not is_any_off or any(listing.rows for listing in found.values()):
         return found
@@ -251,14 +252,14 @@ def _is_at_home(row: Listed) -> bool:
 
 def _remember(links: Links, name: str, listing: Listing) -> None:
     node = listing.answer.node
-    if listing.answer.status == OK:
+    if listing.answer.status == QueryStatus.OK:
         links.known_names.note_one(node, name, listing.claims())
     elif listing.is_denied:  # what it once listed would never be corrected
         links.known_names.forget(node)
 
 
 def _down(node: str, why: str = "not connected") -> Listing:
-    return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=why), [])
+    return Listing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=why), [])
 
 
 def _answer(listing: Listing, *, had: bool) -> Answer:

@@ -15,7 +15,8 @@ from sotbus.config.peers import LIST
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.links import LIST_S
-from sotbus.links.listing import OK, list_node
+from sotbus.links.listing import list_node
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import LIVE, Filter
 from sotbus.wire.peer_operations import PeerNamesChanged
 
@@ -71,7 +72,7 @@ class NameExchange:
         if not self._links.is_up(node):
             return
         listing = await list_node(self._links, node, trio.current_time() + LIST_S, wanted=Filter(LIVE, down=True))
-        if listing.answer.status == OK and node in self._links.federated:
+        if listing.answer.status == QueryStatus.OK and node in self._links.federated:
             self._links.known_names.note_all(node, listing.claims())
 
     async def keep_announcing(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
+from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -43,15 +44,6 @@ if TYPE_CHECKING:
     from sotbus.wire.response import Response
 
 
-REFUSED, NOT_LISTED, NO_ANSWER, NOT_SENT = "refused", "not listed", "no answer", "not sent"
-"""The outcomes of offering a message to a box.
-
-FILED: it filed the message. REFUSED: it has the handle, but refused. NOT_LISTED: it does not have the handle.
-NO_ANSWER: it gave no response, or an inconclusive one. NOT_SENT: the offer was never sent.
-
-REFUSED and NO_ANSWER are also the reasons for which a receipt from another node is unknown.
-"""
-
 LISTED = frozenset({"no_live_session", "file_failed", "too_large", "conflict"})
 """The error codes with which a linked box says that it has the recipient's handle, but refuses the message.
 
@@ -74,6 +66,16 @@ LAPSED: dict[str, str] = {
 """The words for a held question whose wait has ended. Only its own node knows whether its recipient is a service."""
 
 
+class OfferResult(StrEnum):
+    """The result of offering a message to a box."""
+
+    FILED = "filed"
+    REFUSED = "refused"  # it has the handle, but refused
+    NOT_LISTED = "not listed"  # it does not have the handle
+    NO_ANSWER = "no answer"  # it gave no response, or an inconclusive one
+    NOT_SENT = "not sent"
+
+
 class Offered:
     """The outcome of asking one box to file a message, with the text and code of its response or error.
 
@@ -89,17 +91,17 @@ class Offered:
         self.unsure = response.outcome_unknown
         self.no_reply = ""
         if isinstance(response, SotbusError):
-            self.result = NO_ANSWER if response.outcome_unknown else NOT_SENT
+            self.result = OfferResult.NO_ANSWER if response.outcome_unknown else OfferResult.NOT_SENT
             return
         self.words = response.error or ""
         if response.ok:
-            self.result, self.no_reply = ReceiptState.FILED, _why(response.payload.get("no_reply"))
+            self.result, self.no_reply = OfferResult.FILED, _why(response.payload.get("no_reply"))
         elif response.code in LISTED or response.code.startswith("bad_"):
-            self.result = REFUSED
+            self.result = OfferResult.REFUSED
         elif response.code in (NOT_HERE, LEFT_TO_OTHER) and not response.outcome_unknown:
-            self.result = NOT_LISTED
+            self.result = OfferResult.NOT_LISTED
         else:
-            self.result, self.unsure = NO_ANSWER, True
+            self.result, self.unsure = OfferResult.NO_ANSWER, True
 
 
 def _why(reason: object) -> str:
@@ -152,12 +154,12 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
             results[box] = Offered(box, await links.ask(box, request.replace(others=others), bound_s))
         except SotbusError as error:
             results[box] = Offered(box, error)
-        if results[box].result == ReceiptState.FILED:
+        if results[box].result == OfferResult.FILED:
             nursery.cancel_scope.cancel()
 
     async def ask_with_daemons(box: str) -> None:  # if ask() named itself, that cycle would keep the text in memory
         await ask(box)
-        if results[box].result in (NOT_LISTED, NOT_SENT):
+        if results[box].result in (OfferResult.NOT_LISTED, OfferResult.NOT_SENT):
             for daemon in (daemon for daemon, node in after.items() if node == box):
                 nursery.start_soon(ask, daemon)
 
@@ -166,7 +168,7 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
             if box not in after:
                 nursery.start_soon(ask_with_daemons, box)
     for outcome in results.values():
-        if outcome.result == ReceiptState.FILED:
+        if outcome.result == OfferResult.FILED:
             return outcome
     asked = [box for box in boxes if box in results]
     left = [box for box in asked if results[box].code == LEFT_TO_OTHER]
@@ -184,8 +186,8 @@ def _refusal(to: str, results: Sequence[Offered], daemons: Container[str]) -> So
     :param daemons: the boxes that run sot-comm, for which no mail can wait.
     """
     unsure = next((outcome for outcome in results if outcome.unsure), None)
-    silent = next((outcome for outcome in results if outcome.result == NO_ANSWER), None)
-    refused = [outcome for outcome in results if outcome.result == REFUSED]
+    silent = next((outcome for outcome in results if outcome.result == OfferResult.NO_ANSWER), None)
+    refused = [outcome for outcome in results if outcome.result == OfferResult.REFUSED]
     if refused:
         first = max(refused, key=lambda outcome: outcome.unsure)
         words = first.words
@@ -194,7 +196,7 @@ def _refusal(to: str, results: Sequence[Offered], daemons: Container[str]) -> So
         return Refused(words, first.code, hint=first.hint, outcome_unknown=unsure is not None)
     if silent is not None:
         return FilingFailed(f"{silent.node} did not answer: {silent.words}", hint=silent.hint, outcome_unknown=True)
-    not_sent = [outcome for outcome in results if outcome.result == NOT_SENT]
+    not_sent = [outcome for outcome in results if outcome.result == OfferResult.NOT_SENT]
     for outcome in not_sent:
         if outcome.code == Busy.code:
             return Busy(f"{outcome.node} was not asked: {outcome.words}")
@@ -384,7 +386,7 @@ class Remote:
         is_filed = any(fact.state == ReceiptState.FILED for fact in receipt.facts)
         for fact in receipt.facts:
             if fact.state == ReceiptState.UNKNOWN and not (fact.reason or is_filed):
-                fact["reason"] = REFUSED  # a hub that got no answer has said so
+                fact["reason"] = UnknownReason.REFUSED  # a hub that got no answer has said so
         return receipt
 
     async def receipt(
@@ -414,7 +416,7 @@ class Remote:
                 if crossing.filed
                 else []
             )
-            reason = NO_ANSWER if is_unanswered(error, peer, crossing.node) else REFUSED
+            reason = UnknownReason.NO_ANSWER if is_unanswered(error, peer, crossing.node) else UnknownReason.REFUSED
             facts.append(
                 Fact(state=ReceiptState.UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent"), reason=reason)
             )
@@ -469,6 +471,6 @@ def _address_on(selector: str, text: str) -> Address | None:
 
 def _checked(fact: Fact) -> Fact:
     checked = Fact(state=fact.state, at=fact.at if message.is_stamp(fact.at) else "", by=fact.by[:MAX_NOTE])
-    if fact.reason in (NO_ANSWER, REFUSED, UnknownReason.NOT_WITHDRAWN):
+    if fact.reason in (UnknownReason.NO_ANSWER, UnknownReason.REFUSED, UnknownReason.NOT_WITHDRAWN):
         checked["reason"] = fact.reason
     return checked

@@ -23,7 +23,7 @@ from sotbus.links.view import View, remote
 from sotbus.machine.text import bounded, quoted
 from sotbus.state.messages.mutes import WILDCARDS, NotOneSender
 from sotbus.state.sessions.directory import parse_instance
-from sotbus.state.sessions.registry_view import UNREADABLE
+from sotbus.state.sessions.registry_view import RegistryTrouble
 from sotbus.state.values import FIRST_HOP
 from sotbus.wire import subcodes
 from sotbus.wire.address import Address, AtHandle, Name, Subagent, parse, parse_target, without_label
@@ -100,7 +100,7 @@ def route(
         if snapshot.guest and handed_on:
             return FilingFailed(f"a forwarded frame reached a daemon that is not its folder's hub ({host})")
         return node
-    if snapshot.trouble == UNREADABLE:
+    if snapshot.trouble == RegistryTrouble.UNREADABLE:
         return FilingFailed(f"the registry could not be read, so @{handle} is unverified; nothing was filed")
     entry = Entry.find(snapshot.agents, handle)
     if entry is not None and entry.host:

@@ -11,10 +11,11 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.folder.settings import GUEST, HUB, LINKED
 from sotbus.links import rights
 from sotbus.links.links import LIST_S
-from sotbus.links.listing import OK, Listing, failed, list_node
+from sotbus.links.listing import Listing, failed, list_node
 from sotbus.links.lookup import ROAMING_S, ask_own_boxes
 from sotbus.machine.text import bounded, seconds
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.resolve.errors import Unavailable, UnknownNode
 from sotbus.wire.results import NodeAnswer, Recipients, Spoke, Spokes
 
@@ -77,7 +78,7 @@ class SpokeRelay:
         for listing in await ask_own_boxes(self._links, list(spokes), name, deadline):
             spoke = spokes[listing.answer.node]
             rows = _within_targets(caller, spoke, listing.rows)
-            is_blocking = listing.answer.status != OK and rights.may_reach(
+            is_blocking = listing.answer.status != QueryStatus.OK and rights.may_reach(
                 caller, rights.as_known(spoke), RecipientKind.HANDLE, name
             )
             if rows or is_blocking:
@@ -93,14 +94,14 @@ class SpokeRelay:
             if self._links.known_names.had(node, name)
             and rights.may_reach(caller, rights.as_known(spoke), RecipientKind.HANDLE, name)
         ]
-        return Recipients(recipients=[], nodes=[NodeAnswer(node=node, status=OK) for node in shown])
+        return Recipients(recipients=[], nodes=[NodeAnswer(node=node, status=QueryStatus.OK) for node in shown])
 
 
 async def list_spoke(links: Links, spoke: Peer, deadline: float, wanted: Filter, *, states: bool) -> Listing:
     """List a spoke for another node. *Errors*: Unavailable if it does not answer, or would refuse forwarded mail."""
     await _check_takes_mail(links, spoke, deadline)
     found = await list_node(links, spoke.name, deadline, wanted=wanted, states=states)
-    if found.answer.status != OK:
+    if found.answer.status != QueryStatus.OK:
         raise Unavailable(found.answer.detail)
     return found
 

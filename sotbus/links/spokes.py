@@ -15,9 +15,10 @@ from sotbus.errors import SotbusError
 from sotbus.links import rights
 from sotbus.links.colleague_listing import list_colleagues
 from sotbus.links.links import LIST_S
-from sotbus.links.listing import OK, UNREACHABLE, BoxQuery, Listing, failed, list_node, list_nodes
+from sotbus.links.listing import BoxQuery, Listing, failed, list_node, list_nodes
 from sotbus.links.spoke_relay import lacking_options
 from sotbus.machine.text import bounded
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.peer_operations import PeerSpokes
 from sotbus.wire.resolve.errors import UnknownNode
 from sotbus.wire.resolve.nodes import may_select
@@ -236,7 +237,9 @@ class OtherSpokes:
         nodes = [node for node in self.known_names() if not query.selector or may_select(query.selector, node)]
         if problem:
             missing = f"its hub {hub} cannot list it: {problem}"
-            query.take([Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=missing), []) for node in nodes])
+            query.take(
+                [Listing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=missing), []) for node in nodes]
+            )
             return problem
         room = trio.CapacityLimiter(AT_ONCE)
 
@@ -288,7 +291,7 @@ class OtherSpokes:
 
 def describe_missing_spokes(hub: NodeAnswer, problem: str) -> str:
     """Return the ``detail`` for the answer of a hub that did not name its spokes, for the reason ``problem``."""
-    if hub.status != OK:
+    if hub.status != QueryStatus.OK:
         return f"{hub.detail}; {ALSO_MISSING}"
     return f"its other spokes are not listed: {problem}"
 
@@ -305,8 +308,8 @@ def _read_selectors(listed: Spokes) -> dict[str, str]:
 def _prefer_direct(direct: Listing, through_hub: Listing) -> Listing:
     """Combine the two listings of a colleague's node that is a peer too. Mail for it takes the direct link."""
     is_hub = through_hub.colleague == direct.answer.node
-    if is_hub and direct.answer.status == OK and through_hub.answer.status != OK:
+    if is_hub and direct.answer.status == QueryStatus.OK and through_hub.answer.status != QueryStatus.OK:
         direct.answer["detail"] = f"its spokes are not listed: {through_hub.answer.detail}"
-    if through_hub.answer.status == OK:  # the colleague's hub has counted for all its boxes
+    if through_hub.answer.status == QueryStatus.OK:  # the colleague's hub has counted for all its boxes
         direct = direct._replace(omitted=through_hub.omitted)
     return direct._replace(colleague=through_hub.colleague)

@@ -15,6 +15,7 @@ from sotbus.links.advice import advise, needs_person
 from sotbus.machine.text import bounded, did_you_mean
 from sotbus.machine.times import LAST_S
 from sotbus.protocols import Destination
+from sotbus.wire.link_states import LinkWay
 from sotbus.wire.resolve.errors import UnknownNode
 from sotbus.wire.resolve.nodes import KnownNode, select, similar_nodes
 from sotbus.wire.results import Hello, LinkStatus, PeerStatus
@@ -27,8 +28,6 @@ if TYPE_CHECKING:
     from sotbus.links.links import Links
     from sotbus.state.log.log import Rate
 
-DIALLED, DIALS_IN, DIALS_SOCKET = "is dialled", "dials in", "dials in over the socket"
-"""Descriptions of which end opens a link."""
 
 SHARE_S = 0.03
 """Seconds for which a failed request waits for others, so that the transports are asked once for all of them."""
@@ -162,7 +161,7 @@ def link_statuses(links: Links, reports: LinkReports) -> list[LinkStatus]:
         )
 
     def daemon_row(name: str, daemon: LinkedDaemon) -> LinkStatus:
-        status = row(name, LINK, DIALS_SOCKET, "", daemon.link.opened_at if daemon.link else None)
+        status = row(name, LINK, LinkWay.DIALS_SOCKET, "", daemon.link.opened_at if daemon.link else None)
         status.update(asked_per_s=round(daemon.asked.per_s(), 3), taken_per_s=round(daemon.taken.per_s(), 3))
         if not daemon.link:
             status["why"] = daemon.why
@@ -173,7 +172,7 @@ def link_statuses(links: Links, reports: LinkReports) -> list[LinkStatus]:
     found = []
     for name, peer in sorted(links.peers.items()):
         since = min(links.up.get(name, {}).values(), default=None)
-        found.append(row(name, peer.role, DIALLED if peer.address else DIALS_IN, peer.address, since))
+        found.append(row(name, peer.role, LinkWay.DIALLED if peer.address else LinkWay.DIALS_IN, peer.address, since))
     return found + [daemon_row(name, daemon) for name, daemon in sorted(links.linked_daemons().items())]
 
 

@@ -13,12 +13,13 @@ from sotbus.errors import SotbusError
 from sotbus.folder.registry.handles import is_handle
 from sotbus.links.colleagues import missing_grant
 from sotbus.links.links import LIST_S
-from sotbus.links.listing import OK, list_node
+from sotbus.links.listing import list_node
 from sotbus.links.lookup import Lookup
 from sotbus.links.spokes import OtherSpokes
 from sotbus.machine.text import bounded, did_you_mean
 from sotbus.wire.address import Address, Instance, Name
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.peer_operations import PeerSpokeMatches
 from sotbus.wire.resolve.directory import Claim
 from sotbus.wire.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
@@ -213,7 +214,7 @@ class View:
             return ResolveResult(to, [("node", f"not a peer; a send would be forwarded by {carrier} {to.node}")])
         listing = await list_node(self._links, node, deadline, str(looked_up(wanted)), named=True)
         steps = [_step(node, listing.claims(), listing.answer.detail)]
-        if listing.answer.status != OK:
+        if listing.answer.status != QueryStatus.OK:
             down = Unavailable(f"cannot query {node} ({listing.answer.detail})")
             return ResolveResult(to if self._links.is_up(node) else down, steps)
         rule, best = rank(looked_up(wanted), listing.claims())

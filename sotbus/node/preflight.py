@@ -11,6 +11,7 @@ import os
 import shlex
 import socket
 import stat
+from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.node import NodeClient
@@ -50,13 +51,19 @@ if TYPE_CHECKING:
 
 WILL_BE_MADE = "(will be created)"
 
-FAULT, WARNING = "FAULT", "WARNING"
-"""Severity levels. FAULT: the node would not start. WARNING: it would start, but fail to deliver some mail."""
 
 TCP = "tcp://"
 
 ASK_S = 2.0
 """Timeout for asking a running node about its links, in seconds."""
+
+
+class Severity(StrEnum):
+    """The severity of a line of the check's report."""
+
+    NONE = ""
+    FAULT = "FAULT"  # the node would not start
+    WARNING = "WARNING"  # it would start, but fail to deliver some mail
 
 
 def comm_folder(setup: Setup) -> str:
@@ -250,7 +257,7 @@ def check(environ: Mapping[str, str], option: str | None) -> Iterator[Line]:
     try:
         setup = read(environ, option, step=step.append)
     except SotbusError as error:
-        yield Line(step[-1], str(error), FAULT, error.hint)
+        yield Line(step[-1], str(error), Severity.FAULT, error.hint)
     else:
         yield from _checks(setup)
 
@@ -276,7 +283,7 @@ def _former_hosts(setup: Setup, client: Client) -> Iterator[Line]:
         agents = {}
     for host in former_hosts(client.folder, setup.box, config_folder(setup.environ), agents):
         text = f"files under this machine's former name {host} are not used by this node"
-        yield Line("host", text, WARNING, f"run 'sotbus init --rename {shlex.quote(host)}'")
+        yield Line("host", text, Severity.WARNING, f"run 'sotbus init --rename {shlex.quote(host)}'")
 
 
 def _plugins(setup: Setup) -> Iterator[Line]:
@@ -285,9 +292,9 @@ def _plugins(setup: Setup) -> Iterator[Line]:
     yield Line("plugins", f"{loaded}; delivery by {', '.join(names)}" if names else loaded)
     for fault in setup.faults.current():
         if fault.method in NEEDED_HOOKS:
-            yield Line("plugins", str(fault.error()), FAULT, fault.hint)
+            yield Line("plugins", str(fault.error()), Severity.FAULT, fault.hint)
         else:
-            yield Line("plugins", fault.text, WARNING, fault.hint)
+            yield Line("plugins", fault.text, Severity.WARNING, fault.hint)
 
 
 def _record(client: Client) -> Line:
@@ -299,7 +306,9 @@ def _record(client: Client) -> Line:
         record = gate.read(folder)
     except OSError as error:
         text = f"cannot read {folder.manager_record}, so every send will fail: {error.strerror or error}"
-        return Line("record", text, WARNING, f"check its permissions with 'ls -l {shlex.quote(folder.manager_record)}'")
+        return Line(
+            "record", text, Severity.WARNING, f"check its permissions with 'ls -l {shlex.quote(folder.manager_record)}'"
+        )
     if gate.allows(record, manager.identity):
         return Line("record", f"names this box's lock manager, {manager.identity}")
     if client.topology.role(manager.identity, box.declared_host) == GUEST:
@@ -309,7 +318,9 @@ def _record(client: Client) -> Line:
     if record is None or gate.may_replace(folder, box, record):
         return Line("record", f"will be written: {manager.identity}")
     hint = gate.refusal_hint(folder, box, manager.identity, record, client.topology)
-    return Line("record", gate.refusal(folder, box, manager.identity, record, HUB, client.topology), WARNING, hint)
+    return Line(
+        "record", gate.refusal(folder, box, manager.identity, record, HUB, client.topology), Severity.WARNING, hint
+    )
 
 
 def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> Iterator[Line]:
@@ -325,15 +336,15 @@ def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> It
             yield Line(name, text)
             if name == "folder":
                 if refused := declared.refusal(client.folder.inboxes, client.box):
-                    yield Line("locks", refused[0], WARNING, refused[1])
+                    yield Line("locks", refused[0], Severity.WARNING, refused[1])
                 yield _record(client)
         except NodeRunsError as error:
             named = True
-            yield Line(name, str(error) + _unnamed(error.node), FAULT, error.hint)
+            yield Line(name, str(error) + _unnamed(error.node), Severity.FAULT, error.hint)
         except SotbusError as error:
-            yield Line(name, str(error).removeprefix("FAILED: "), FAULT, error.hint)
+            yield Line(name, str(error).removeprefix("FAILED: "), Severity.FAULT, error.hint)
         except OSError as error:
-            yield Line(name, f"cannot be checked: {error}", FAULT)
+            yield Line(name, f"cannot be checked: {error}", Severity.FAULT)
         if name == "socket" and running is None:
             yield from _listeners(setup)
 
@@ -376,7 +387,7 @@ def _listeners(setup: Setup) -> Iterator[Line]:
         host, port = http
         if trouble := _unbindable(f"{TCP}{host}:{port}"):
             text = f"cannot listen on {host} port {port}: {trouble}"
-            yield Line("http", text, FAULT, "change [http] listen in the config")
+            yield Line("http", text, Severity.FAULT, "change [http] listen in the config")
     for name, settings in setup.plugins.settings.items():
         listen = getattr(settings, "listen", None)
         if not isinstance(listen, str) or not listen.startswith(TCP):
@@ -385,7 +396,7 @@ def _listeners(setup: Setup) -> Iterator[Line]:
         if trouble:
             hint = f"run 'ss -ltnp' to see what uses the port, or change listen in [plugin.{name}]"
             text = f"cannot listen on {listen}: {trouble}; the node will keep retrying"
-            yield Line("listen", text, WARNING, hint)
+            yield Line("listen", text, Severity.WARNING, hint)
         else:
             yield Line("listen", listen)
 
@@ -418,11 +429,11 @@ def _peers(setup: Setup, client: Client) -> Iterator[Line]:
         try:
             yield Line("peers", f"commands send mail for other boxes to the daemon at unix:{relay.path}")
         except SotbusError as error:
-            yield Line("peers", f"${ENDPOINT}: {error}, so {why}", WARNING, error.hint)
+            yield Line("peers", f"${ENDPOINT}: {error}, so {why}", Severity.WARNING, error.hint)
     elif why:
         hub = client.topology.hub or "HUB"
         hint = f"run 'sotbus link {hub}', or the 'sotbus keys trust' command that 'sotbus keys show' prints on the hub"
-        yield Line("peers", f"no peer has the role hub, so {why}", WARNING, hint)
+        yield Line("peers", f"no peer has the role hub, so {why}", Severity.WARNING, hint)
 
 
 def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
@@ -436,7 +447,10 @@ def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
     if linked and topology.configured and not topology.names(host):
         text = f"this box has linked boxes ({', '.join(linked)}), but the hub is {topology.hub_name}: {BOTH_LINKED}"
         yield Line(
-            "peers", text, WARNING, "run 'sotbus keys trust NAME --role peer', or use --role hub for the hub itself"
+            "peers",
+            text,
+            Severity.WARNING,
+            "run 'sotbus keys trust NAME --role peer', or use --role hub for the hub itself",
         )
 
 
@@ -449,7 +463,7 @@ def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
     hint = "on one of the two boxes, run 'sotbus keys trust NAME --role ROLE'"
     for link in status.links if status else ():
         if link.clash:
-            yield Line("links", f"{link.node}: {link.clash}", WARNING, hint)
+            yield Line("links", f"{link.node}: {link.clash}", Severity.WARNING, hint)
 
 
 def _needs_hub(client: Client) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
@@ -17,12 +18,13 @@ from sotbus.machine.times import MAX_WHOLE_S
 from sotbus.protocols import Filing
 from sotbus.wire.address import Address, Name, Subagent
 from sotbus.wire.deadline import LONGEST_S, UNTIL, Moment
+from sotbus.wire.kinds import Proof, RecipientKind, SenderKind, SendOutcome
 from sotbus.wire.label import ANONYMOUS as ANON
-from sotbus.wire.label import USER, clean, shown
+from sotbus.wire.label import clean, shown
 from sotbus.wire.message import ASK, FROM_SERVICE, TO_NAME
 from sotbus.wire.message_fields import expiry_after, read_request_fields
-from sotbus.wire.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT, for_parent, subagent_header
-from sotbus.wire.results import HELD, Addressed, RecipientNote, SendResult
+from sotbus.wire.resolve.local import HERE, for_parent, subagent_header
+from sotbus.wire.results import Addressed, RecipientNote, SendResult
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -34,39 +36,15 @@ if TYPE_CHECKING:
     from sotbus.wire.resolve.local import ResolvedTarget
 
 
-SAID, TOOL = "session", "tool"
-"""The two ways to identify a calling subagent: its session names it, or the ID of a tool call reveals it."""
-
 ANONYMOUS = "anonymous"
 """The sender kind of a script that is in no session, or that sends over HTTP without a token."""
 
-CLAIMED = "claimed"
-"""The sender kind of a ``comm.file`` request, whose sender name is not verified.
-
-Such a sender has no rate limit or idempotency keys, and cannot be muted.
-"""
 
 SENDERS_KEPT = 256
 
 R = TypeVar("R")
 S = TypeVar("S")
 
-SESSION, DAEMON = "session", "daemon"
-"""The kinds of caller on the main socket: an ordinary client, and the daemon of another box.
-
-Such a daemon stays connected so that this node can offer it mail for its sessions.
-"""
-
-CLIENTS = frozenset([SESSION, DAEMON])
-
-AGENT = "agent"
-"""The caller kind of a client of ``agent.sock``."""
-
-HTTP = "http"
-"""The caller kind of an HTTP client, whose sender is already identified."""
-
-OVERSEER = "overseer"
-"""The caller kind of the person on another of their boxes, whose right ``oversee`` has been checked."""
 
 ANSWER_S = 4.5
 """Seconds that the node may take to answer a socket client, which waits for 5 s (sot-comm v1, The wire)."""
@@ -88,6 +66,19 @@ LINK_S = 4.0
 
 That daemon's own client waits 5 s in all, so a later response would not reach it in time.
 """
+
+
+class CallerKind(StrEnum):
+    """The kind of a caller that is not a linked node."""
+
+    SESSION = "session"  # an ordinary client of the main socket
+    DAEMON = "daemon"  # another box's daemon, which stays connected so that this node can offer it mail
+    AGENT = "agent"  # a client of agent.sock
+    HTTP = "http"  # an HTTP client, whose sender is already identified
+    OVERSEER = "overseer"  # the person on another of their boxes, whose right ``oversee`` has been checked
+
+
+CLIENTS = frozenset([CallerKind.SESSION, CallerKind.DAEMON])
 
 
 class Indexed(NamedTuple):
@@ -179,7 +170,7 @@ class Sender(NamedTuple):
             parts["proof"] = self.proof
         if self.answers_to:
             parts["answers_to"] = self.answers_to
-        return {**parts, "attested": self.kind != ANONYMOUS}
+        return {**parts, "attested": self.kind != SenderKind.ANONYMOUS}
 
     @property
     def identity(self) -> str:
@@ -189,14 +180,14 @@ class Sender(NamedTuple):
     @property
     def is_http_anonymous(self) -> bool:
         """Whether this is an anonymous sender that need not be a process of its node's user."""
-        return self.kind == ANONYMOUS and self.proof != USER
+        return self.kind == SenderKind.ANONYMOUS and self.proof != Proof.USER
 
     @property
     def retry_owner(self) -> str:
         """The key under which this sender's retries are recognised. Anonymous senders differ by their label."""
         if self.is_http_anonymous:
             return self.principal
-        return f"script:{self.label}:{self.identity}" if self.kind == ANONYMOUS else self.identity
+        return f"script:{self.label}:{self.identity}" if self.kind == SenderKind.ANONYMOUS else self.identity
 
     @property
     def principal(self) -> str:
@@ -217,9 +208,9 @@ class Sender(NamedTuple):
 
         The field is for programs that do not read ``origin``.
         """
-        if self.handle or self.kind == CLAIMED:
+        if self.handle or self.kind == SenderKind.CLAIMED:
             return self.handle
-        return shown(self.label if self.kind == ANONYMOUS else None, str(Address(self.recipient, self.node)))
+        return shown(self.label if self.kind == SenderKind.ANONYMOUS else None, str(Address(self.recipient, self.node)))
 
     def name_for(self, to: ResolvedTarget) -> str:
         """Return the ``from`` field of this sender's message to a recipient. That is usually :attr:`name`.
@@ -227,13 +218,13 @@ class Sender(NamedTuple):
         Readers do not count a line whose ``from`` equals its ``to``. Mail to oneself must wake, so it shows the
         sender's address instead. Plain mail stays as sot-comm specifies.
         """
-        if self.handle != to.mailbox or self.kind == CLAIMED:
+        if self.handle != to.mailbox or self.kind == SenderKind.CLAIMED:
             return self.name
         return shown(self.label, str(Address(self.recipient, self.node)))
 
     def has_sent(self, message: Indexed) -> bool:
         """Check whether this sender, one of its subagents, or a conversation that it has replaced sent a message."""
-        names = {str(self.recipient), *(key for kind, key, _ in self.former if kind == INSTANCE)}
+        names = {str(self.recipient), *(key for kind, key, _ in self.former if kind == RecipientKind.INSTANCE)}
         return message.node == self.node and not names.isdisjoint((message.sender, message.sender.partition("/")[0]))
 
     def has_received(self, message: Indexed) -> bool:
@@ -242,28 +233,30 @@ class Sender(NamedTuple):
 
     def has_joined_after(self, message: Indexed) -> bool:
         """Check whether a message may have been in a handle's inbox before this sender took the handle."""
-        return message.kind == HANDLE and message.ts <= self.joined
+        return message.kind == RecipientKind.HANDLE and message.ts <= self.joined
 
     def may_see(self, message: Indexed) -> bool:
         """Check whether this sender, or one of its subagents, sent or received a message."""
-        is_for_subagent = message.kind == SUBAGENT and message.mailbox.partition("/")[0] == str(self.recipient)
+        is_for_subagent = message.kind == RecipientKind.SUBAGENT and message.mailbox.partition("/")[0] == str(
+            self.recipient
+        )
         return self.has_sent(message) or self.has_received(message) or is_for_subagent
 
     def child(self, child: Child, proof: str) -> Sender:
         """Return the sender for one of this session's subagents. Replies go to its unique ID, not to its name."""
         recipient = Subagent(child.parent, child.agent_id)
-        return Sender(SUBAGENT, recipient, self.node, clean(child.name) or "", repo=self.repo, proof=proof)
+        return Sender(SenderKind.SUBAGENT, recipient, self.node, clean(child.name) or "", repo=self.repo, proof=proof)
 
 
 @lru_cache(SENDERS_KEPT)
 def claimed(handle: str, node: str) -> Sender:
     """Return a sender that is known only by the handle that it gave in its request. Nobody has verified the handle."""
-    return Sender(CLAIMED, Name(handle), node, handle=handle)
+    return Sender(SenderKind.CLAIMED, Name(handle), node, handle=handle)
 
 
 def anonymous(label: str, node: str) -> Sender:
     """Return an anonymous sender. ``label`` is the result of :func:`sotbus.wire.label.clean_from`, or ``""``."""
-    return Sender(ANONYMOUS, Name(ANON), node, label)
+    return Sender(SenderKind.ANONYMOUS, Name(ANON), node, label)
 
 
 class RateCharge(Protocol):
@@ -345,18 +338,25 @@ class Dispatch(NamedTuple):
 
     @classmethod
     def to(cls, found: ResolvedTarget, message_id: str, name: str) -> Dispatch:
-        header = subagent_header(found.child) if found.child is not None and found.kind != SUBAGENT else ""
+        header = (
+            subagent_header(found.child) if found.child is not None and found.kind != RecipientKind.SUBAGENT else ""
+        )
         return cls(message_id, found.kind, found.mailbox, str(found.address), found.waits, name, header, found.node)
 
     @property
     def is_held(self) -> bool:
         """Whether the message waits on this node, so that no other node has said what kind of recipient it has."""
-        return self.kind == REMOTE and bool(self.waits)
+        return self.kind == RecipientKind.REMOTE and bool(self.waits)
 
     @property
     def is_filed_by_hub(self) -> bool:
         """Whether this node has resolved an address to one of its handles, but leaves the append to its hub."""
-        return self.node != HERE and self.kind == HANDLE and bool(self.mailbox) and not self.address.startswith("@")
+        return (
+            self.node != HERE
+            and self.kind == RecipientKind.HANDLE
+            and bool(self.mailbox)
+            and not self.address.startswith("@")
+        )
 
     @property
     def is_local(self) -> bool:
@@ -371,7 +371,7 @@ class Dispatch(NamedTuple):
             more["unreachable"] = list(unreachable)
         if self.address.startswith("@") and self.node != HERE:
             more["forwarded"] = True
-        outcome = HELD if self.is_held else "queued" if self.waits else "delivered"
+        outcome = SendOutcome.HELD if self.is_held else "queued" if self.waits else "delivered"
         return SendResult(outcome=outcome, id=self.message_id, to=to, **more)
 
 
@@ -500,7 +500,7 @@ class Outgoing:
             more = {**more, TO_NAME: sent.to_name}
         if message_id and not self.is_repeatable:
             message_id, more = None, {"id": message_id, **more}  # never retried, so skip the store's record
-        text = for_parent(self.text, sent.header) if sent.kind == INSTANCE else self.text
+        text = for_parent(self.text, sent.header) if sent.kind == RecipientKind.INSTANCE else self.text
         via = self.hop.peer and bounded(self.hop.peer)
         return Filing(sent.name, sent.mailbox, self.sender.repo, text, self.broadcast, message_id, node, via, more)
 

@@ -31,9 +31,10 @@ from sotbus.state.tasks import CRASH_RETRY_S, Step
 from sotbus.state.values import FEDERATED_S, Outgoing, Sender
 from sotbus.wire import quotations
 from sotbus.wire.address import Name
+from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.message import NOTICE_SENDER, OWN_WORDS
+from sotbus.wire.notices import NoticeKind, NoticeState
 from sotbus.wire.resolve.errors import Ambiguous, Gone
-from sotbus.wire.resolve.local import INSTANCE, SERVICE
 
 if TYPE_CHECKING:
     import sqlite3
@@ -44,17 +45,6 @@ if TYPE_CHECKING:
     from sotbus.state.sessions.successors import Successors
     from sotbus.state.store.store import Store
 
-PENDING, UNREAD, READ, SENT, UNDELIVERED = "pending", "unread", "read", "sent", "undelivered"
-"""The states of a notice. ``UNREAD`` and ``READ``: in a mailbox of this node. ``SENT``: filed by another node."""
-
-GONE = "gone"
-"""The state of an undelivered notice whose session takes no mail while it is closed, but may yet be reopened."""
-
-OVERDUE = "overdue"
-"""The kind of the notice that tells the person of an agent's unanswered question."""
-
-TURN_FAILED = "turn_failed"
-"""The kind of notice that asks an agent to go on. It means nothing to another conversation, or to the person."""
 
 FINAL_CODES = frozenset({BadRequest.code, BadHandle.code, TooLarge.code, Conflict.code, "op_denied"})
 """The error codes after which a notice is not tried again."""
@@ -151,7 +141,7 @@ class Notices:
         self._receipts = receipts
         self._successors = successors
         self._node = receipts.node
-        self._sender = Sender(SERVICE, Name(NOTICE_SENDER), self._node)
+        self._sender = Sender(SenderKind.SERVICE, Name(NOTICE_SENDER), self._node)
         self._threads = trio.CapacityLimiter(THREADS)
         self._due = trio.Event()
         self._may_succeed = trio.Event()
@@ -170,7 +160,7 @@ class Notices:
             text = text.encode()[: max(0, self._max_bytes - len(CUT))].decode(errors="ignore") + CUT[: self._max_bytes]
         now = time.time()
         target, message_id = self.target_for(recipient), new_ulid(now, self._node)
-        values = (None, recipient, target, message_id, text, json.dumps(fields), now, PENDING, "", "")
+        values = (None, recipient, target, message_id, text, json.dumps(fields), now, NoticeState.PENDING, "", "")
         row = database.execute(f"INSERT INTO notices ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", values)
         assert row.lastrowid is not None
         return row.lastrowid
@@ -189,7 +179,7 @@ class Notices:
             earlier = database.execute("SELECT 1 FROM notices WHERE instr(fields, ?)", (mark_json,))
             if earlier.fetchone() is None:
                 self.add(database, inbox, text, {**fields, **mark})
-            database.execute(_MARK_SENT, (SENT, message_id))
+            database.execute(_MARK_SENT, (NoticeState.SENT, message_id))
 
         self._store.change(store)
 
@@ -203,7 +193,9 @@ class Notices:
 
         Call :meth:`look_now` afterwards.
         """
-        sent = self._select("state = ? AND NOT copied AND instr(fields, ?)", SENT, json.dumps({MOVES: False})[1:-1])
+        sent = self._select(
+            "state = ? AND NOT copied AND instr(fields, ?)", NoticeState.SENT, json.dumps({MOVES: False})[1:-1]
+        )
         read = [notice for notice in sent if self._receipts.is_shown(json.loads(notice.fields)[PASSED_ON])]
 
         def store(database: sqlite3.Connection) -> None:
@@ -228,7 +220,7 @@ class Notices:
     def withdraw(self, number: int) -> None:
         """Delete a notice for a session of this node, if it exists, so that the session does not get it any more."""
         for notice in self.find([number]).values():
-            if notice.state != READ:
+            if notice.state != NoticeState.READ:
                 self._withdraw(notice.message_id)
             self._store.change(partial(self.discard, number=number))
 
@@ -252,26 +244,26 @@ class Notices:
 
     def will_redirect(self, message_id: str) -> bool:
         """Check whether a filed message is a notice that this node sends again to a successor of its recipient."""
-        found = self._select("message_id = ? AND state <> ? OR replaces = ?", message_id, SENT, message_id)
+        found = self._select("message_id = ? AND state <> ? OR replaces = ?", message_id, NoticeState.SENT, message_id)
         return any(_is_own_session(notice.recipient) for notice in found)
 
     def note_passed(self, message_id: str) -> None:
         """Record that a message, if it is one of these notices, has left its mailbox for its recipient's heir."""
-        self._store.commit(_MARK_SENT, (SENT, message_id))
+        self._store.commit(_MARK_SENT, (NoticeState.SENT, message_id))
 
     def pending_targets(self) -> set[str]:
         """Return the targets of the notices that are not filed yet."""
-        rows = self._store.read("SELECT DISTINCT target FROM notices WHERE state = ?", [PENDING])
+        rows = self._store.read("SELECT DISTINCT target FROM notices WHERE state = ?", [NoticeState.PENDING])
         return {target for (target,) in rows}
 
     def pending_for(self, target: str, *, limit: int) -> list[Notice]:
         """Return the oldest notices for a target that are not filed yet, in order."""
-        return self._select("state = ? AND target = ? ORDER BY id LIMIT ?", PENDING, target, limit)
+        return self._select("state = ? AND target = ? ORDER BY id LIMIT ?", NoticeState.PENDING, target, limit)
 
     def count_unsent(self) -> list[UnsentCount]:
         """Count each target's notices that are not filed yet, except those marked by :meth:`mark_copied`."""
         query = "SELECT target, count(*), max(id) FROM notices WHERE state = ? AND NOT copied GROUP BY target"
-        return [UnsentCount(*row) for row in self._store.read(query, [PENDING])]
+        return [UnsentCount(*row) for row in self._store.read(query, [NoticeState.PENDING])]
 
     def uncopied(self, *, except_for: Collection[str]) -> list[UncopiedNotice]:
         """Return the notices that are not known to be read, filed by another node or copied, oldest first.
@@ -282,7 +274,9 @@ class Notices:
             "SELECT id, at, state, target, fields FROM notices "
             f"WHERE NOT copied AND recipient NOT IN ({_placeholders(except_for)}) AND state IN (?, ?, ?, ?) ORDER BY id"
         )
-        rows = self._store.read(query, (*except_for, UNDELIVERED, GONE, PENDING, UNREAD))
+        rows = self._store.read(
+            query, (*except_for, NoticeState.UNDELIVERED, NoticeState.GONE, NoticeState.PENDING, NoticeState.UNREAD)
+        )
         return [UncopiedNotice(*row) for row in rows]
 
     @staticmethod
@@ -291,12 +285,12 @@ class Notices:
 
         :param column: the qualified name of the column that holds the notice's number, such as ``jobs.notice``.
         """
-        return f"EXISTS (SELECT 1 FROM notices WHERE notices.id = {column} AND notices.state = '{READ}')"
+        return f"EXISTS (SELECT 1 FROM notices WHERE notices.id = {column} AND notices.state = '{NoticeState.READ}')"
 
     @staticmethod
     def waits_condition(column: str) -> str:
         """Do as :meth:`is_read_condition`, for a notice that is neither known to be read nor filed by another node."""
-        waits = f"notices.state NOT IN ('{READ}', '{SENT}')"
+        waits = f"notices.state NOT IN ('{NoticeState.READ}', '{NoticeState.SENT}')"
         return f"EXISTS (SELECT 1 FROM notices WHERE notices.id = {column} AND {waits})"
 
     def address(self, notice: Notice) -> str:
@@ -306,7 +300,7 @@ class Notices:
     def expire(self, before_s: float) -> None:
         """Delete the notices from before ``before_s``, in seconds since the epoch, unless they are still being sent."""
         sql = "DELETE FROM notices WHERE at < ? AND state <> ?"
-        self._store.change(lambda database: database.execute(sql, (before_s, PENDING)))
+        self._store.change(lambda database: database.execute(sql, (before_s, NoticeState.PENDING)))
 
     async def run(self, pipeline: Pipeline) -> None:
         """Send notices until cancelled. Each target has its own task, so an unreachable one delays no other."""
@@ -342,7 +336,9 @@ class Notices:
 
         This may run beside :meth:`run`, since a repeated send files nothing.
         """
-        oldest = partial(self._select, "state = ? AND target = ? AND id > ? ORDER BY id LIMIT 1", PENDING, target)
+        oldest = partial(
+            self._select, "state = ? AND target = ? AND id > ? ORDER BY id LIMIT 1", NoticeState.PENDING, target
+        )
         wait_s = RETRY_MIN_S
         passed_over = 0
         while found := await run_in_thread(partial(oldest, passed_over), self._threads):
@@ -353,23 +349,23 @@ class Notices:
                 if time.time() - notice.at <= GIVE_UP_S:
                     passed_over = notice.id
                     continue
-                state, why = UNDELIVERED, "the node failed to send it"
+                state, why = NoticeState.UNDELIVERED, "the node failed to send it"
             if (state, why) != (notice.state, notice.why):
                 await run_in_thread(partial(self._update, notice, state=state, why=why), self._threads)
-            if state == PENDING:
+            if state == NoticeState.PENDING:
                 with trio.move_on_after(wait_s):
                     await may_succeed.wait()
-            wait_s = min(wait_s * 2, RETRY_MAX_S) if state == PENDING else RETRY_MIN_S
+            wait_s = min(wait_s * 2, RETRY_MAX_S) if state == NoticeState.PENDING else RETRY_MIN_S
         return not passed_over
 
     async def _attempt(self, pipeline: Pipeline, notice: Notice) -> tuple[str, str]:
         """Try once to send a notice. Return its new state, and the reason for that state."""
         if await pipeline.repeats.went_away_before(notice.message_id, time.time() - self._store.repeatable_s):
-            return UNDELIVERED, "another node may have filed it, but never confirmed that"
+            return NoticeState.UNDELIVERED, "another node may have filed it, but never confirmed that"
         fields = json.loads(notice.fields)
         try:
             if PASSED_ON in fields and await self._is_read_in_time(notice, fields[PASSED_ON]):
-                return READ, ""
+                return NoticeState.READ, ""
             if notice.replaces:
                 await run_in_thread(partial(self._withdraw, notice.replaces), self._threads)
             sent = await pipeline.send(self._outgoing(notice))
@@ -377,10 +373,10 @@ class Notices:
                 await run_in_thread(partial(self._receipts.mark_shown, fields[PASSED_ON]), self._threads)
         except SotbusError as error:
             if error.code == Gone.code or self._has_only_forks(notice.target, error):
-                return GONE, str(error)
+                return NoticeState.GONE, str(error)
             is_final = error.code in FINAL_CODES or time.time() - notice.at > GIVE_UP_S
-            return UNDELIVERED if is_final else PENDING, str(error)
-        return UNREAD if sent.is_local else SENT, sent.waits
+            return NoticeState.UNDELIVERED if is_final else NoticeState.PENDING, str(error)
+        return NoticeState.UNREAD if sent.is_local else NoticeState.SENT, sent.waits
 
     async def _is_read_in_time(self, notice: Notice, original_id: str) -> bool:
         """Check whether the person reads a message here before its notice is due."""
@@ -404,10 +400,14 @@ class Notices:
     def _follow_conversations(self) -> None:
         """Send the notices that a closed session has missed to the one that now runs in its place."""
         query = "SELECT DISTINCT recipient, target, state FROM notices WHERE state IN (?, ?)"
-        for recipient, target, state in self._store.read(query, (UNREAD, GONE)):
-            is_for_lost_subagent = state == GONE and "/" in recipient and recipient.endswith(f"@{self._node}")
+        for recipient, target, state in self._store.read(query, (NoticeState.UNREAD, NoticeState.GONE)):
+            is_for_lost_subagent = (
+                state == NoticeState.GONE and "/" in recipient and recipient.endswith(f"@{self._node}")
+            )
             current = self._successors.current(recipient.partition("/")[0] if is_for_lost_subagent else recipient)
-            if self._successors.is_live(current) and (state == GONE or not self._successors.is_live(target)):
+            if self._successors.is_live(current) and (
+                state == NoticeState.GONE or not self._successors.is_live(target)
+            ):
                 where = "state = ? AND target = ? AND recipient = ? ORDER BY id"
                 for notice in self._select(where, state, target, recipient):
                     with Step(f"notice {notice.id}") as step:
@@ -417,29 +417,38 @@ class Notices:
 
     def _redirect(self, notice: Notice, target: str) -> None:
         """Send a notice again, to the conversation ``target``, unless it has been read or is not for that one."""
-        if notice.state == READ or json.loads(notice.fields)["kind"] == TURN_FAILED:
+        if notice.state == NoticeState.READ or json.loads(notice.fields)["kind"] == NoticeKind.TURN_FAILED:
             return
         message_id = new_ulid(time.time(), self._node)
-        self._update(notice, target=target, message_id=message_id, state=PENDING, why="", replaces=notice.message_id)
+        self._update(
+            notice, target=target, message_id=message_id, state=NoticeState.PENDING, why="", replaces=notice.message_id
+        )
 
     def _withdraw(self, message_id: str) -> None:
         """Mark a filed notice as shown, so that its conversation does not get it when resumed. This may be repeated."""
         if (filed := self._receipts.index.known(message_id)) is not None:
-            folder = self._receipts.index.clients[INSTANCE].folder
+            folder = self._receipts.index.clients[RecipientKind.INSTANCE].folder
             shown_replies.add(folder, filed.mailbox, filed.message_id, filed.ts)
 
     def _check_read(self, notices: Sequence[Notice]) -> list[Notice]:
         """Return the notices with their states brought up to date from their mailboxes' cursors."""
-        read = {notice.message_id for notice in notices if notice.state == UNREAD and self._has_been_read(notice)}
+        read = {
+            notice.message_id
+            for notice in notices
+            if notice.state == NoticeState.UNREAD and self._has_been_read(notice)
+        }
         sql = "UPDATE notices SET state = ?, why = '' WHERE message_id = ? AND state <> ?"
         if read:
             with suppress(SotbusError):  # on a full disk, the next check finds the same
-                self._store.commit_all([(sql, (READ, message_id, SENT)) for message_id in read])
-        return [notice._replace(state=READ, why="") if notice.message_id in read else notice for notice in notices]
+                self._store.commit_all([(sql, (NoticeState.READ, message_id, NoticeState.SENT)) for message_id in read])
+        return [
+            notice._replace(state=NoticeState.READ, why="") if notice.message_id in read else notice
+            for notice in notices
+        ]
 
     def _has_been_read(self, notice: Notice) -> bool:
         """Check whether a filed notice has been shown. One that is in no mailbox has been pruned."""
-        filed = self._receipts.index.find(notice.message_id, [(INSTANCE, notice.target)])
+        filed = self._receipts.index.find(notice.message_id, [(RecipientKind.INSTANCE, notice.target)])
         if filed is not None:
             return self._receipts.was_shown(filed)
         return _is_own_session(notice.target) or time.time() - notice.at >= VISIBLE_S
@@ -451,7 +460,7 @@ class Notices:
         """Change a stored notice, unless it has been redirected, passed on or discarded since it was read."""
         columns = ", ".join(f"{name} = ?" for name in changes)
         sql = f"UPDATE notices SET {columns} WHERE message_id = ? AND state <> ?"
-        self._store.commit(sql, [*changes.values(), notice.message_id, SENT])
+        self._store.commit(sql, [*changes.values(), notice.message_id, NoticeState.SENT])
 
 
 def _placeholders(values: Collection[object]) -> str:

@@ -25,9 +25,9 @@ from sotbus.client.session.status import (
     UNJOINED,
     UNREAD,
 )
-from sotbus.supervision.stalls.links import LINK_DOWN, LINK_LOGIN
-from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, command_on, is_plain_word
-from sotbus.wire.results import TASK_FAILS, Need
+from sotbus.wire.boxes import command_on, is_plain_word
+from sotbus.wire.needs import JobCause, NeedKind, StallCause
+from sotbus.wire.results import Need
 
 BY_NAME = {**dict.fromkeys(ENDINGS, "spawn --resume"), BUDGET: "resume", PAUSED: "resume"}
 """The command that removes an obstacle, given the session's name."""
@@ -55,9 +55,9 @@ def dismissal(need: Need, box: str, prefix: str) -> str:
     if need.cause == UNJOINED and is_plain_word(need.target):
         return command_on(box, f"despawn {need.target}")
     words = need.dismiss_by[:MAX_DISMISSED]
-    if words and need.kind == JOB and all(re.fullmatch("[0-9]{1,15}", word) for word in words):
+    if words and need.kind == NeedKind.JOB and all(re.fullmatch("[0-9]{1,15}", word) for word in words):
         return f"sotbus jobs forget {' '.join(prefix + word for word in words)}"
-    if words and need.kind == STALL and all(map(is_plain_word, words)):
+    if words and need.kind == NeedKind.STALL and all(map(is_plain_word, words)):
         return command_on(box, f"human dismiss {' '.join(words)}")
     return ""
 
@@ -68,9 +68,13 @@ def job_remedy(need: Need, prefix: str) -> tuple[str, str]:
     if not re.fullmatch("[0-9]{1,15}", need.target):
         return "", listing
     job = prefix + need.target
-    if need.cause == JOB_STUCK:
+    if need.cause == JobCause.STUCK:
         return "", f"sotbus jobs cancel {job}"
-    advice = {JOB_UNTOLD: f"'sotbus jobs forget {job}' dismisses it", JOB_FAILED: "notice unread"}.get(need.cause, "")
+    by_cause: dict[str, str] = {
+        JobCause.UNTOLD: f"'sotbus jobs forget {job}' dismisses it",
+        JobCause.FAILED: "notice unread",
+    }
+    advice = by_cause.get(need.cause, "")
     return advice, f"sotbus jobs log {job}" if need.has_log else listing
 
 
@@ -81,22 +85,22 @@ def remedy(need: Need, *, can_send: bool, is_local: bool, is_overseen: bool = Fa
     :param is_overseen: whether the need is on another box that this one may oversee.
     """
     box, target = "" if is_local else need.box, need.target if is_plain_word(need.target) else ""
-    if need.kind == MAIL:
+    if need.kind == NeedKind.MAIL:
         return "", command_on(box, "human")  # unlike poll, it works in a joined terminal too
-    if need.kind == STALL and target and need.cause in BY_NAME:
+    if need.kind == NeedKind.STALL and target and need.cause in BY_NAME:
         if need.cause in (BUDGET, PAUSED) and is_overseen and is_plain_word(box):
             return "", command_on("", f"resume {target}@{box}")
         return "", command_on(box, f"{BY_NAME[need.cause]} {target}")
-    if need.kind == STALL and target and need.cause in BY_MAIL and can_send and is_plain_word(need.node):
+    if need.kind == NeedKind.STALL and target and need.cause in BY_MAIL and can_send and is_plain_word(need.node):
         return BY_MAIL[need.cause], command_on("", f"human send {target}@{need.node} 'go on'")
-    if need.cause == TASK_FAILS and target:
+    if need.cause == StallCause.TASK_FAILS and target:
         return f"if it returns, see '{command_on(box, 'doctor')}'", command_on(box, "node restart")
-    if is_local and need.advice and need.cause != TASK_FAILS:
+    if is_local and need.advice and need.cause != StallCause.TASK_FAILS:
         return need.advice, ""
     if need.cause in (UNJOINED, BUDGET) or (need.cause in FAILURES and not need.target):
         return "it needs you at its terminal; its own box says more", command_on(box, "top --once")
     if need.cause in (*IN_TERMINAL, *BY_MAIL, *SERVICE_OBSTACLES):
         return OBSTACLES[need.cause].remedy, ""
-    if need.cause in (LINK_LOGIN, LINK_DOWN):
+    if need.cause in (StallCause.LINK_LOGIN, StallCause.LINK_DOWN):
         return "this shows the remedy", command_on(box, "peers")
     return "", command_on(box, "doctor")

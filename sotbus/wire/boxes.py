@@ -1,21 +1,26 @@
 """The requests and results with which ``doctor`` and ``top`` learn the state of the user's boxes (docs/protocol.md)."""
 
 import re
+from enum import StrEnum
 
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.results import Need, Session
 
-ANSWERED, DOWN, WITHHELD = "answered", "down", "withheld"
-"""The outcomes of asking a node for its :class:`BoxReport`."""
 
-NEEDS, ROWS = "needs", "rows"
-"""The values of ``work``, which asks a box for its :class:`BoxWork`, without or with ``rows``."""
+class ContactOutcome(StrEnum):
+    """The outcome of asking a node for its :class:`BoxReport`."""
 
-STALL, JOB, MAIL, UNCHECKED = "stall", "job", "mail", "unchecked"
-"""The kinds of a :class:`Need`."""
+    ANSWERED = "answered"
+    DOWN = "down"
+    WITHHELD = "withheld"
 
-JOB_STUCK, JOB_FAILED, JOB_UNTOLD = "stuck", "failed", "untold"
-"""The causes of a job's need: it cannot start, its agent has yet to read of its failure, or no agent will."""
+
+class WorkScope(StrEnum):
+    """How much of its :class:`BoxWork` a box is asked for."""
+
+    NONE = ""
+    NEEDS = "needs"  # all but ``rows``
+    ROWS = "rows"
 
 
 def is_plain_word(text: str) -> bool:

@@ -1,5 +1,6 @@
 """The search of a box's mail for the feed: its query, the events that it yields, and their pages (docs/protocol.md)."""
 
+from enum import StrEnum
 from typing import Any
 
 from sotbus.wire.fields import Request, Result
@@ -10,6 +11,14 @@ REQUEST, RESPONSE = "request", "response"
 
 EX_COSTLY_PATTERN = 3
 """The exit status of a search's process whose pattern has exceeded its limits."""
+
+
+class RunPart(StrEnum):
+    """The part that a message has in a run of requests."""
+
+    NONE = ""
+    REQUEST = "request"  # a question, or a program's message
+    RESPONSE = "response"  # a program's reply
 
 
 class FeedQuery(Result):

@@ -4,17 +4,23 @@ They are served only on ``agent.sock``, except for :class:`PeerNameHint` and :cl
 """
 
 from dataclasses import field
+from enum import StrEnum
 
 from sotbus.wire.fields import Request, Result
 
 AWAY, KEPT = "away", "kept"
 """The kinds of mail in the node's store: copies of mail sent to other nodes, and replies that have no mailbox."""
 
-UNCONFIRMED = "unconfirmed"
-"""The state of a message for another node that has never said whether it filed it."""
 
 NO_END = 1e18
 """A position after all stored mail, and the end of a period that has not ended."""
+
+
+class StoredKind(StrEnum):
+    """The kind of mail in the node's store."""
+
+    AWAY = "away"  # copies of mail sent to other nodes
+    KEPT = "kept"  # replies that have no mailbox
 
 
 class StoredLine(Result):

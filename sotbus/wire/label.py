@@ -34,9 +34,6 @@ SPAWN = "sotbus-spawn"
 HUMAN = "human"
 """The name of the person, which no script may take."""
 
-USER = "user"
-"""The ``proof`` in an anonymous sender's origin if it is a process of the node's user, not an HTTP client."""
-
 
 def clean(raw: object) -> str | None:
     """Reduce a sender's self-chosen label to short, printable ASCII. Return None if no usable label remains.

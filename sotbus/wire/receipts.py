@@ -38,7 +38,21 @@ class UnknownReason(StrEnum):
     """The reason why the state of a message is unknown."""
 
     REFUSED = "refused"
-    NOT_LISTED = "not listed"
     NO_ANSWER = "no answer"
-    NOT_SENT = "not sent"
     NOT_WITHDRAWN = "not withdrawn"  # the node that has a question could not store its withdrawal
+
+
+class RequestStage(StrEnum):
+    """How far a service has come with a request.
+
+    ``UNFINISHED`` and ``TAKEN`` are the stages if only its read position is known, as for a service that polls.
+    """
+
+    NONE = ""  # the recipient is no service
+    QUEUED = "queued"
+    RUNNING = "running"
+    INTERRUPTED = "interrupted"
+    FINISHED = "finished"
+    EXPIRED = "expired"  # it has never begun, and never will
+    UNFINISHED = "unfinished"
+    TAKEN = "taken"

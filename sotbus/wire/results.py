@@ -1,5 +1,6 @@
 """The results of node operations (docs/protocol.md). The MCP and OpenAPI schemas are derived from these classes."""
 
+from enum import StrEnum
 from typing import Any
 
 from sotbus.machine.text import ago, counted
@@ -18,15 +19,6 @@ HELD, RETURNED = "held", "returned"
 
 WILL_NOT_RUN, MAY_HAVE_BEGUN = "will not run", "may have begun"
 """The states of an unanswered request whose time has ended. The first is certain."""
-
-SERVICE_PAUSED = "paused"
-"""The entry of a receipt for a request that a paused service has not begun. It is never the receipt's state."""
-
-NOT_WITHDRAWN = "not withdrawn"
-"""The reason for a receipt's ``unknown`` if the node that has a question could not store its withdrawal."""
-
-OUTCOME_UNKNOWN = "outcome unknown"
-"""The one reason for a return after which the message may have been filed."""
 
 
 class HeldSummary(Result):
@@ -146,16 +138,6 @@ class MailboxStatus(Result):
     longest_wait_s: float = 0.0
 
 
-UNRESOLVED, UNREACHABLE, REFUSED = "unresolved", "unreachable", "refused"
-"""The causes of a failed dial: the name has no address, the host is silent or has no route, the port is closed."""
-
-KEY_REFUSED, WRONG_KEY = "key-refused", "wrong-key"
-"""The causes of a failed handshake: the peer does not trust this node's key, or has another than the trusted one."""
-
-OUTDATED = "outdated"
-"""The cause of a link that is connected but not used, because one of its boxes must be upgraded."""
-
-
 class LinkStatus(Result):
     """The state of a link to another node.
 
@@ -204,10 +186,6 @@ class PluginFault(Result):
     count: int
     last_s: float
     current: bool
-
-
-TASK_FAILS = "task-fails"
-"""The cause of the stall of a node whose background tasks keep failing."""
 
 
 class Stall(Result):
@@ -310,6 +288,14 @@ class Notifiers(Result):
 
 class Wakes(Result):
     sessions: list[WakeCheck]
+
+
+class WaitEnd(StrEnum):
+    """The reason why a watcher's wait has ended."""
+
+    WOKEN = "woken"  # mail has arrived
+    REPLACED = "replaced"  # by a newer watcher
+    ENDED = "ended"  # the session or the node
 
 
 class Woken(Result):

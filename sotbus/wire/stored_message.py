@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.machine.text import SEPARATOR
 from sotbus.wire import label, message
+from sotbus.wire.kinds import Proof
 from sotbus.wire.message import NO_FIELDS
 
 if TYPE_CHECKING:
@@ -246,7 +247,7 @@ class StoredMessage(NamedTuple):
     @property
     def is_from_person(self) -> bool:
         """Whether the message was sent from the inbox of the recipient's own person."""
-        return self.origin.proof == message.PERSON and self.is_from_own_user
+        return self.origin.proof == Proof.PERSON and self.is_from_own_user
 
     @property
     def is_from_node(self) -> bool:

@@ -28,7 +28,7 @@ from sotbus.protocols import Filing
 from sotbus.state.filing.batch import WriteTarget, body_hash, line_of
 from sotbus.state.filing.settling import Settled, line_hash, settle_open
 from sotbus.state.filing.writer import FolderWriter, Workers
-from sotbus.state.store.store import FILED, NOT_FILED, Intent, Store
+from sotbus.state.store.store import Intent, IntentState, Store
 from sotbus.wire import message
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
@@ -124,8 +124,8 @@ def check(world: World, old: list[str], point: KillPoint) -> None:
         assert node.store.open_intents() == []
         known = node.store.known(one.message_id or "" for one in FILINGS.values())
         states = {message_id.removeprefix("id of "): one.state for message_id, one in known.items()}
-        assert {text for text, state in states.items() if state == FILED} == set(new)
-        assert {text for text, state in states.items() if state == NOT_FILED}.isdisjoint(new)
+        assert {text for text, state in states.items() if state == IntentState.FILED} == set(new)
+        assert {text for text, state in states.items() if state == IntentState.NOT_FILED}.isdisjoint(new)
         told: list[str] = []
         node.file(("three", "two", "one"), ("one", "two", "three"), told=told.append)
         assert sorted(told) == sorted([*FILINGS, *FILINGS])
@@ -218,8 +218,8 @@ def test_interrupted_settling_is_completed_at_the_next_start(world: World) -> No
         with sqlite3.connect(f"file:{store_of(world)}?mode=ro", uri=True) as database:
             states = dict(database.execute("SELECT message_id, state FROM filings").fetchall())
         database.close()
-        assert states.get("id of one") in (0, FILED)
-        assert states.get("id of three") in (0, NOT_FILED)
+        assert states.get("id of one") in (0, IntentState.FILED)
+        assert states.get("id of three") in (0, IntentState.NOT_FILED)
 
         def next_life() -> str:
             node = Node(world)

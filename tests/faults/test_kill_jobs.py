@@ -36,7 +36,7 @@ from sotbus.bus.jobs.supervisor import Supervisor
 from sotbus.machine import system
 from sotbus.machine.processes import stat_fields
 from sotbus.protocols import JobStatus
-from sotbus.supervision.jobs.job import RUN
+from sotbus.supervision.jobs.job import JobKind
 from sotbus.testing import FakeScheduler
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
@@ -66,7 +66,7 @@ def saved_state(world: World, first_life: Callable[[JobNode], object] = id) -> C
 
 def supervise(node: JobNode) -> Supervisor:
     """Start a job of ``U`` with this process as its supervisor, and wait until its command has exited."""
-    job, folder = node.track(U, RUN, JobStatus("")), node.folder
+    job, folder = node.track(U, JobKind.RUN, JobStatus("")), node.folder
     os.makedirs(folder.root, 0o700, exist_ok=True)
     os.mkfifo(folder.bell)
     os.open(folder.bell, os.O_RDWR)  # as a running node does
@@ -87,7 +87,9 @@ def only_result(node: JobNode, session: str) -> str:
     (line,) = node.unread(session)
     assert node.store.read("SELECT count(*) FROM notices") == [(1,)]
     result = "{outcome} {exit_status}".format(**line["sotbus"]["notice"])
-    assert line["msg"].endswith("| loss is nan") == (result == TRUE and line["sotbus"]["notice"]["source"] == RUN)
+    assert line["msg"].endswith("| loss is nan") == (
+        result == TRUE and line["sotbus"]["notice"]["source"] == JobKind.RUN
+    )
     return result
 
 

@@ -16,7 +16,7 @@ from sotbus.folder.mailbox import reader
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.protocols import JobStatus, Scheduler
 from sotbus.state.sessions.successors import Successors
-from sotbus.supervision.jobs.job import RUN, TrackedJob
+from sotbus.supervision.jobs.job import JobKind, TrackedJob
 from sotbus.supervision.jobs.local import LocalJobs
 from sotbus.supervision.jobs.scheduled import ScheduledJobs
 from sotbus.supervision.jobs.submitted import SubmittedJobs
@@ -45,7 +45,7 @@ class JobNode(AddressNode):
 
     def track(self, owner: str, kind: str, status: JobStatus) -> TrackedJob:
         """Add a job. The supervisor of a command is this process, so it has exited by the node's next life."""
-        process = self.local.find_process(str(os.getpid()))[0] if kind == RUN else None
+        process = self.local.find_process(str(os.getpid()))[0] if kind == JobKind.RUN else None
         return self.jobs.add(TrackedJob(0, kind, "train", owner, owner, owner, process, status, time.time()))
 
     def clear(self, old: str, new: str, pid: int) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from sotbus.admin.doctor.check import FAULT, OK
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, RIGHTS, SEND
 from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
-from sotbus.wire.boxes import DOWN, WITHHELD
+from sotbus.wire.boxes import ContactOutcome
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -117,7 +117,7 @@ def _check_as_spoke(here: BoxVerdict, boxes: Boxes, hub: BoxContact, has_several
     own = boxes.own
     here.role = boxes.role or (GUEST if own.is_guest else LINKED)
     here.transport = hub.transport or None
-    if hub.outcome == DOWN:
+    if hub.outcome == ContactOutcome.DOWN:
         here.replies = False
         lost = "file mail for handles or reach other boxes" if own.relies_on_hub else "reach other boxes"
         here.add(WARNING, f"it cannot {lost} while its hub is down", f"see {hub.node}")
@@ -133,7 +133,7 @@ def _own_hub(boxes: Boxes, hub: BoxContact, spokes: Sequence[BoxVerdict]) -> Box
     """Return the verdict on this box's hub."""
     verdict = _reached(hub, boxes.own.node)
     verdict.transport = _transports([hub, *boxes.spokes])
-    if hub.outcome == DOWN:
+    if hub.outcome == ContactOutcome.DOWN:
         verdict.findings[0].text += "; its other spokes cannot be checked"
         return verdict
     verdict.replies = _any_replies(spokes)
@@ -148,7 +148,7 @@ def _own_hub(boxes: Boxes, hub: BoxContact, spokes: Sequence[BoxVerdict]) -> Box
 def _contacted(contact: BoxContact, asker: str, asker_report: BoxReport | None, has_several: bool) -> BoxVerdict:
     """Return the verdict on a spoke that its hub ``asker`` has contacted, or on a peer of ``asker``."""
     verdict = _reached(contact, asker)
-    if contact.outcome == DOWN:
+    if contact.outcome == ContactOutcome.DOWN:
         return verdict
     is_spoke = contact.role != PEER
     if contact.version:  # a box that refuses the greeting states no rights
@@ -163,14 +163,16 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
     """Begin a verdict with the outcome of contacting the box."""
     node = contact.node
     verdict = BoxVerdict(node, contact.role, version=contact.version or None, transport=contact.transport or None)
-    if contact.outcome == DOWN:
+    if contact.outcome == ContactOutcome.DOWN:
         verdict.state = "down"
         if not contact.may_be_absent:
             remedy = f"start {node}, and run 'sotbus doctor' there"
             if contact.role != HUB:
                 remedy += f"; if it is often switched off, {roaming_remedy([node], asker)}"
             verdict.add(FAULT, f"it is down: {contact.detail or 'no link'}", contact.hint or remedy)
-    elif contact.outcome == WITHHELD and contact.granted is not None:  # otherwise its rights get a finding
+    elif (
+        contact.outcome == ContactOutcome.WITHHELD and contact.granted is not None
+    ):  # otherwise its rights get a finding
         remedy = _trust(node, asker, [*contact.granted, LIST])
         verdict.add(WARNING, f"it does not report: {contact.detail}", remedy)
     if contact.clash:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from sotbus.wire.results import KEY_REFUSED, REFUSED, LinkStatus
+from sotbus.wire.link_states import LinkCause
+from sotbus.wire.results import LinkStatus
 
 ONCE_ACCEPTED = "A link comes up within a minute after its owner accepts your invitation"
 
@@ -35,14 +36,14 @@ def explain(links: Sequence[LinkStatus], own_address: str) -> Iterator[str]:
 
 def _has_failed(link: LinkStatus) -> bool:
     """Check whether the dial has failed in a way that the other person's acceptance will not change."""
-    return bool(link.address and link.why) and link.cause not in (REFUSED, KEY_REFUSED)
+    return bool(link.address and link.why) and link.cause not in (LinkCause.REFUSED, LinkCause.KEY_REFUSED)
 
 
 def _describe_wait(link: LinkStatus, own_address: str) -> str:
     if not link.address:
         return f"waiting for a connection to {own_address or 'this box'}. {ONCE_ACCEPTED}, unless a firewall blocks it."
-    if link.cause == REFUSED:
+    if link.cause == LinkCause.REFUSED:
         return f"connection refused. {ONCE_ACCEPTED}; if not, a firewall rejects the port, or the node is down."
-    if link.cause == KEY_REFUSED:
+    if link.cause == LinkCause.KEY_REFUSED:
         return f"this box's key is not trusted there yet. {ONCE_ACCEPTED}."
     return "still connecting."

@@ -22,7 +22,7 @@ from sotbus.folder.mailbox.blocks import newlines_between, whole_lines_between
 from sotbus.folder.mailbox.reader import open_history, open_own_history
 from sotbus.folder.mailbox.search import line_at
 from sotbus.wire import message
-from sotbus.wire.history import AWAY, KEPT, NO_END, LocateRequest, MailboxPart, StoredMailRequest
+from sotbus.wire.history import NO_END, LocateRequest, MailboxPart, StoredKind, StoredMailRequest
 from sotbus.wire.id_endings import choose_id, has_ending
 from sotbus.wire.kinds import RecipientKind
 
@@ -278,7 +278,7 @@ class BoxReader(MailReader):
                     if too_old == OUT_OF_ORDER:
                         return
 
-            for kind in (KEPT, AWAY):
+            for kind in (StoredKind.KEPT, StoredKind.AWAY):
                 collect(self.stored_backwards(kind, sieve))
             for mailbox in self._list_sources(sieve, floor):
                 with closing(self._filed_backwards(mailbox, floor)) as entries:

@@ -23,9 +23,10 @@ from sotbus.cli.screen.tables import StyledLine, display_name
 from sotbus.cli.screen.widgets import MARGIN, Items, Lines, wrapped
 from sotbus.client.pausing import changed_names
 from sotbus.errors import SotbusError
-from sotbus.wire.boxes import STALL, is_plain_word
+from sotbus.wire.boxes import is_plain_word
 from sotbus.wire.listing import INBOX, PARKED
 from sotbus.wire.message import shown
+from sotbus.wire.needs import NeedKind
 from sotbus.wire.results import PastMessage, Session
 
 if TYPE_CHECKING:
@@ -473,7 +474,7 @@ class Top(App[int]):
             self._status = [StyledLine(f"{display_name(session)} is on {shown(session.box)}; {how} to dismiss it.")]
 
     def _dismiss_need(self, need: Need) -> None:
-        if need.kind == STALL and need.dismiss_by:
+        if need.kind == NeedKind.STALL and need.dismiss_by:
             self.run_worker(self._ask_to_dismiss(need.dismiss_by))
         elif need.dismiss:
             self._status = [StyledLine(shown(f"To dismiss this entry, run '{caller.for_caller(need.dismiss)}'."))]

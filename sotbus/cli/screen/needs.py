@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 from sotbus.cli import caller, layout
 from sotbus.cli.screen.tables import StyledLine, age
 from sotbus.machine.text import counted
-from sotbus.wire.boxes import MAIL, UNCHECKED, command_on
+from sotbus.wire.boxes import command_on
 from sotbus.wire.message import NOTICE_SENDER, shown
+from sotbus.wire.needs import NeedKind
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 WIDTH = 80
 """The width to which texts are wrapped if the output is not a terminal."""
 
-STYLES = {MAIL: "", UNCHECKED: "yellow"}
+STYLES: dict[str, str] = {NeedKind.MAIL: "", NeedKind.UNCHECKED: "yellow"}
 
 _NAME = r"[\w.][\w.~:@-]*"
 _FORMS = "|".join(
@@ -40,8 +41,10 @@ IN_NOTICES = re.compile(
 
 def title(overview: Overview) -> str:
     """Sum up the needs in one line, which never says that all is well if anything is unknown."""
-    count = sum(1 if need.kind == MAIL else need.count for need in overview.needs if need.kind != UNCHECKED)
-    unchecked = dict.fromkeys(need.target or need.box for need in overview.needs if need.kind == UNCHECKED)
+    count = sum(
+        1 if need.kind == NeedKind.MAIL else need.count for need in overview.needs if need.kind != NeedKind.UNCHECKED
+    )
+    unchecked = dict.fromkeys(need.target or need.box for need in overview.needs if need.kind == NeedKind.UNCHECKED)
     if unchecked:
         return shown(f"Needs you: {count or 'nothing known'}; not checked: {', '.join(unchecked)}")
     where = f"your {counted(overview.boxes, 'box', 'boxes')}" if overview.boxes > 1 else "this box"

@@ -13,10 +13,10 @@ from sotbus.cli.caller import for_caller
 from sotbus.cli.layout import cells, padded
 from sotbus.machine.text import counted
 from sotbus.machine.times import local_stamp
-from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.label import SHORT_ID, is_reserved, qualify
 from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES, UP
 from sotbus.wire.message import shown, shown_text
+from sotbus.wire.needs import NeedKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -162,7 +162,7 @@ def headline(overview: Overview) -> str:
     sessions = [session for session in own if session.kind != "service" and not _is_service(session)]
     states, services = Counter(session.state for session in sessions), sum(map(_is_service, own))
     unread = sum(session.unread > 0 for session in overview.sessions)
-    is_partial = any(need.kind == UNCHECKED and not need.target for need in overview.needs)
+    is_partial = any(need.kind == NeedKind.UNCHECKED and not need.target for need in overview.needs)
     total = counted(len(sessions), "session") + (f", {counted(services, 'service')}" if services else "")
     paused = sum(map(_is_paused, sessions))
     stopped = f"{states['blocked']} blocked" + (f", {paused} paused" if paused else "")

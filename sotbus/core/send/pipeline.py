@@ -26,7 +26,7 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.state.messages.lines import new_ulid
 from sotbus.state.standstill import asleep_s
-from sotbus.state.store.store import NOT_FILED
+from sotbus.state.store.store import IntentState
 from sotbus.state.values import Dispatch
 from sotbus.wire.deadline import UNTIL
 from sotbus.wire.kinds import RecipientKind, SenderKind
@@ -212,7 +212,7 @@ class Pipeline:
         async with self.repeats.claim(key, new.deadline) as earlier:
             if earlier is None:
                 yield self._begin_attempt(new, new.id, key)
-            elif await self.repeats.state(earlier) == NOT_FILED:
+            elif await self.repeats.state(earlier) == IntentState.NOT_FILED:
                 yield self._begin_attempt(new, earlier.message_id, key)
             elif await self._is_key_free_again(new, earlier):
                 await self.repeats.forget(key, earlier)

@@ -24,12 +24,13 @@ import trio
 from sotbus.errors import BadRequest, Conflict, FilingFailed
 from sotbus.machine.text import bounded
 from sotbus.machine.threads import run_briefly, run_in_thread
-from sotbus.state.store.store import NOT_FILED, OPEN
-from sotbus.state.values import CLAIMED, Dispatch
+from sotbus.state.store.store import IntentState
+from sotbus.state.values import Dispatch
 from sotbus.wire.address import parse_handle
+from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.message import check_message_id
 from sotbus.wire.message_fields import pick_repeated
-from sotbus.wire.resolve.local import HANDLE, HERE, INSTANCE
+from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
     import sqlite3
@@ -80,7 +81,7 @@ class IdempotencyKey:
         *Errors*: BadRequest for an invalid ID or key.
         """
         sender = new.sender
-        if sender.kind == CLAIMED or not new.is_repeatable:
+        if sender.kind == SenderKind.CLAIMED or not new.is_repeatable:
             return None
         if new.id is not None:
             check_message_id(new.id)
@@ -181,9 +182,9 @@ class Repeats:
         The result is ``OPEN`` also while the write is in progress, and if the message went to another node.
         """
         if sent.node != HERE or sent.message_id in self._store.flights:
-            return OPEN
+            return IntentState.OPEN
         intent = await run_in_thread(partial(self._store.intent_of, sent.message_id), self._threads)
-        return NOT_FILED if intent is None else intent.state
+        return IntentState.NOT_FILED if intent is None else intent.state
 
     async def in_mailbox(self, new: Outgoing) -> Dispatch | None:
         """Check whether a ``comm.file`` request repeats a message that this node has already filed.
@@ -192,11 +193,13 @@ class Repeats:
 
         *Errors*: FilingFailed, outcome unknown.
         """
-        if new.sender.kind != CLAIMED or new.id is None:
+        if new.sender.kind != SenderKind.CLAIMED or new.id is None:
             return None
         handle = parse_handle(new.to)
         assert handle is not None  # such a request can name nothing else
-        sent = Dispatch(new.id, kind=HANDLE, mailbox=handle.name, address=new.to, waits="", name=new.sender.name)
+        sent = Dispatch(
+            new.id, kind=RecipientKind.HANDLE, mailbox=handle.name, address=new.to, waits="", name=new.sender.name
+        )
         with trio.move_on_at(new.deadline):
             was_filed = await self._folder.was_filed(new.filing(sent))
             return sent if was_filed else None
@@ -220,7 +223,7 @@ class Repeats:
             if once.key:
                 _note_key(once, sent.message_id, database)
 
-        has_intent = sent.node == HERE and sent.kind == INSTANCE
+        has_intent = sent.node == HERE and sent.kind == RecipientKind.INSTANCE
         change = self._store.change_before_intent if has_intent else self._store.change
         await run_briefly(partial(change, work), self._threads)
 

@@ -14,18 +14,13 @@ import trio
 
 from sotbus.client.session.session import namespace_mark
 from sotbus.protocols import WakeOutcome
-from sotbus.wire.results import Woken
+from sotbus.wire.results import WaitEnd, Woken
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.wire.resolve.directory import RegisteredSession
 
-
-WOKEN = "woken"
-REPLACED = "replaced"
-ENDED = "ended"
-"""Reasons for ending a watcher's wait: mail arrived, a newer watcher replaced it, or the session or node ended."""
 
 RETURN_S = 10.0
 """Seconds that a watcher may need to reach the node, after a wake, the end of a turn or the start of the node."""
@@ -36,7 +31,7 @@ class _Watcher:
         self.session = session
         self.runs = runs
         self.over = trio.Event()
-        self.why = ENDED
+        self.why = WaitEnd.ENDED
 
 
 class Watchers:
@@ -67,7 +62,7 @@ class Watchers:
         *Cancellation*: the process is no longer registered as waiting.
         """
         key = watcher_key(session)
-        self._end(key, REPLACED)
+        self._end(key, WaitEnd.REPLACED)
         watcher = _Watcher(session, runs)
         self._waiting[key] = watcher
         try:
@@ -88,7 +83,7 @@ class Watchers:
         if not await self.check(recipient):
             return WakeOutcome.REFUSED
         key = recipient["watcher"]
-        self._end(key, WOKEN)
+        self._end(key, WaitEnd.WOKEN)
         self._woken_at[key] = time.monotonic()
         return WakeOutcome.WOKEN
 
@@ -125,14 +120,14 @@ class Watchers:
         for key, watcher in tuple(self._waiting.items()):
             if not (watcher.runs() and is_live(watcher.session)):
                 self._died_at[key] = time.time()
-                self._end(key, ENDED)
+                self._end(key, WaitEnd.ENDED)
 
     def close(self) -> None:
         """End all waits because the node is stopping. The watchers then reconnect to the next node."""
         for key in tuple(self._waiting):
-            self._end(key, ENDED)
+            self._end(key, WaitEnd.ENDED)
 
-    def _end(self, key: str, why: str) -> None:
+    def _end(self, key: str, why: WaitEnd) -> None:
         watcher = self._waiting.pop(key, None)
         if watcher is not None:
             watcher.why = why

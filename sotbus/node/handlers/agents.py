@@ -21,7 +21,7 @@ from sotbus.node.passing_on import aim_at_author
 from sotbus.state.messages.lines import ULID
 from sotbus.state.messages.messages import MessageQueries, decode_line
 from sotbus.state.messages.service_mailbox import ServiceMailbox
-from sotbus.state.values import GRACE_S, HTTP, Outgoing, hung, in_thread
+from sotbus.state.values import GRACE_S, CallerKind, Outgoing, hung, in_thread
 from sotbus.supervision.pruning.probes import is_probe
 from sotbus.wire import results
 from sotbus.wire.address import AtHandle, parse
@@ -211,7 +211,9 @@ class AgentService:
             replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
             sender = _as_addressed(sender, replied_to)
         new = Outgoing.of_send(request, sender, deadline, replied_to)
-        if caller.kind == HTTP and request.expires_s:  # HTTP has no other way to say that its client will wait
+        if (
+            caller.kind == CallerKind.HTTP and request.expires_s
+        ):  # HTTP has no other way to say that its client will wait
             new.fields = {**new.fields, ASK: True}
         if caller.as_person:
             new = await aim_at_author(new, self._receipts, self._searching)
@@ -432,7 +434,7 @@ class AgentService:
 
 def _is_own(caller: Caller) -> bool:
     """Check whether a caller is certainly this user's. An HTTP client without a token need not be."""
-    return caller.kind != HTTP or (caller.sender is not None and not caller.sender.is_http_anonymous)
+    return caller.kind != CallerKind.HTTP or (caller.sender is not None and not caller.sender.is_http_anonymous)
 
 
 def _as_addressed(sender: Sender, got: Indexed) -> Sender:

@@ -12,11 +12,12 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.links import public, rights
 from sotbus.links.colleague_listing import fetch_page
 from sotbus.links.colleagues import is_open_to, missing_grant, open_spokes
-from sotbus.links.listing import OK, UNREACHABLE, Listing
+from sotbus.links.listing import Listing
 from sotbus.links.spoke_relay import list_spoke
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
 from sotbus.state.paging import Paging
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import EVERYBODY, Filter
 from sotbus.wire.results import NodeAnswer, Recipients
 
@@ -87,7 +88,7 @@ class AllRecipients:
                 else:
                     found[node] = await self._list_spoke(colleague, spokes[node], deadline, wanted)
             except SotbusError:
-                found[node] = Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=NO_LIST), [])
+                found[node] = Listing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=NO_LIST), [])
 
         async with trio.open_nursery() as nursery:
             for node in nodes:
@@ -110,4 +111,4 @@ class AllRecipients:
         while page.more:
             page = await self._roster.for_peer(colleague, len(rows), deadline, wanted, states=True)
             rows += page.recipients
-        return Listing(NodeAnswer(node=self._links.here, status=OK), rows, page.omitted)
+        return Listing(NodeAnswer(node=self._links.here, status=QueryStatus.OK), rows, page.omitted)

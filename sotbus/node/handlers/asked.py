@@ -17,7 +17,7 @@ from sotbus.errors import SotbusError
 from sotbus.state.messages.crossings import Crossing
 from sotbus.state.messages.fates import is_withdrawn
 from sotbus.state.messages.messages import unknown
-from sotbus.state.store.store import FILED, NOT_FILED
+from sotbus.state.store.store import IntentState
 from sotbus.state.tasks import Step
 from sotbus.state.values import FEDERATED_S, in_thread
 from sotbus.wire import results
@@ -99,7 +99,8 @@ class AskedQuestions:
         sent = await self._pipeline.repeats.by_id(message_id)  # it is being written, or was never filed
         if sent is None:
             raise unknown(message_id)
-        state = {FILED: "filed", NOT_FILED: "not filed"}.get(await self._pipeline.repeats.state(sent), "unknown")
+        words: dict[int, str] = {IntentState.FILED: "filed", IntentState.NOT_FILED: "not filed"}
+        state = words.get(await self._pipeline.repeats.state(sent), "unknown")
         return results.Receipt(id=message_id, state=state, address=sent.address, facts=[])
 
     async def _look_up(

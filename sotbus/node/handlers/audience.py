@@ -12,10 +12,11 @@ import trio
 
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.folder.settings import GUEST
-from sotbus.links.listing import OK, TIMEOUT, UNREACHABLE, BoxQuery, Listing, failed, list_node
+from sotbus.links.listing import BoxQuery, Listing, failed, list_node
 from sotbus.links.spokes import describe_missing_spokes
 from sotbus.machine.text import seconds
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import LIVE, SERVICE_STATES, Filter
 from sotbus.wire.resolve.nodes import may_select
 from sotbus.wire.results import NodeAnswer
@@ -109,7 +110,7 @@ class Audience:
                 query = query._replace(states=self._only_agents, colleagues=self._request.colleagues)
                 problem = await self._spokes.ask(query)
         for answer in self._answers.values():
-            if answer.status == TIMEOUT:
+            if answer.status == QueryStatus.TIMEOUT:
                 answer["detail"] = f"no answer within {seconds(bound_s)}"
         if not selector:
             self._note_missing_boxes(problem)
@@ -150,11 +151,11 @@ class Audience:
         for listing in listings:
             self._spokes.mark(listing)
             earlier = self._answers.get(listing.answer.node)  # a colleague may be listed directly and by their hub
-            if earlier is None or earlier.status != OK:
+            if earlier is None or earlier.status != QueryStatus.OK:
                 self._answers[listing.answer.node] = listing.answer
             if listing.retry_after_s:
                 self.retry_after_s[listing.answer.node] = listing.retry_after_s
-            if listing.colleague == listing.answer.node and listing.answer.status != OK:
+            if listing.colleague == listing.answer.node and listing.answer.status != QueryStatus.OK:
                 self._unlisted_colleagues[listing.colleague] = listing.answer.detail
         found = [addressee for listing in listings for addressee in self._read(listing)]
         undecided = [*self._left_to_home, *found]
@@ -162,7 +163,7 @@ class Audience:
         for addressee in undecided:
             if addressee.home and addressee.home not in self._answers:
                 self._left_to_home.append(addressee)
-            elif not addressee.home or self._answers[addressee.home].status != OK:
+            elif not addressee.home or self._answers[addressee.home].status != QueryStatus.OK:
                 self._add(addressee)
 
     def _read(self, listing: Listing) -> Iterator[Addressee]:
@@ -209,7 +210,9 @@ class Audience:
         if problem and (hub := self._answers.get(self._links.hub or "")) is not None:
             hub["detail"] = describe_missing_spokes(hub, problem)
         for name, why in self._unlisted_colleagues.items():
-            if (answer := self._answers[name]).status == OK:  # it has listed its own sessions over the direct link
+            if (
+                answer := self._answers[name]
+            ).status == QueryStatus.OK:  # it has listed its own sessions over the direct link
                 answer["detail"] = describe_missing_spokes(answer, why)
 
     def _explain_no_box(self, selector: str, direct: list[str], problem: str) -> SotbusError:
@@ -221,4 +224,4 @@ class Audience:
 
 
 def _unasked(node: str, why: str) -> Listing:
-    return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=why), [])
+    return Listing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=why), [])

@@ -39,7 +39,7 @@ from sotbus.machine.processes import (
 )
 from sotbus.machine.text import quoted
 from sotbus.state.sessions.directory import own_entry, public_label
-from sotbus.state.values import OVERSEER, Sender, anonymous, in_thread
+from sotbus.state.values import CallerKind, Sender, anonymous, in_thread
 from sotbus.wire.address import Name
 from sotbus.wire.kinds import Proof, RecipientKind, SenderKind
 from sotbus.wire.label import clean_script_name
@@ -571,7 +571,7 @@ class Authenticator:
 
         *Errors*: as for :meth:`family`; for a caller in a container, Unattested if it is an agent, else NoSession.
         """
-        if caller.kind == OVERSEER:
+        if caller.kind == CallerKind.OVERSEER:
             return
         family = self.family(caller)
         if self.callers.processes.is_contained(family.caller):

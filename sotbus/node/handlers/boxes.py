@@ -27,18 +27,16 @@ from sotbus.machine.text import seconds
 from sotbus.machine.threads import run_in_thread
 from sotbus.package import __version__
 from sotbus.protocols import Destination
-from sotbus.state.sessions.registry_view import UNREADABLE
+from sotbus.state.sessions.registry_view import RegistryTrouble
 from sotbus.wire.boxes import (
-    ANSWERED,
-    DOWN,
-    ROWS,
-    WITHHELD,
     BoxContact,
     BoxContacts,
     Boxes,
     BoxReport,
+    ContactOutcome,
     PeerBox,
     PeerSpokeBoxes,
+    WorkScope,
 )
 from sotbus.wire.resolve.local import HERE
 
@@ -108,7 +106,9 @@ class BoxService:
         peer = self._admit(caller, request.work)
         report = BoxReport(node=self._router.recipients.node, version=__version__)
         if request.work:
-            report["work"] = await self._work.report(trio.current_time() + FOLDER_S, with_rows=request.work == ROWS)
+            report["work"] = await self._work.report(
+                trio.current_time() + FOLDER_S, with_rows=request.work == WorkScope.ROWS
+            )
             report["is_overseen"] = rights.may_oversee(peer)
             _fit([report])
         else:
@@ -155,7 +155,9 @@ class BoxService:
         found: list[BoxContact] = []
 
         async def ask(peer: Peer) -> None:
-            contact = BoxContact(node=peer.name, role=peer.role, outcome=DOWN, transport=self._transport(peer.name))
+            contact = BoxContact(
+                node=peer.name, role=peer.role, outcome=ContactOutcome.DOWN, transport=self._transport(peer.name)
+            )
             contact["may_be_absent"] = peer.roams
             found.append(contact)
             with trio.move_on_after(wait_s) as limit:
@@ -169,7 +171,7 @@ class BoxService:
                 nursery.start_soon(ask, peer)
         reports = LinkReports(self._links)
         for contact in found:
-            if contact.outcome == DOWN and not self._links.is_up(contact.node):
+            if contact.outcome == ContactOutcome.DOWN and not self._links.is_up(contact.node):
                 contact["detail"] = reports.why_down(contact.node) or contact.detail
                 contact["hint"] = reports.remedy(contact.node)
                 if not work:
@@ -201,10 +203,10 @@ class BoxService:
         try:
             response = await self._links.ask(peer.name, PeerBox(work))
             if response.code == "op_denied" or (work and not response.ok):
-                contact.update(outcome=WITHHELD, detail=str(response.error))
+                contact.update(outcome=ContactOutcome.WITHHELD, detail=str(response.error))
             else:
                 response.check()
-                contact.update(report=BoxReport.read(response.payload), outcome=ANSWERED)
+                contact.update(report=BoxReport.read(response.payload), outcome=ContactOutcome.ANSWERED)
         except SotbusError as error:
             contact["detail"] = failed(peer.name, error).answer.detail
         except ValueError:
@@ -234,7 +236,7 @@ class BoxService:
         else:
             report.update(lock_manager=manager, record=record, is_guest=seen.guest)
             node = appender(seen, links)
-            if seen.trouble == UNREADABLE:
+            if seen.trouble == RegistryTrouble.UNREADABLE:
                 report["obstacle"] = f"the registry in {root} cannot be read"
             elif isinstance(node, SotbusError):
                 report.update(obstacle=str(node), hint=node.hint)

@@ -21,7 +21,7 @@ from sotbus.machine.text import quoted
 from sotbus.node.handlers.authentication import NoSession
 from sotbus.protocols import JobStatus
 from sotbus.state.values import FEDERATED_S, Dispatch, Outgoing, in_thread
-from sotbus.supervision.jobs.job import PID, RUN, TrackedJob, describe
+from sotbus.supervision.jobs.job import JobKind, TrackedJob, describe
 from sotbus.wire import operations as ops
 from sotbus.wire import results
 from sotbus.wire.address import Instance, Subagent
@@ -86,7 +86,7 @@ class JobService:
 
     async def supervise(self, request: ops.SuperviseRequest, caller: Caller, bound_s: float) -> results.Supervised:
         """Track a supervisor that is about to start its command, and tell the caller where the job's files go."""
-        job = await self._new_job(RUN, request, caller, bound_s)
+        job = await self._new_job(JobKind.RUN, request, caller, bound_s)
         process, _ = await self._find_process(str(request.pid), caller, bound_s)
         try:
             job = await in_thread(partial(self._table.add, replace(job, process=process)), bound_s, self._threads)
@@ -115,7 +115,7 @@ class JobService:
         if request.needs_session:
             await self._auth.sender(caller, bound_s)
         job, trouble = await self._new_job(kind, request, caller, bound_s), ""
-        if kind == PID:
+        if kind == JobKind.PID:
             process, status = await self._find_process(typed, caller, bound_s)
             job = replace(job, process=process, status=status)
         elif request.submitted and kind:
@@ -227,12 +227,12 @@ class JobService:
         if request.is_agent:
             _, owner, _ = await self._identify(caller, request.handle, bound_s)
             self._check_agents_log(job, owner)
-        if job.kind == PID:
+        if job.kind == JobKind.PID:
             why = f"job {job.id} is a tracked process, whose output sotbus does not have"
             raise BadRequest(why, hint="a command that is started with 'sotbus run' has a log")
-        if job.kind == RUN and request.task:
+        if job.kind == JobKind.RUN and request.task:
             raise BadRequest(f"job {job.id} is not an array", hint="omit --task")
-        if job.kind == RUN:
+        if job.kind == JobKind.RUN:
             path = self._local.folder.log(job.id)
         else:
             path = self._scheduled.require(job.kind).find_log(job.status, request.task)
@@ -249,7 +249,7 @@ class JobService:
         if not owner or target_for(owner) != target_for(job.owner):
             why = f"an agent reads only its own logs, and job {job.id} belongs to {job.owner_name or 'no session'}"
             raise Refused(why, "op_denied", hint="ask its owner, or your user")
-        if job.kind not in (RUN, PID):
+        if job.kind not in (JobKind.RUN, JobKind.PID):
             path = describe(job).log or "'sotbus jobs' names the file once it is known"
             raise Refused(f"an agent must read a batch job's log with its own tools: {path}", "op_denied")
 
@@ -364,7 +364,7 @@ class JobService:
         entry = describe(self._table.as_known(job))
         entry["node"] = self._router.recipients.node
         searched = job.search.unasked if job.search and job.search.has_grounds else ()
-        for kind in searched if job.ended or job.kind in (RUN, PID) else [job.kind]:
+        for kind in searched if job.ended or job.kind in (JobKind.RUN, JobKind.PID) else [job.kind]:
             entry["trouble"] = self._scheduled.trouble(kind)
             if entry.trouble:
                 entry["trouble_hint"] = self._scheduled.remedy(kind)

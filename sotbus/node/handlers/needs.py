@@ -15,23 +15,19 @@ from sotbus.supervision.overview_jobs import LISTED
 from sotbus.supervision.remedies import dismissal, job_remedy, remedy
 from sotbus.wire.address import NODE
 from sotbus.wire.boxes import (
-    DOWN,
-    JOB,
-    MAIL,
-    NEEDS,
-    ROWS,
-    STALL,
-    UNCHECKED,
-    WITHHELD,
     BoxContact,
     BoxSummary,
+    ContactOutcome,
     Needs,
+    WorkScope,
     command_on,
     is_plain_word,
 )
 from sotbus.wire.label import clean
+from sotbus.wire.link_states import LinkCause
+from sotbus.wire.needs import NeedKind
 from sotbus.wire.resolve.nodes import KnownNode, select
-from sotbus.wire.results import REFUSED, Need, Session, SessionJob
+from sotbus.wire.results import Need, Session, SessionJob
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator
@@ -41,7 +37,7 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.own_work import OwnWork
     from sotbus.wire.boxes import Boxes
 
-ORDER = (STALL, JOB, MAIL, UNCHECKED)
+ORDER = (NeedKind.STALL, NeedKind.JOB, NeedKind.MAIL, NeedKind.UNCHECKED)
 
 MAX_NEEDS, MAX_TEXT = 60, 600
 """The most needs to accept from one box, and the maximum length of each one's text, in characters."""
@@ -81,12 +77,12 @@ class NeedsService:
         try:
             found = await self._own.needs(deadline, is_private=True)
         except SotbusError as error:
-            found = [Need(kind=UNCHECKED, text=f"not checked: {error}")]
+            found = [Need(kind=NeedKind.UNCHECKED, text=f"not checked: {error}")]
         return [self._complete(need, self._router.recipients.node) for need in found]
 
     async def elsewhere(self, wait_s: float, *, with_rows: bool = False) -> OtherBoxes:
         """Ask the other boxes. One that does not tell within ``wait_s`` seconds is listed as unchecked."""
-        answers = await self._boxes.ask_all(ROWS if with_rows else NEEDS, wait_s)
+        answers = await self._boxes.ask_all(WorkScope.ROWS if with_rows else WorkScope.NEEDS, wait_s)
         self._overseen = self._list_overseen(answers)
         reports = LinkReports(self._router.links)
         needs = [self._unchecked(contact, reports) for contact in self._unlisted(answers)]
@@ -134,13 +130,15 @@ class NeedsService:
         status = read_status(row.state, row.status)
         if status.needs_terminal:
             return status.remedy(row.handle or row.id)
-        need = self._complete(Need(kind=STALL, cause=row.status.obstacle, text="", target=row.id), node)
+        need = self._complete(Need(kind=NeedKind.STALL, cause=row.status.obstacle, text="", target=row.id), node)
         return ": ".join(filter(None, (need.advice, need.command)))
 
     def _contacts(self, answers: Boxes) -> Iterable[BoxContact]:
         """Return one answer for each box. A hub speaks neither for this node, nor for one of its peers."""
         behind = f"its hub cannot ask it: {answers.unlisted}"
-        unasked = (BoxContact(node=node, role="", outcome=WITHHELD, detail=behind) for node in answers.unchecked)
+        unasked = (
+            BoxContact(node=node, role="", outcome=ContactOutcome.WITHHELD, detail=behind) for node in answers.unchecked
+        )
         known = {name.lower() for name in (self._router.recipients.node, *self._router.links.peers)}
         spokes = {
             contact.node: contact
@@ -155,16 +153,26 @@ class NeedsService:
         for hub in answers.contacts if answers.unlisted and not answers.unchecked else ():
             if hub.node == self._router.links.hub and hub.report and hub.report.work:
                 detail = f"any other spokes of it: {answers.unlisted}"
-                yield BoxContact(node=hub.node, role=hub.role, outcome=WITHHELD, detail=detail)
+                yield BoxContact(node=hub.node, role=hub.role, outcome=ContactOutcome.WITHHELD, detail=detail)
 
     def _unchecked(self, contact: BoxContact, reports: LinkReports) -> Need:
         box = self.box_name(contact.node)
-        cause, why, advice, command = WITHHELD, contact.detail or "it sent no report", "", command_on(box, "top --once")
-        if contact.outcome == DOWN:
-            cause, why = DOWN, f"unreachable: {why}" if why and "unreachable" not in why else why or "unreachable"
+        cause, why, advice, command = (
+            ContactOutcome.WITHHELD,
+            contact.detail or "it sent no report",
+            "",
+            command_on(box, "top --once"),
+        )
+        if contact.outcome == ContactOutcome.DOWN:
+            cause, why = (
+                ContactOutcome.DOWN,
+                f"unreachable: {why}" if why and "unreachable" not in why else why or "unreachable",
+            )
             advice, command = self.remedy_for_down(contact.node, box, reports)
         text = _line(f"not checked: {why}")
-        return Need(kind=UNCHECKED, node=contact.node, box=box, cause=cause, text=text, advice=advice, command=command)
+        return Need(
+            kind=NeedKind.UNCHECKED, node=contact.node, box=box, cause=cause, text=text, advice=advice, command=command
+        )
 
     def remedy_for_down(self, node: str, box: str, reports: LinkReports) -> tuple[str, str]:
         """Return the advice and the command for another of the user's boxes that does not answer."""
@@ -174,7 +182,7 @@ class NeedsService:
         if diagnosis.hint:
             return diagnosis.hint, ""
         restart = command_on(box, "node restart")
-        if diagnosis.cause == REFUSED:
+        if diagnosis.cause == LinkCause.REFUSED:
             return "its node seems not to be running", restart
         advice = "after a sleep, give the link a minute"
         if time.monotonic() - self._started_at < REDIAL_S:  # as when this command has started it
@@ -190,7 +198,7 @@ class NeedsService:
         """Copy the known fields of a need, and add its box and its remedy."""
         person, is_local = self._router.recipients.person, node == self._router.recipients.node
         need = Need(
-            kind=found.kind if found.kind in ORDER else STALL,
+            kind=found.kind if found.kind in ORDER else NeedKind.STALL,
             node=node,
             box=self.box_name(node),
             cause=one_line(found.cause, MAX_NAME),
@@ -201,7 +209,7 @@ class NeedsService:
             advice=found.advice if is_local else "",
         )
         prefix = "" if is_local else source.id_prefix(need.box, node, self._schedulers)
-        if need.kind == JOB:
+        if need.kind == NeedKind.JOB:
             need["advice"], need["command"] = job_remedy(found, prefix)
         else:
             need["advice"], need["command"] = remedy(

@@ -15,7 +15,7 @@ from sotbus.links.listing import failed
 from sotbus.links.spoke_relay import other_spokes
 from sotbus.links.status import LinkReports, SharedReports
 from sotbus.machine.text import bounded, suggest
-from sotbus.state.values import OVERSEER, in_thread
+from sotbus.state.values import CallerKind, in_thread
 from sotbus.wire import subcodes
 from sotbus.wire.boxes import command_on
 from sotbus.wire.operations import PauseRequest
@@ -94,7 +94,7 @@ class Oversight:
         peer = self._links.peers[caller.name]
         rights.require_oversight(peer)
         if request.node == self._here:
-            return await perform(request.operation, request.arguments, replace(caller, kind=OVERSEER), 0.0)
+            return await perform(request.operation, request.arguments, replace(caller, kind=CallerKind.OVERSEER), 0.0)
         if request.node not in other_spokes(self._links, peer):
             raise UnknownNode(f"it has no spoke {bounded(request.node)}")
         try:

@@ -17,11 +17,12 @@ from sotbus.supervision.jobs.job import describe
 from sotbus.supervision.overview_remote import WORK_FIELDS
 from sotbus.supervision.remedies import MAX_DISMISSED
 from sotbus.supervision.stalls import wording
-from sotbus.supervision.stalls.schedulers import CLUSTER_LOGIN, SCHEDULER_DOWN, scheduler_subject
+from sotbus.supervision.stalls.schedulers import scheduler_subject
 from sotbus.supervision.stalls.stall import LISTED_S
-from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, UNCHECKED, BoxWork
+from sotbus.wire.boxes import BoxWork
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import PARKED
+from sotbus.wire.needs import JobCause, NeedKind, StallCause
 from sotbus.wire.notices import NoticeState
 from sotbus.wire.results import Need, Session
 
@@ -91,13 +92,15 @@ class OwnWork:
         if waiting.cancelled_caught:
             raise SotbusError("its node is still starting")
         reported.sort(key=lambda stall: -stall.since)
-        stalls = [_stall(STALL, stall, is_private) for stall in reported]
+        stalls = [_stall(NeedKind.STALL, stall, is_private) for stall in reported]
         for need, stall in zip(stalls[: MAX_STALLS + MAX_DISMISSED], reported, strict=False):
             if stall.work:
                 need["dismiss_by"] = [dismissal_name(stall, reported)]
         found = _limited(stalls, MAX_STALLS, "more stall")
         found += (
-            _stall(UNCHECKED, each, is_private) for each in early if each.cause in (SCHEDULER_DOWN, CLUSTER_LOGIN)
+            _stall(NeedKind.UNCHECKED, each, is_private)
+            for each in early
+            if each.cause in (StallCause.SCHEDULER_DOWN, StallCause.CLUSTER_LOGIN)
         )
         stalled = self._stalls.dismissed() | {stall.subject for stall in reported}
         return found + await in_thread(partial(self._read, stalled), deadline - trio.current_time(), self._thread)
@@ -125,7 +128,7 @@ class OwnWork:
                 entry = describe(job)
                 how = ": ".join(filter(None, ("was lost" if entry.outcome == "unknown" else "failed", entry.result)))
                 will_be_read = job.hears_more and state in (NoticeState.PENDING, NoticeState.UNREAD)
-                need = _job(job, JOB_FAILED if will_be_read else JOB_UNTOLD, how)
+                need = _job(job, JobCause.FAILED if will_be_read else JobCause.UNTOLD, how)
                 need["has_log"] = bool(entry.log)
                 # Forgetting a command would also lose the results of the batch jobs that it has left running.
                 need["dismiss_by"] = [] if self._jobs.left_by(job.id) else [need.target]
@@ -134,7 +137,7 @@ class OwnWork:
     def _mail(self) -> Iterator[Need]:
         if self._inbox is not None and (backlog := self._summaries.get(self._inbox)) and backlog.unread:
             text = f"{counted(backlog.unread, 'unread message')} in your inbox"
-            yield Need(kind=MAIL, text=text, age_s=max(0, age_s(backlog.oldest) or 0), count=backlog.unread)
+            yield Need(kind=NeedKind.MAIL, text=text, age_s=max(0, age_s(backlog.oldest) or 0), count=backlog.unread)
 
 
 def _stall(kind: str, stall: Stall, is_private: bool) -> Need:
@@ -153,11 +156,11 @@ def _stall(kind: str, stall: Stall, is_private: bool) -> Need:
 def _job(job: TrackedJob, cause: str, what: str) -> Need:
     age_s = max(0, int(time.time() - (job.ended or job.started)))
     text = f'job {job.id} "{describe(job).name}" {what}'
-    return Need(kind=JOB, cause=cause, text=text, age_s=age_s, target=str(job.id))
+    return Need(kind=NeedKind.JOB, cause=cause, text=text, age_s=age_s, target=str(job.id))
 
 
 def _stuck_job(job: TrackedJob, *, can_cancel: bool) -> Need:
-    need = _job(job, JOB_STUCK, f"cannot start: {describe(job).stuck}")
+    need = _job(job, JobCause.STUCK, f"cannot start: {describe(job).stuck}")
     if not can_cancel:
         need["dismiss_by"] = [need.target]
     return need

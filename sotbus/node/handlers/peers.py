@@ -28,11 +28,11 @@ from sotbus.state.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed
 from sotbus.supervision.expect.asks import CHECK_S
 from sotbus.wire import results
 from sotbus.wire.address import Name, Subagent, parse
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import Filter
 from sotbus.wire.message import check_sender, stamp
 from sotbus.wire.message_fields import CROSSING_FIELDS, check_fields, pick_fields
 from sotbus.wire.resolve.errors import Gone, NotFound
-from sotbus.wire.resolve.local import HANDLE, REMOTE, SERVICE
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
@@ -227,7 +227,7 @@ class PeerService:
         reply = self._expectations.unquiet_answer(reply)
         sent = await self._pipeline.send(reply)
         self._expectations.note_sent(reply)
-        return sent._replace(kind=SERVICE, address=self._router.recipients.person.own_address).result()
+        return sent._replace(kind=RecipientKind.SERVICE, address=self._router.recipients.person.own_address).result()
 
     async def file_for_guest(self, request: GuestFile, caller: Caller, bound_s: float) -> None:
         """Append a message that a guest has resolved and admitted; see :mod:`sotbus.links.hub_filing`."""
@@ -308,7 +308,9 @@ class PeerService:
         find = partial(self._messages.find_for_handle, request.handle, request.id)
         if (filed := await in_thread(find, bound_s, self._threads)) is None:
             # This host's mount may not show the message yet. It is then new and unread.
-            filed = Indexed(request.id, HANDLE, request.handle, 0, 0, "", "", "", "", "", "", "")._replace(ts=stamp())
+            filed = Indexed(
+                request.id, RecipientKind.HANDLE, request.handle, 0, 0, "", "", "", "", "", "", ""
+            )._replace(ts=stamp())
         return await self._states.look_up(filed, CHECK_S, host="")
 
     async def _responded_to(
@@ -338,7 +340,9 @@ class PeerService:
         if sent is None and response.asker and is_handle(got) and sender.node == peer.name:
             asker = parse(response.asker)
             if peer.may(FORWARD) and rights.may_share_folder(peer, peers.get(asker.node)):  # its node looks there
-                return Indexed(link_id, REMOTE, got, 0, 0, link_id, "", str(asker.recipient), asker.node, "", "", "")
+                return Indexed(
+                    link_id, RecipientKind.REMOTE, got, 0, 0, link_id, "", str(asker.recipient), asker.node, "", "", ""
+                )
         raise Refused(f"this node did not send {bounded(link_id)} to {sender.identity}", "not_recipient")
 
 

@@ -16,12 +16,13 @@ from sotbus.client.session.mail import Mailbox
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links import public
-from sotbus.links.listing import OK, Listing, list_nodes
+from sotbus.links.listing import Listing, list_nodes
 from sotbus.state.paging import Paging
 from sotbus.state.sessions.shortest import ShortestAddresses
 from sotbus.state.values import in_thread
 from sotbus.wire.address import Address, Name
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import EVERYBODY, LIVE, Filter, live_first, service_state
 from sotbus.wire.resolve.local import claims_on, rank
 from sotbus.wire.results import Listed, NodeAnswer, Recipients
@@ -120,13 +121,13 @@ class Roster:
         elif not (found := await view.spokes.selected(selector, deadline, wanted)):
             raise view.unknown(selector)
         nodes = list(dict.fromkeys([*direct, *found]))
-        if snapshot.guest and links.hub in found and found[links.hub].answer.status == OK:
+        if snapshot.guest and links.hub in found and found[links.hub].answer.status == QueryStatus.OK:
             rows = [listed for listed in rows if listed.kind != RecipientKind.HANDLE]  # the folder's hub lists them
         own_rows = list(rows)
         rows += (row for node in nodes if node != here for row in found[node].rows)
         omitted += sum(listed.omitted for listed in found.values())
         is_whole = here in nodes and not (wanted.name or wanted.topic) and wanted.status in ("", LIVE)
-        is_whole &= all(node in found and found[node].answer.status == OK for node in links.in_view)
+        is_whole &= all(node in found and found[node].answer.status == QueryStatus.OK for node in links.in_view)
         selectors = {node: view.selector(node) for node in nodes}
         host = (snapshot.guest and links.hub) or ""
         folder_nodes = (here, host, view.spokes.hub)
@@ -141,7 +142,9 @@ class Roster:
         shortest = await in_thread(name_rows, deadline - trio.current_time(), self._threads)
         for listing in found.values():
             view.spokes.mark(listing)
-        answers = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
+        answers = [
+            found[node].answer if node != here else NodeAnswer(node=here, status=QueryStatus.OK) for node in nodes
+        ]
         await self._sessions.ask_wakers()
         return _WholeList(live_first(rows), omitted, snapshot.agents, shortest, answers, {})
 
@@ -187,7 +190,7 @@ class Roster:
         if states:
             add_states = partial(self._sessions.with_states, rows, snapshot.agents, {})
             await in_thread(add_states, deadline - trio.current_time(), self._threads)
-        return Listing(NodeAnswer(node=self._recipients.node, status=OK), rows, omitted)
+        return Listing(NodeAnswer(node=self._recipients.node, status=QueryStatus.OK), rows, omitted)
 
     async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float, *, named: bool = False) -> Recipients:
         """Return the local recipients that best match a name or an ID, limited to those that ``peer`` may send to.

@@ -36,14 +36,11 @@ from sotbus.state.filing.unread_limit import MailboxFull
 from sotbus.state.messages.mutes import Muted
 from sotbus.state.process import drop_tracebacks
 from sotbus.state.values import (
-    AGENT,
     ANSWER_S,
     CLIENTS,
     FEDERATED_S,
     FILE_S,
-    HTTP,
-    OVERSEER,
-    SESSION,
+    CallerKind,
     Operation,
     Outgoing,
     in_thread,
@@ -86,9 +83,9 @@ if TYPE_CHECKING:
 
 R = TypeVar("R", bound="Request[Any]")
 
-AGENTS = frozenset([AGENT])
+AGENTS = frozenset([CallerKind.AGENT])
 
-OVERSEERS = AGENTS | {OVERSEER}
+OVERSEERS = AGENTS | {CallerKind.OVERSEER}
 """The callers of an operation that the person may also request from another of their boxes."""
 
 BOXES = frozenset([HUB, LINKED, GUEST])
@@ -96,7 +93,7 @@ BOXES = frozenset([HUB, LINKED, GUEST])
 
 NODES = BOXES | {PEER}
 
-FROM_LINKS = NODES | {OVERSEER}
+FROM_LINKS = NODES | {CallerKind.OVERSEER}
 """The callers that say how long they wait. A hub must give up on the next node before that, or it gets the blame."""
 
 ADDRESSEE = frozenset({"to", "handle"})
@@ -211,7 +208,7 @@ class NodeService:
 
     async def file(self, request: ops.FileRequest, caller: Caller, bound_s: float) -> results.Filed:
         """Handle a ``comm.file`` request, which sends mail to a handle, through :meth:`Pipeline.send`."""
-        peer = "" if caller.kind == SESSION else caller.name
+        peer = "" if caller.kind == CallerKind.SESSION else caller.name
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
         self.links.daemons.note_mail_from(caller.host)
         if new.fields:
@@ -443,7 +440,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.OverviewRequest, CLIENTS, NodeService.overview),
         _own(ops.NotifyRequest, CLIENTS, NodeService.notify, math.inf),
         _own(ops.WaitRequest, AGENTS, NodeService.wait, math.inf),
-        _own(ops.NodeRequest, AGENTS | {HTTP}, NodeService.node),
+        _own(ops.NodeRequest, AGENTS | {CallerKind.HTTP}, NodeService.node),
         _own(ops.InboxRequest, AGENTS, NodeService.read_inbox),
         _own(ops.DismissRequest, AGENTS, lambda service, *arguments: service.handlers.dismissals.dismiss(*arguments)),
         _of_sessions(ops.WakesRequest, SessionService.check_wakes, CLIENTS),
@@ -469,18 +466,18 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_feed(history.SessionNameRequest, FeedService.name),
         _own(history.BearersRequest, AGENTS, lambda service, *arguments: service.handlers.hints.bearers(*arguments)),
         _advising(NameHints.add_local, "address", _of_agents(ops.MuteRequest, AGENTS, AgentService.mute)),
-        _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
+        _of_agents(ops.SendRequest, AGENTS | {CallerKind.HTTP}, AgentService.send),
         _own(SendManyRequest, AGENTS, lambda service, *arguments: service.handlers.fan_out.begin(*arguments)),
         _own(CopiesRequest, AGENTS, lambda service, *arguments: service.handlers.fan_out.report(*arguments), math.inf),
-        _of_agents(ops.RecipientsRequest, AGENTS | {HTTP}, AgentService.recipients),
-        _of_agents(ops.ResolveRequest, AGENTS | {HTTP}, AgentService.resolve),
-        _of_agents(ops.MessageRequest, AGENTS | {HTTP}, AgentService.message),
-        _of_agents(ops.AckRequest, AGENTS | {HTTP}, AgentService.ack),
-        _of_agents(ops.RepliesRequest, AGENTS | {HTTP}, AgentService.replies),
+        _of_agents(ops.RecipientsRequest, AGENTS | {CallerKind.HTTP}, AgentService.recipients),
+        _of_agents(ops.ResolveRequest, AGENTS | {CallerKind.HTTP}, AgentService.resolve),
+        _of_agents(ops.MessageRequest, AGENTS | {CallerKind.HTTP}, AgentService.message),
+        _of_agents(ops.AckRequest, AGENTS | {CallerKind.HTTP}, AgentService.ack),
+        _of_agents(ops.RepliesRequest, AGENTS | {CallerKind.HTTP}, AgentService.replies),
         _of_agents(ops.FirstReplyRequest, AGENTS, AgentService.first_reply),
         _own(EndWaitsRequest, AGENTS, lambda service, *arguments: service.handlers.asked.end_waits(*arguments)),
         _of_agents(OpenQuestionsRequest, AGENTS, AgentService.open_questions),
-        _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
+        _of_agents(ops.MailRequest, AGENTS | {CallerKind.HTTP}, AgentService.mail),
         _own(ops.HeldRequest, AGENTS, lambda service, *arguments: service.handlers.held.list_mail(*arguments)),
         _own(ops.CancelHeldRequest, AGENTS, lambda service, *arguments: service.handlers.held.cancel(*arguments)),
         _advising(NameHints.add_to, "to", _of_jobs(ops.SuperviseRequest, JobService.supervise)),

@@ -19,7 +19,7 @@ from sotbus.node.http import metrics, openapi
 from sotbus.node.http.errors import STATUSES
 from sotbus.node.http.guard import read_body
 from sotbus.node.http.routes import EVENTS, JSON, SERVICE
-from sotbus.state.values import ANSWER_S, HTTP, Caller, Sender, anonymous
+from sotbus.state.values import ANSWER_S, Caller, CallerKind, Sender, anonymous
 from sotbus.wire.address import Name
 from sotbus.wire.kinds import SenderKind
 from sotbus.wire.label import clean_from
@@ -120,7 +120,7 @@ class Api:
     async def _ask(self, sender: Sender, operation: str, payload: Mapping[str, Any]) -> dict[str, Any]:
         """Run an operation on the node's service and return its result. *Errors*: SotbusError."""
         service = self._shared.service
-        caller = Caller(HTTP, sender.principal, math.inf, ANSWER_S, sender=sender)
+        caller = Caller(CallerKind.HTTP, sender.principal, math.inf, ANSWER_S, sender=sender)
         service.under_way += 1
         try:
             return await service.perform(operation, payload, caller, 0.0)

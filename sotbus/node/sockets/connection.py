@@ -22,7 +22,7 @@ from sotbus.node.handlers.table import OPERATIONS
 from sotbus.package import __version__
 from sotbus.protocols import NotSentError, OutcomeUnknownError
 from sotbus.state.standstill import Standstill, elapsed_s
-from sotbus.state.values import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
+from sotbus.state.values import ANSWER_S, LINK_S, Caller, CallerKind
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PROTOCOLS
 from sotbus.wire.frames import VERSION, Decoder, Frame, FrameError, encode
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
@@ -215,7 +215,11 @@ class Connection:
         """
         wire, op = self._wire, frame.op
         wire.service.under_way += 1
-        kind, bound_s = (DAEMON, LINK_S) if self.is_link else (SESSION if self.process is None else AGENT, ANSWER_S)
+        kind, bound_s = (
+            (CallerKind.DAEMON, LINK_S)
+            if self.is_link
+            else (CallerKind.SESSION if self.process is None else CallerKind.AGENT, ANSWER_S)
+        )
         if op == WaitRequest.op:
             self.is_watcher = True
         try:
@@ -224,7 +228,7 @@ class Connection:
             wire.requests[op if op in OPERATIONS and kind in OPERATIONS[op].callers else "unknown"] += 1
             caller = Caller(kind, self.name, bound_s, bound_s, self.process, disconnected=self.disconnected)
             caller.pid, caller.host = self._stream.peer.pid, str(self.hello.get("host", ""))
-            caller.as_person = kind == AGENT and self.hello.get("as_person") is True
+            caller.as_person = kind == CallerKind.AGENT and self.hello.get("as_person") is True
             if caller.as_person:
                 caller.answers_to = str(self.hello.get("answers_to", ""))
             payload = await wire.service.respond(op, frame.payload, caller, elapsed_s() - since)

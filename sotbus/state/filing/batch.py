@@ -12,6 +12,7 @@ import threading
 import time
 from collections import deque
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 import trio
@@ -23,7 +24,7 @@ from sotbus.state.filing.settling import ids_on_disk, line_hash, settle
 from sotbus.state.filing.unread_limit import Quota
 from sotbus.state.standstill import elapsed_s
 from sotbus.state.store.database import StoreError
-from sotbus.state.store.store import FILED, NOT_FILED, Intent
+from sotbus.state.store.store import Intent, IntentState
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -40,13 +41,16 @@ if TYPE_CHECKING:
 COARSE_S = 0.01
 """Seconds by which a timeout may fire late, so that deadlines that are close together are handled in one pass."""
 
-QUEUED, TAKEN, DECIDED = "queued", "taken", "decided"
-"""The states of a message that waits to be written.
-
-``QUEUED``: it can still be withdrawn. ``TAKEN``: it is in a batch, and may be written. ``DECIDED``: it is finished.
-"""
 
 STILL_OPEN = "cannot check whether a message with this ID was already filed, so the outcome is unknown"
+
+
+class WriteStage(StrEnum):
+    """The stage of a message that waits to be written."""
+
+    QUEUED = "queued"  # it can still be withdrawn
+    TAKEN = "taken"  # it is in a batch, and may be written
+    DECIDED = "decided"
 
 
 class Wait:
@@ -169,7 +173,7 @@ class WaitingFiling:
         self.asked_at = elapsed_s()
         self.deadline = deadline
         self.waits: list[Wait] = []
-        self.state = QUEUED
+        self.state = WriteStage.QUEUED
         self.error: SotbusError | None = None
         self.done = False
         self.quota = Quota.WHOLE
@@ -225,7 +229,7 @@ class FilingQueue:
         """Put messages that were taken for a batch back at the front of the queue."""
         with self.lock:
             for waiting in reversed(list(filings)):
-                waiting.state = QUEUED
+                waiting.state = WriteStage.QUEUED
                 self._waiting.appendleft(waiting)
                 self.bytes += len(waiting.line)
 
@@ -235,9 +239,9 @@ class FilingQueue:
         Return False if it has already left the queue. It may then have been written to the mailbox, or be written soon.
         """
         with self.lock:
-            if waiting.state != QUEUED:
+            if waiting.state != WriteStage.QUEUED:
                 return False
-            waiting.state = DECIDED
+            waiting.state = WriteStage.DECIDED
             self._waiting.remove(waiting)
             self.bytes -= len(waiting.line)
             return True
@@ -258,7 +262,7 @@ class FilingQueue:
                     break
                 self._waiting.popleft()
                 self.bytes -= len(waiting.line)
-                waiting.state = TAKEN
+                waiting.state = WriteStage.TAKEN
                 if waiting.deadline <= now:
                     late.append(waiting)
                 else:
@@ -350,7 +354,7 @@ class GroupCommit:
         error which says that their outcome is unknown.
         """
         why = "the node stopped while writing the message; the outcome is unknown"
-        if hung := [waiting for waiting in self._taken if waiting.state == TAKEN]:
+        if hung := [waiting for waiting in self._taken if waiting.state == WriteStage.TAKEN]:
             self._decide(hung, FilingFailed(why, outcome_unknown=True))
         with self._queue.lock:
             return list(self.decided)
@@ -403,7 +407,7 @@ class GroupCommit:
         repeats: dict[WaitingFiling, Intent] = {}
         for filing in first:
             before = self._known.get(filing)
-            if before is None or before.state != FILED:
+            if before is None or before.state != IntentState.FILED:
                 left.append(filing)
             elif self._is_same(filing, before):
                 repeats[filing] = before
@@ -496,7 +500,7 @@ class GroupCommit:
         intents: list[Intent] = []
         for filing in self._taken:
             before = self._known.get(filing)
-            if before is not None and before.state != NOT_FILED:
+            if before is not None and before.state != IntentState.NOT_FILED:
                 if self._is_same(filing, before):
                     self._open.append((filing, before))
                 else:
@@ -556,8 +560,8 @@ class GroupCommit:
         """Give a result to messages of this batch that have none yet: ``error``, or success if that is None."""
         with self._queue.lock:
             for waiting in filings:
-                if waiting.state == TAKEN:
-                    waiting.state = DECIDED
+                if waiting.state == WriteStage.TAKEN:
+                    waiting.state = WriteStage.DECIDED
                     self._record(waiting, error)
 
     def _record(self, waiting: WaitingFiling, error: SotbusError | None) -> None:

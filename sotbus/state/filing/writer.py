@@ -27,7 +27,7 @@ from sotbus.state.filing.settling import ids_on_disk
 from sotbus.state.filing.unread_limit import Quota
 from sotbus.state.standstill import elapsed_s
 from sotbus.state.store.database import StoreError
-from sotbus.state.store.store import NOT_FILED, OPEN
+from sotbus.state.store.store import IntentState
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -406,11 +406,11 @@ class FolderWriter:
             known = await run_in_thread(lambda: self.target.store.intent_of(message_id), self._store_threads)
         except (StoreError, NoThread) as error:
             raise FilingFailed(f"{error}; the outcome is unknown", outcome_unknown=True) from error
-        if known is None or known.state == NOT_FILED:
+        if known is None or known.state == IntentState.NOT_FILED:
             return False
         if (known.mailbox, known.body_hash) != (filing.to, body_hash(filing)):
             return False
-        if known.state == OPEN:
+        if known.state == IntentState.OPEN:
             raise FilingFailed(STILL_OPEN, outcome_unknown=True)
         path = self.target.folder.inbox(filing.to)
         try:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from sotbus.bus.feed.sieve import ALL_LINES, ODD_LABEL, ODD_TEXT, Clue, choose_word
 from sotbus.errors import BadRequest
 from sotbus.state.messages.messages import PAGE_BYTES, decode_line, find_state
-from sotbus.wire.history import AWAY, KEPT, StoredLine, StoredPage
+from sotbus.wire.history import StoredKind, StoredLine, StoredPage
 from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.stored_message import StoredMessage
 
@@ -37,11 +37,11 @@ Positioned = tuple[float, StoredLine | None]
 
 def read_page(receipts: Receipts, request: StoredMailRequest) -> StoredPage:
     """Read one page. This blocks. *Errors*: BadRequest, StoreError."""
-    if request.kind not in (AWAY, KEPT):
-        raise BadRequest(f"{request.op}: 'kind' must be {AWAY} or {KEPT}")
-    read = _read_away if request.kind == AWAY else _read_kept
+    if request.kind not in (StoredKind.AWAY, StoredKind.KEPT):
+        raise BadRequest(f"{request.op}: 'kind' must be {StoredKind.AWAY} or {StoredKind.KEPT}")
+    read = _read_away if request.kind == StoredKind.AWAY else _read_kept
     page = StoredPage(lines=[], next=request.position, more=False)
-    if request.kind == AWAY and not request.backwards:
+    if request.kind == StoredKind.AWAY and not request.backwards:
         page["next"] = min(request.position, receipts.crossings.last_number())
     size = 0
     for count, (position, stored) in enumerate(read(receipts, request)):

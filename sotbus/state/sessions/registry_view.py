@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -29,8 +30,13 @@ since it is shorter than the wait for the inbox lock that follows. A message is 
 snapshot.
 """
 
-MISSING, UNREADABLE = "missing", "unreadable"
-"""The reasons why a snapshot of the registry can have no entries: the file is missing or cannot be read."""
+
+class RegistryTrouble(StrEnum):
+    """The reason why a snapshot of the registry has no entries."""
+
+    NONE = ""
+    MISSING = "missing"
+    UNREADABLE = "unreadable"
 
 
 class RegistrySnapshot:
@@ -40,14 +46,19 @@ class RegistrySnapshot:
         says why, and ``hint`` may add the cause and a remedy.
     :param guest: whether the folder with the registry and inboxes belongs to another box.
     :param agents: the registry's entries.
-    :param trouble: ``MISSING`` or ``UNREADABLE`` if the registry could not be read.
     :param at: when the snapshot was taken, on trio's clock.
     """
 
     __slots__ = ("agents", "at", "guest", "hint", "manager", "refusal", "trouble")
 
     def __init__(
-        self, manager: LockManager | None, refused: str, guest: bool, agents: dict[str, Any], trouble: str, at: float
+        self,
+        manager: LockManager | None,
+        refused: str,
+        guest: bool,
+        agents: dict[str, Any],
+        trouble: RegistryTrouble,
+        at: float,
     ) -> None:
         self.manager = manager
         self.refusal = refused
@@ -72,7 +83,7 @@ class FolderView:
         self._registry = RegistryFile(client)
         self._watch = ReplacementWatch(client.folder.registry)
         self._agents: dict[str, Any] = {}
-        self._trouble = MISSING
+        self._trouble = RegistryTrouble.MISSING
         self._seen: RegistrySnapshot | None = None
         self._looked: trio.Event | None = None
         self._changed_at = -math.inf
@@ -143,11 +154,13 @@ class FolderView:
         self._watch.renew()
         if self._registry.changed() or self._trouble:
             try:
-                self._agents, self._trouble = client.registry.agents(), ""
+                self._agents, self._trouble = client.registry.agents(), RegistryTrouble.NONE
             except RegistryUnreadable as error:
                 self._registry.forget()
                 self._agents = {}
-                self._trouble = MISSING if isinstance(error, RegistryMissing) else UNREADABLE
+                self._trouble = (
+                    RegistryTrouble.MISSING if isinstance(error, RegistryMissing) else RegistryTrouble.UNREADABLE
+                )
         seen = RegistrySnapshot(
             manager if may and own != NONE else None, refused, role == GUEST, self._agents, self._trouble, at
         )

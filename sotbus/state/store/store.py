@@ -13,6 +13,7 @@ import threading
 import time
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from enum import IntEnum
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from sotbus.machine.processes import ProcessId
@@ -40,11 +41,6 @@ T = TypeVar("T")
 FILE = "node.db"
 """The database's name in the state folder."""
 
-OPEN, FILED, NOT_FILED = 0, 1, 2
-"""The states of a recorded write to a mailbox (an :class:`Intent`).
-
-``OPEN`` means that the result is unknown: only the inbox can show whether the line was written.
-"""
 
 KEPT_S = 86_400.0
 """Seconds for which message IDs are kept. 24 hours is longer than any retry, and keeps the store small."""
@@ -57,6 +53,14 @@ ASKED_AT_ONCE = 500
 
 _COLUMNS = "message_id, folder, mailbox, body_hash, offset, size, line_hash, state"
 _ROW_COLUMNS = "workspace_id, pid, start, pidns, boot, handle"
+
+
+class IntentState(IntEnum):
+    """The state of a recorded write to a mailbox (an :class:`Intent`)."""
+
+    OPEN = 0  # unknown: only the inbox can show whether the line was written
+    FILED = 1
+    NOT_FILED = 2
 
 
 @dataclass(frozen=True)
@@ -74,7 +78,7 @@ class Intent:
     offset: int
     size: int
     line_hash: bytes
-    state: int = OPEN
+    state: int = IntentState.OPEN
 
 
 @dataclass(frozen=True)
@@ -210,7 +214,7 @@ class Store:
         *Errors*: StoreError.
         """
         where = "state = 0 AND folder = ifnull(?, folder) AND mailbox = ifnull(?, mailbox) ORDER BY rowid"
-        return [intent for intent in self._query(where, [folder, mailbox]) if intent.state == OPEN]
+        return [intent for intent in self._query(where, [folder, mailbox]) if intent.state == IntentState.OPEN]
 
     def intend(self, intents: Sequence[Intent]) -> None:
         """Record planned writes of messages to mailboxes (intents). Concurrent callers share one transaction.
@@ -237,7 +241,9 @@ class Store:
 
         This does no I/O: the next commit saves the results.
         """
-        states = {message_id: FILED if filed else NOT_FILED for message_id, filed in results.items()}
+        states = {
+            message_id: IntentState.FILED if filed else IntentState.NOT_FILED for message_id, filed in results.items()
+        }
         with self._mutex:
             self._next.results.update(states)
 
@@ -440,7 +446,7 @@ class Store:
             "UPDATE filings SET state = ? WHERE message_id = ?", [(state, key) for key, state in results.items()]
         )
         self._writer.executemany(
-            f"INSERT OR REPLACE INTO filings ({_COLUMNS}, at) VALUES (?, ?, ?, ?, ?, ?, ?, {OPEN}, ?)",
+            f"INSERT OR REPLACE INTO filings ({_COLUMNS}, at) VALUES (?, ?, ?, ?, ?, ?, ?, {IntentState.OPEN}, ?)",
             [
                 (
                     intent.message_id,

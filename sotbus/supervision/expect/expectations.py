@@ -34,6 +34,7 @@ from sotbus.state.values import FEDERATED_S, in_thread
 from sotbus.supervision.expect import wording
 from sotbus.supervision.expect.answers import Ends, find_ends, has_answer, note_reading
 from sotbus.supervision.expect.table import Expectation
+from sotbus.supervision.expect.wording import UnansweredReason
 from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.message import HELD_FOR, stamp
@@ -304,10 +305,10 @@ class Expectations:
 
         if not is_warned:
             reason = notice_reason(expected, recipient, now)
-            if findings.has_turn_ended and reason in ("", wording.TIMEOUT):
+            if findings.has_turn_ended and reason in ("", UnansweredReason.TIMEOUT):
                 reason = ReceiptState.TURN_ENDED
             if findings.receipt is not None and findings.receipt.state == ReceiptState.WILL_NOT_RUN:
-                reason = wording.NOT_RUN  # a service sends no error reply once a receipt has said so
+                reason = UnansweredReason.NOT_RUN  # a service sends no error reply once a receipt has said so
         elif recipient.reported or not self._person.address:  # the person already knows, or cannot be told
             self._table.end_answered(expected.message_id)  # without a notice, as after an answer
             return
@@ -473,7 +474,7 @@ class Expectations:
         is_agent = any(session.harness for session in sessions)
         has_obstacle = reason not in (
             ReceiptState.TURN_ENDED,
-            wording.NOT_RUN,
+            UnansweredReason.NOT_RUN,
         )  # the person is not told of an early timeout
         is_early = is_agent and has_obstacle and now < expected.due and bool(self._person.address)
         text, fields = wording.describe(expected, receipt, reason, now, self._node, needs_person=needs_person)
@@ -548,7 +549,7 @@ def notice_reason(expected: Expectation, recipient: RecipientState, now_s: float
             return obstacle
         expected.check_at = min(expected.check_at, notice_at)
     if now_s >= expected.due:
-        return wording.TIMEOUT
+        return UnansweredReason.TIMEOUT
     return ""
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.session.record import BLOCKED, IDLE, WORKING
@@ -18,7 +19,7 @@ from sotbus.supervision.notices import OwnWords
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import shown, shown_line
 from sotbus.wire.notices import NoticeKind
-from sotbus.wire.receipts import ReceiptState
+from sotbus.wire.receipts import ReceiptState, RequestStage
 from sotbus.wire.results import RecipientState
 
 if TYPE_CHECKING:
@@ -27,11 +28,6 @@ if TYPE_CHECKING:
     from sotbus.supervision.expect.table import Expectation
     from sotbus.wire.results import Receipt
 
-TIMEOUT = "timeout"
-"""The reason for a notice that is not early."""
-
-NOT_RUN = "expired"
-"""The reason for a notice about a request that a service will not run."""
 
 EXCERPT_CHARACTERS = 80
 
@@ -49,17 +45,17 @@ AFTER_TURN = "Do not wait for it: go on without the answer, ask another session,
 
 LATER = "There will be no further notice, but a later reply still reaches you."
 
-REQUEST_STAGES = {
-    request_stage.QUEUED: "The request is queued, and will still run",
-    request_stage.RUNNING: "The service is running the request",
-    request_stage.INTERRUPTED: (
+REQUEST_STAGES: dict[str, str] = {
+    RequestStage.QUEUED: "The request is queued, and will still run",
+    RequestStage.RUNNING: "The service is running the request",
+    RequestStage.INTERRUPTED: (
         "The service stopped during the request, which may have partly run. It will not run again, unless the service "
         "is set to repeat interrupted requests"
     ),
-    request_stage.FINISHED: "The service has finished the request, but its reply has not arrived yet",
-    request_stage.EXPIRED: "The request expired before the service began it, and will not run",
-    request_stage.UNFINISHED: "The service has not finished the request, which may be running or may still run",
-    request_stage.TAKEN: "The service has taken the request, and may have run it or be running it",
+    RequestStage.FINISHED: "The service has finished the request, but its reply has not arrived yet",
+    RequestStage.EXPIRED: "The request expired before the service began it, and will not run",
+    RequestStage.UNFINISHED: "The service has not finished the request, which may be running or may still run",
+    RequestStage.TAKEN: "The service has taken the request, and may have run it or be running it",
 }
 
 SERVICE_OBSTACLES = {
@@ -69,6 +65,14 @@ SERVICE_OBSTACLES = {
 }
 
 MAY_STILL_ACT = "It may still act on the message."
+
+
+class UnansweredReason(StrEnum):
+    """The reason for a notice about an unanswered message, unless that is its recipient's obstacle."""
+
+    TIMEOUT = "timeout"  # the only one for a notice that is not early
+    NOT_RUN = "expired"  # a service will not run the request
+    TURN_ENDED = "turn_ended"
 
 
 class Reading(NamedTuple):
@@ -111,7 +115,7 @@ def describe(
     if reason == ReceiptState.TURN_ENDED:
         doing = "It ended its turn without replying."
         advice = AFTER_TURN
-    stage = request_stage.EXPIRED if reason == NOT_RUN else recipient.request
+    stage = RequestStage.EXPIRED if reason == UnansweredReason.NOT_RUN else recipient.request
     if stage in request_stage.BEGUN:
         reading = reading._replace(is_read=True)
 
@@ -119,7 +123,7 @@ def describe(
     if ReceiptState.HELD in facts and not reading.is_read:
         state = ReceiptState.HELD
         text = f"{headline}\n{_explain_hold(node, needs_person=needs_person)}\n{STILL_HELD}"
-    elif stage == request_stage.EXPIRED:
+    elif stage == RequestStage.EXPIRED:
         text = f"{headline}\n{REQUEST_STAGES[stage]}."
     elif stage in REQUEST_STAGES:
         text = f"{headline}\n{_describe_request(recipient)}\n{_advise_on_request(recipient)} {LATER}"
@@ -179,13 +183,13 @@ def kept_reply(expected: Expectation, author: str, reply: str) -> str:
 def _describe_request(service: RecipientState) -> str:
     """Say how far a service has come with a request, and what holds it up."""
     sentence = REQUEST_STAGES[service.request]
-    if service.request == request_stage.QUEUED and service.expires:
+    if service.request == RequestStage.QUEUED and service.expires:
         sentence += " unless it expires first"
     return f"{sentence}. {SERVICE_OBSTACLES.get(service.state, '')}".rstrip()
 
 
 def _advise_on_request(service: RecipientState) -> str:
-    if service.request == request_stage.INTERRUPTED:
+    if service.request == RequestStage.INTERRUPTED:
         return "Find out what it has done before you send it again, or tell your user."
     if service.state in SERVICE_OBSTACLES:
         return "Do not send it again, or it may run twice. Tell your user."

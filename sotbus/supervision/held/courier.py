@@ -26,7 +26,6 @@ from sotbus.bus.service_reply import format_invalid, is_invalid
 from sotbus.core.send.held import HoldFull
 from sotbus.errors import FilingFailed, Refused, SotbusError
 from sotbus.links.outages import RateLimited, is_unanswered
-from sotbus.links.remote import NO_ANSWER
 from sotbus.machine.threads import run_in_thread
 from sotbus.protocols import NotSentError
 from sotbus.state.filing.unread_limit import MailboxFull
@@ -255,8 +254,8 @@ class Courier:
         reasons = {fact.reason: fact.by for fact in receipt.facts}
         if is_withdrawn(receipt):
             self._end_withdrawal(queue, withdrawal, is_done=True)
-        elif NO_ANSWER in reasons:
-            raise Unavailable(reasons[NO_ANSWER])
+        elif UnknownReason.NO_ANSWER in reasons:
+            raise Unavailable(reasons[UnknownReason.NO_ANSWER])
         elif UnknownReason.NOT_WITHDRAWN in reasons:
             progress.wait_s = RETRY_MIN_S
         elif trio.current_time() - withdrawal.since > self._store.kept_s:  # until then, its question may still arrive
@@ -341,7 +340,7 @@ class Courier:
             return None if is_unanswered(error, record.peer, record.node) else False
         if receipt.state == ReceiptState.FILED or any(fact.state == ReceiptState.FILED for fact in receipt.facts):
             return True
-        return None if any(fact.reason == NO_ANSWER for fact in receipt.facts) else False
+        return None if any(fact.reason == UnknownReason.NO_ANSWER for fact in receipt.facts) else False
 
     def _confirm(self, queue: HeldQueue, letter: HeldLetter) -> None:
         """Record that an earlier attempt did file a message."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import signal
 from dataclasses import dataclass, replace
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.bus.jobs import source
@@ -31,6 +32,13 @@ MAX_SOURCE = 200
 
 MAX_TEXT = 1000
 """Maximum length of a job's detail or the path of its log, after escaping."""
+
+
+class JobKind(StrEnum):
+    """The kinds of job that need no scheduler. Any other job has the kind of its scheduler."""
+
+    RUN = "run"  # a command under a supervisor
+    PID = "pid"  # a process that was already running
 
 
 @dataclass(frozen=True)
@@ -108,7 +116,7 @@ class TrackedJob:
     @property
     def runs_here(self) -> bool:
         """Whether the job is an unfinished command or process of this machine."""
-        return not self.ended and self.kind in (RUN, PID)
+        return not self.ended and self.kind in (JobKind.RUN, JobKind.PID)
 
 
 def describe(job: TrackedJob) -> results.Job:
@@ -147,8 +155,8 @@ def describe(job: TrackedJob) -> results.Job:
 
 def _describe_source(job: TrackedJob) -> str:
     """Return ``run`` for a supervised command, and otherwise the job's kind with its ID, such as ``pid:1234``."""
-    if job.kind == RUN:
-        return RUN
+    if job.kind == JobKind.RUN:
+        return JobKind.RUN
     return one_line(source.join(job.kind, job.status.id), MAX_SOURCE)
 
 

@@ -13,6 +13,7 @@ import re
 import time
 from contextlib import suppress
 from dataclasses import replace
+from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -32,7 +33,7 @@ from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.state.store.database import StoreError
 from sotbus.state.tasks import Step
 from sotbus.supervision.jobs import wording
-from sotbus.supervision.jobs.job import PID, RUN
+from sotbus.supervision.jobs.job import JobKind
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.resolve.errors import NotFound
 
@@ -60,8 +61,6 @@ STAT_START = 19
 PF_KTHREAD = 0x00200000
 """The flag of a kernel thread (proc_pid_stat(5), field 9)."""
 
-EXITED = "exited"
-"""The reason that a process is over if it has simply exited."""
 
 UNWRITTEN = re.compile(r"(\d{1,15}):(-?\d{1,3}):([01])")
 """A ring for a result that cannot be written: the job's ID, the return code, and whether it was cancelled."""
@@ -79,6 +78,14 @@ SNAPSHOT_S = 3.0
 
 SNAPSHOT_LOOK_S = 0.05
 """Seconds between two reads of the status file during that wait."""
+
+
+class ProcessEnd(StrEnum):
+    """The reason that a process is over. Each value but ``EXITED`` is a job's detail."""
+
+    EXITED = "exited"
+    REBOOTED = "the machine was restarted"
+    OUT_OF_SIGHT = "the node was restarted in another PID namespace"
 
 
 class Ending(NamedTuple):
@@ -119,7 +126,9 @@ class LocalJobs:
         self._held: set[int] = set()  # the commands whose end waits for a scheduler's answer
         self._thread = trio.CapacityLimiter(1)
         self._added = trio.Event()
-        self._unwatched = {job.id for job in table.unfinished(PID)}  # these may have exited while the node was down
+        self._unwatched = {
+            job.id for job in table.unfinished(JobKind.PID)
+        }  # these may have exited while the node was down
 
     def added(self) -> None:
         """Start the periodic checks, because a job was added. Call this in the trio thread."""
@@ -151,7 +160,7 @@ class LocalJobs:
 
     def log_age_s(self, job: TrackedJob) -> int | None:
         """Return how long ago a running command's log last grew, or None for any other job. This blocks."""
-        if job.kind == RUN and not job.ended:
+        if job.kind == JobKind.RUN and not job.ended:
             with suppress(OSError):
                 return max(0, int(time.time() - os.stat(self.folder.log(job.id)).st_mtime))
         return None
@@ -163,7 +172,7 @@ class LocalJobs:
             is_running = await run_in_thread(partial(self._probe, job), self._thread)
             if not is_running:
                 return None
-            if job.kind == PID:
+            if job.kind == JobKind.PID:
                 return Progress(notes=[])
             output = await self._wait_for_output(job, asked_at)
         except OSError:
@@ -184,7 +193,7 @@ class LocalJobs:
         assert job.process is not None
         if self._why_over(job.process):
             return False
-        if job.kind == RUN:
+        if job.kind == JobKind.RUN:
             send_signal(job.process.pid, str(job.process.start), SNAPSHOT)
         return True
 
@@ -238,19 +247,19 @@ class LocalJobs:
                     job_id, code, cancelled = map(int, unwritten.groups())
                     note = partial(self._note_unwritten, job_id, code, is_cancelled=bool(cancelled))
                     await run_in_thread(note, self._thread)
-            jobs = [job for job in self._table.unfinished(RUN) if str(job.id) in rings]
+            jobs = [job for job in self._table.unfinished(JobKind.RUN) if str(job.id) in rings]
             await self._check(jobs, nursery, has_rung=True)
 
     def _note_unwritten(self, job_id: int, code: int, *, is_cancelled: bool) -> None:
         """Keep in memory the result of a command whose supervisor cannot write its status file."""
-        for job in self._table.unfinished(RUN):
+        for job in self._table.unfinished(JobKind.RUN):
             if job.id == job_id:
                 self._table.note_unsaved(job_id, _exited(job.status, code, is_cancelled=is_cancelled))
 
     async def _check_periodically(self, nursery: trio.Nursery) -> None:
         while True:
             self._added = trio.Event()
-            jobs = self._table.unfinished(RUN, PID)
+            jobs = self._table.unfinished(JobKind.RUN, JobKind.PID)
             if not jobs:
                 await self._added.wait()
                 continue
@@ -284,7 +293,7 @@ class LocalJobs:
                 is_over = bool(why_over) or has_rung
                 if is_over:
                     any_ended = True
-                    if job.kind == PID:
+                    if job.kind == JobKind.PID:
                         self._end_process(job, why_over)
                     elif deferred := self._end_command(job, why_over):
                         self._held.add(job.id)
@@ -319,17 +328,17 @@ class LocalJobs:
         try:
             fields = stat_fields(process.pid, self._processes.proc)
         except PermissionError:  # hidepid: the pid now belongs to another user's process
-            return EXITED
+            return ProcessEnd.EXITED
         if not fields or fields[STAT_STATE] in DEAD_STATES:
-            return EXITED
+            return ProcessEnd.EXITED
         is_same_process = len(fields) > STAT_START and fields[STAT_START] == str(process.start)
         if not is_same_process:  # the pid was reused
-            return EXITED
+            return ProcessEnd.EXITED
         return ""
 
     def _end_process(self, job: TrackedJob, why: str) -> None:
         """Record the end of a tracked process. Only its parent learns its exit status."""
-        if why == EXITED:
+        if why == ProcessEnd.EXITED:
             detail = "the process has exited; a tracked process has no exit status, so check its output"
             is_end_time_known = job.id not in self._unwatched
             duration_s = _age_s(job) if is_end_time_known else None
@@ -366,13 +375,13 @@ class LocalJobs:
         :param why: the reason that the supervisor is gone.
         :param written: its incomplete status file, or None if there is none.
         """
-        never_started = why == EXITED and written is None and not is_there(self.folder.log(job.id))
+        never_started = why == ProcessEnd.EXITED and written is None and not is_there(self.folder.log(job.id))
         if never_started:  # 'sotbus run' has already reported that
             with suppress(NotFound):
                 self._table.forget(job.id)
         else:
             detail = why
-            if why == EXITED:
+            if why == ProcessEnd.EXITED:
                 detail = self._lost(written or {})
             status = replace(job.status, outcome=JobOutcome.UNKNOWN, detail=detail)
             self._table.update([(job.id, status)])
@@ -390,7 +399,7 @@ class LocalJobs:
     def remove_leftovers(self) -> None:
         """Remove the status files of the jobs that were forgotten while they ran. *Errors*: FolderError."""
         stored = self.folder.ids()  # first, so that a job that is added meanwhile is not in it
-        for job_id in stored - {job.id for job in self._table.unfinished(RUN)}:
+        for job_id in stored - {job.id for job in self._table.unfinished(JobKind.RUN)}:
             remove_quietly(self.folder.status(job_id))
 
 

@@ -15,7 +15,7 @@ from sotbus.machine.processes import ProcessId
 from sotbus.protocols import JobOutcome, JobStatus, Submitter
 from sotbus.state.store.database import StoreError, read_only
 from sotbus.supervision.jobs import wording
-from sotbus.supervision.jobs.job import RUN, Search, TrackedJob
+from sotbus.supervision.jobs.job import JobKind, Search, TrackedJob
 from sotbus.wire.resolve.errors import NotFound
 
 if TYPE_CHECKING:
@@ -211,7 +211,7 @@ class JobTable:
                 return tracked
             self.check_room()
             job = replace(job, id=self._last_id + 1)
-            if job.kind == RUN:
+            if job.kind == JobKind.RUN:
                 job = replace(job, status=replace(job.status, log=self._folder.log(job.id)))
             return self._commit([_with_status(job, job.status)])[0]
 

@@ -10,7 +10,7 @@ from sotbus.bus.jobs import source
 from sotbus.bus.jobs.log_text import COLOURS
 from sotbus.machine.text import counted, duration
 from sotbus.protocols import JobOutcome
-from sotbus.supervision.jobs.job import MAX_NAME, MAX_TEXT, RUN, describe, one_line
+from sotbus.supervision.jobs.job import MAX_NAME, MAX_TEXT, JobKind, describe, one_line
 from sotbus.wire.message import shown
 from sotbus.wire.notices import NoticeKind
 
@@ -249,7 +249,7 @@ def _fields(kind: str, job: TrackedJob, tracked_s: float, *, is_news: bool = Fal
 def _title(job: TrackedJob) -> str:
     described = describe(job)
     title = f'Job {job.id} "{described.name}"'
-    if job.kind == RUN:
+    if job.kind == JobKind.RUN:
         return title
     return f"{title} ({described.source})"
 

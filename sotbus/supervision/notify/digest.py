@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.machine.text import counted
@@ -14,14 +15,31 @@ if TYPE_CHECKING:
 
 BLOCKED, PAUSED, STALLED, MAIL = "blocked", "paused", "stalled", "mail"
 
-NOUNS = {BLOCKED: "blocked session", PAUSED: "paused session", STALLED: "stall", MAIL: "message"}
-"""The noun of each kind of event, in the order in which a notification lists the kinds."""
 
 MAX_LINES = 5
 """Maximum number of lines for each kind of event. Further events are only counted."""
 
 MAX_NAME, MAX_TEXT = 200, 300
 """Maximum length of a name and of a message's text, in characters."""
+
+
+class AlertKind(StrEnum):
+    """The kind of an event of which the person is notified."""
+
+    BLOCKED = "blocked"
+    PAUSED = "paused"
+    STALLED = "stalled"
+    MAIL = "mail"
+    TEST = "test"
+
+
+NOUNS = {
+    AlertKind.BLOCKED: "blocked session",
+    AlertKind.PAUSED: "paused session",
+    AlertKind.STALLED: "stall",
+    AlertKind.MAIL: "message",
+}
+"""The noun of each kind of event, in the order in which a notification lists the kinds."""
 
 
 class Alert(NamedTuple):

@@ -17,7 +17,7 @@ from sotbus.machine.text import ago, counted
 from sotbus.protocols import Notification
 from sotbus.state.messages.lines import new_ulid
 from sotbus.supervision.notify import wording
-from sotbus.supervision.notify.digest import merge
+from sotbus.supervision.notify.digest import AlertKind, merge
 from sotbus.supervision.notify.table import Failure
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.results import NotifierStatus
@@ -48,12 +48,10 @@ FINISH_S = 3.0
 PARTLY_SENT = "partly_sent"
 """The error code with which a waker says that a notification has reached some of its destinations."""
 
-TEST = "test"
-
 
 def build_test(node: str) -> Notification:
     """Build the notification that tests a destination."""
-    return Notification(f"sotbus on {node}: test", "Notifications from this node work.", (TEST,))
+    return Notification(f"sotbus on {node}: test", "Notifications from this node work.", (AlertKind.TEST,))
 
 
 class NotifyingWaker(Protocol):

@@ -8,15 +8,13 @@ import stat
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.supervision.pruning.leftovers import TEMPORARY_FILES
+from sotbus.supervision.pruning.leftovers import LeftoverKind
 from sotbus.wire.notices import NoticeState
 
 if TYPE_CHECKING:
     from sotbus.bus.jobs.folder import JobFolder
     from sotbus.supervision.jobs.table import JobTable
     from sotbus.supervision.notices import Notices
-
-JOB_LOGS = "job logs"
 
 
 class OldJobFile(NamedTuple):
@@ -56,7 +54,10 @@ class JobLogs:
             # In this order, because a supervisor writes the status file before it releases the lock.
             if _is_locked(log) or os.path.lexists(status):
                 continue
-            files = (OldJobFile(JOB_LOGS, log, number in unread), OldJobFile(TEMPORARY_FILES, f"{status}.new"))
+            files = (
+                OldJobFile(LeftoverKind.JOB_LOGS, log, number in unread),
+                OldJobFile(LeftoverKind.TEMPORARY_FILES, f"{status}.new"),
+            )
             found += [file for file in files if _is_old(file.path, before_s)]
         return found
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
+from enum import StrEnum
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
 
     from sotbus.client.session.client import Client
 
-RECORDS, SELF_FILES, HOOK_FILES, TEMPORARY_FILES = "session records", "self files", "hook files", "temporary files"
 
 LONG_KEY = 21
 """Minimum length of an identifier that is searched for in file names. A short handle would match by chance."""
@@ -36,6 +36,16 @@ _PROCESS = re.compile(r"-(?=(\d{1,9})-(\d+))")
 """The pattern of a pid and the process's start time (in clock ticks) in a file name."""
 
 _TEMPORARY = re.compile(r"\.(tmp|prune)\.\d+\.\d+(\.old)?$")
+
+
+class LeftoverKind(StrEnum):
+    """The kind of a file that is pruned. Each value is the noun under which such files are counted."""
+
+    RECORDS = "session records"
+    SELF_FILES = "self files"
+    HOOK_FILES = "hook files"
+    TEMPORARY_FILES = "temporary files"
+    JOB_LOGS = "job logs"
 
 
 def old_entries(client: Client, agents: Mapping[str, Any], older_s: float, *, services: bool = False) -> dict[str, int]:
@@ -91,14 +101,14 @@ class Leftovers:
         folder, host = self._client.folder, self._client.box.declared_host
         for path in sorted(self._old_records):
             if not self.is_recent(path):
-                yield RECORDS, path
+                yield LeftoverKind.RECORDS, path
         for path in restrictions.list_unused(self._client) + agent_text.list_unused(self._client):
             if not self.is_recent(path):
-                yield RECORDS, path
+                yield LeftoverKind.RECORDS, path
         for entry in self._old(self.records.current):
             record = entry.path.removesuffix(".lock")
             if record != entry.path and (record in self._old_records or not os.path.lexists(record)):
-                yield RECORDS, entry.path
+                yield LeftoverKind.RECORDS, entry.path
         program_prefix = self_leaf(host, "").removesuffix(".txt")
         kept_programs = {self_leaf(host, name) for name in self.in_use}
         for entry in self._old(folder.selves):
@@ -107,15 +117,15 @@ class Leftovers:
             else:
                 is_left = entry.name.startswith(f"{host}__sotbus-") and self._is_free(entry.name)
             if is_left and entry.name.endswith(".txt"):
-                yield SELF_FILES, entry.path
+                yield LeftoverKind.SELF_FILES, entry.path
         hooks = ((folder.state, (MAIL_TICK, FAULT_TICK)), (cache_folder(self._client.environ), ("hook-",)))
         for place, prefixes in hooks:
             for entry in self._old(place):
                 if entry.name.startswith(prefixes) and not _TEMPORARY.search(entry.name) and self._is_free(entry.name):
-                    yield HOOK_FILES, entry.path
+                    yield LeftoverKind.HOOK_FILES, entry.path
         written = (folder.selves, folder.cursors, owners_folder(folder), self.records.current, self.records.by_id)
         for place in (*written, *folders):
-            yield from ((TEMPORARY_FILES, entry.path) for entry in self._old(place, _TEMPORARY))
+            yield from ((LeftoverKind.TEMPORARY_FILES, entry.path) for entry in self._old(place, _TEMPORARY))
 
     def _old(self, folder: str, pattern: re.Pattern[str] | None = None) -> Iterator[os.DirEntry[str]]:
         with suppress(FileNotFoundError), os.scandir(folder) as entries:

@@ -28,7 +28,7 @@ from sotbus.machine.files import error_reason
 from sotbus.state.filing import removal
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.store.store import KEPT_S
-from sotbus.supervision.pruning.leftovers import RECORDS, Leftovers, old_entries
+from sotbus.supervision.pruning.leftovers import LeftoverKind, Leftovers, old_entries
 from sotbus.wire.address import without_subagent
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.results import Pruned, PrunedMailbox
@@ -246,7 +246,7 @@ class _Page:
             if kind == RecipientKind.INSTANCE and os.path.lexists(
                 record := self._leftovers.records.path_of_id(mailbox.key)
             ):
-                self._remove(RECORDS, record)
+                self._remove(LeftoverKind.RECORDS, record)
 
     def _ended(self, kind: str, keys: Sequence[str]) -> list[str]:
         """Return those of the mailbox ``keys`` whose session has not run recently, and awaits no job."""

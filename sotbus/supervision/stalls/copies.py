@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from sotbus.protocols import JobOutcome
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.tasks import Step
-from sotbus.supervision.jobs.job import RUN
+from sotbus.supervision.jobs.job import JobKind
 from sotbus.supervision.notices import PASSED_ON
 from sotbus.supervision.stalls.links import link_subject, peer_for
 from sotbus.wire.notices import NoticeKind, NoticeState
@@ -205,7 +205,7 @@ def _is_news(notice: UncopiedNotice) -> bool:
     if waits_for_program and fields.get("outcome") == JobOutcome.SUCCEEDED.value:
         return False
     is_cancelled = fields.get("outcome") == JobOutcome.CANCELLED.value
-    is_command_end = fields.get("kind") == NoticeKind.JOB and fields.get("source") == RUN
+    is_command_end = fields.get("kind") == NoticeKind.JOB and fields.get("source") == JobKind.RUN
     return fields.get("kind") != NoticeKind.TURN_FAILED and not (is_command_end and is_cancelled)
 
 

@@ -19,6 +19,7 @@ from sotbus.machine.text import counted
 from sotbus.machine.threads import DISK_S, run_in_thread
 from sotbus.state.store.database import StoreError
 from sotbus.supervision.stalls.stall import Stall
+from sotbus.wire.needs import StallCause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -119,7 +120,7 @@ class DiskStalls:
             return replace(stall, why=f"{stall.why}, and {waits} cannot be reported", waits=waits)
         return Stall(
             subject=SUBJECT,
-            cause=CANNOT_WRITE,
+            cause=StallCause.CANNOT_WRITE,
             name="the node",
             why=f"cannot write {waits} to its disk",
             remedy=f"free space in {self._state_folder}",
@@ -157,7 +158,7 @@ def _stall(reason: str, *, remedy: str, patience_s: float = 0.0, detail: str = "
     """Build the stall for a failed probe. Its report is only a notification, since no mail can be filed."""
     return Stall(
         subject=SUBJECT,
-        cause=CANNOT_WRITE,
+        cause=StallCause.CANNOT_WRITE,
         name="the node",
         why=f"cannot write ({reason}), so mail is refused",
         remedy=remedy,

@@ -18,9 +18,10 @@ from sotbus.links.status import LinkReports, link_statuses
 from sotbus.machine.network import is_online
 from sotbus.machine.threads import run_in_thread
 from sotbus.supervision.stalls.stall import DOWN_S, LOGIN_S, Stall
-from sotbus.supervision.stalls.wording import REPLY, list_counts
+from sotbus.supervision.stalls.wording import WorkKind, list_counts
 from sotbus.wire.address import parse
-from sotbus.wire.results import OUTDATED
+from sotbus.wire.link_states import LinkCause
+from sotbus.wire.needs import StallCause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -31,8 +32,6 @@ if TYPE_CHECKING:
     from sotbus.supervision.expect.table import ExpectationTable
     from sotbus.supervision.notices import Notices
     from sotbus.wire.results import LinkStatus
-
-LINK_LOGIN, LINK_DOWN = "link-login", "link-down"
 
 
 @dataclass
@@ -131,16 +130,16 @@ class LinkStalls:
         if peer is None:
             return Stall(link_subject(link.node))
         if link.hint:
-            cause = LINK_LOGIN
+            cause = StallCause.LINK_LOGIN
             why = "stays down until you log in or act"
             if needs_person(peer, link.cause):
                 why = "stays down, because a key is refused"
-            elif link.cause == OUTDATED:
+            elif link.cause == LinkCause.OUTDATED:
                 why = "stays down until sotbus is upgraded"
             remedy = link.hint
             patience_s = LOGIN_S
         elif is_online and _should_stay_up(peer, pool):
-            cause = LINK_DOWN
+            cause = StallCause.LINK_DOWN
             why = "is down"
             remedy = link.advice or advise_without_cause(peer)
             patience_s = DOWN_S
@@ -176,7 +175,7 @@ class LinkStalls:
             waits.work.add(f"notice-{unsent.newest_id}")
         for expected in (self._expected.open | self._expected.warned).values():
             waits = by_peer[peer_for(self._router, expected.address)]
-            waits.counts[REPLY] += 1
+            waits.counts[WorkKind.REPLY] += 1
             waits.work.add(f"question-{expected.at}")
         for peer, node in self._held.held_elsewhere():
             by_peer[peer].holders.append(node)

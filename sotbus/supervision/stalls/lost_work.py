@@ -29,10 +29,11 @@ from sotbus.machine.times import DAY_S
 from sotbus.state.sessions.names import name_or_id
 from sotbus.state.store.database import StoreError, make_folder
 from sotbus.state.tasks import Step
-from sotbus.supervision.notify.digest import STALLED
+from sotbus.supervision.notify.digest import AlertKind
 from sotbus.supervision.stalls.stall import Stall
-from sotbus.supervision.stalls.wording import REPLY, list_counts
+from sotbus.supervision.stalls.wording import WorkKind, list_counts
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.needs import StallCause
 from sotbus.wire.resolve.local import HERE
 from sotbus.wire.stored_message import StoredMessage
 
@@ -50,7 +51,6 @@ if TYPE_CHECKING:
     from sotbus.supervision.notices import Notices
     from sotbus.supervision.stalls.table import StallTable
 
-STATE_LOST = "state-lost"
 
 LOSS_FILE = "lost-work.json"
 
@@ -144,7 +144,7 @@ class LossStalls:
         noted_at = os.path.getmtime(self._path)
         return Stall(
             subject="state",
-            cause=STATE_LOST,
+            cause=StallCause.STATE_LOST,
             name="the node",
             why="has lost its state, and with it its open work",
             remedy=REMEDY,
@@ -257,7 +257,7 @@ class OpenWork:
         """List the held mail, the expected replies and the unfinished jobs, and who waits for them. No I/O."""
         jobs = self._jobs.outstanding()
         held_count = sum(queue.addresses.total() for queue in held.queues)
-        text = list_counts({"held message": held_count, REPLY: len(self._expected.open)})
+        text = list_counts({"held message": held_count, WorkKind.REPLY: len(self._expected.open)})
         if jobs:
             job_names = _list_names([job.name or job.status.name or job.status.id for job in jobs])
             text = _join_nonempty(text, f"{counted(len(jobs), 'unfinished job')} ({job_names})")
@@ -337,7 +337,7 @@ def _has_unread(client: Context, key: str) -> bool:
 
 def _is_report(line: bytes) -> bool:
     notice = StoredMessage.parse_or_empty(line).notice
-    return notice is not None and notice.get("kind") == STALLED
+    return notice is not None and notice.get("kind") == AlertKind.STALLED
 
 
 def _list_names(names: Sequence[str]) -> str:

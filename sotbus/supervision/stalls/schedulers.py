@@ -11,17 +11,15 @@ from sotbus.bus.jobs.source import cluster_of
 from sotbus.machine.network import is_online
 from sotbus.machine.text import counted
 from sotbus.machine.threads import run_in_thread
-from sotbus.supervision.jobs.job import PID, RUN
+from sotbus.supervision.jobs.job import JobKind
 from sotbus.supervision.stalls.stall import DOWN_S, LOGIN_S, Stall
+from sotbus.wire.needs import StallCause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from sotbus.supervision.jobs.scheduled import ScheduledJobs
     from sotbus.supervision.jobs.table import JobTable
-
-SCHEDULER_DOWN = "scheduler-down"
-CLUSTER_LOGIN = "cluster-login"
 
 
 def scheduler_subject(kind: str) -> str:
@@ -47,7 +45,7 @@ class SchedulerStalls:
 
     def _count_waiting_jobs(self) -> Counter[str]:
         """Count the jobs that depend on each scheduler: unfinished ones, and those that are still searched for."""
-        counts = Counter(job.kind for job in self._jobs.unfinished() if job.kind not in (RUN, PID))
+        counts = Counter(job.kind for job in self._jobs.unfinished() if job.kind not in (JobKind.RUN, JobKind.PID))
         for search in self._jobs.searches().values():
             if not search.has_grounds:
                 continue
@@ -61,11 +59,11 @@ class SchedulerStalls:
         trouble = self._scheduled.trouble(kind)
         is_failing = bool(trouble)
         if self._scheduled.needs_login(kind):
-            cause = CLUSTER_LOGIN
+            cause = StallCause.CLUSTER_LOGIN
             why = "cannot be queried until you log in or act"
             patience_s = LOGIN_S
         elif is_failing and await run_in_thread(self._is_online, self._thread):
-            cause = SCHEDULER_DOWN
+            cause = StallCause.SCHEDULER_DOWN
             why = "cannot be queried"
             patience_s = DOWN_S
         elif is_failing or kind not in self._scheduled.answered:

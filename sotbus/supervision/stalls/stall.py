@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import TYPE_CHECKING, Protocol
 
 from sotbus.client.session.status import NEVER
@@ -19,6 +20,16 @@ LOGIN_S = 60.0
 
 LISTED_S = 7 * DAY_S
 """Seconds for which an ended session or a failed job needs the person."""
+
+
+class StallFamily(StrEnum):
+    """A group of obstacles. One that turns into another of its family is not reported again."""
+
+    MAIL = "mail"
+    GONE = "gone"
+    RETRIED = "retried"
+    FINAL = "final"
+    REPLY = "awaited reply"
 
 
 @dataclass(frozen=True)

@@ -21,7 +21,7 @@ from sotbus.supervision.stalls import wording
 from sotbus.supervision.stalls.disk import CALM_S
 from sotbus.supervision.stalls.stall import Stall
 from sotbus.supervision.stalls.table import TASKS, Reported
-from sotbus.wire.results import TASK_FAILS
+from sotbus.wire.needs import StallCause
 
 if TYPE_CHECKING:
     from sotbus.core.send.pipeline import Pipeline
@@ -80,7 +80,7 @@ class TaskStalls:
         has_bug = any(work.is_bug for work in lasting)  # a restart cures no damaged file or wrong permission
         stall = Stall(
             subject=TASKS,
-            cause=TASK_FAILS,
+            cause=StallCause.TASK_FAILS,
             name="the node",
             why=f"keeps failing at {counted(len(lasting), 'background task')}",
             remedy=AFTER_BUG if has_bug else AFTER_ERROR,

@@ -21,10 +21,9 @@ from sotbus.machine.ticks import tick
 from sotbus.state.tasks import Step
 from sotbus.supervision.stalls import wording
 from sotbus.supervision.stalls.awake import AwakeClock
-from sotbus.supervision.stalls.disk import CANNOT_WRITE
-from sotbus.supervision.stalls.rules import GONE, MAIL
-from sotbus.supervision.stalls.stall import LISTED_S
+from sotbus.supervision.stalls.stall import LISTED_S, StallFamily
 from sotbus.supervision.stalls.table import FIRST_LOOK, Reported
+from sotbus.wire.needs import StallCause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
@@ -235,10 +234,10 @@ class StallWatch:
 
         An agent can then record neither that it was resumed, nor that it has read its mail.
         """
-        if not any(episode.stall.cause == CANNOT_WRITE for episode in self._episodes.values()):
+        if not any(episode.stall.cause == StallCause.CANNOT_WRITE for episode in self._episodes.values()):
             return
         for episode in self._episodes.values():
-            if episode.stall.family == GONE or episode.stall.cause == UNREAD:
+            if episode.stall.family == StallFamily.GONE or episode.stall.cause == UNREAD:
                 episode.seen_at = self._clock.now
 
     async def _gather(self, *afresh: str) -> None:
@@ -376,7 +375,9 @@ class StallWatch:
     def _notify(self, stall: Stall) -> None:
         """Notify the person of a stall."""
         why = stall.why
-        if stall.family == GONE and stall.waits:  # the jobs of an agent that is gone get no notification of their own
+        if (
+            stall.family == StallFamily.GONE and stall.waits
+        ):  # the jobs of an agent that is gone get no notification of their own
             why += f"; waiting: {stall.waits}"
         self._notifications.stalled(stall.cause, stall.name, why)
 
@@ -414,7 +415,7 @@ class StallWatch:
         for (subject, family), episode in self._episodes.items():
             if self._covers_copies(episode):
                 covered.add(subject)
-            if family == MAIL and self._was_reported(episode):
+            if family == StallFamily.MAIL and self._was_reported(episode):
                 not_reading.add(subject)
         dismissed_at = {subject: row.at for (subject, _family), row in self._reported.items() if row.dismissed}
         copy = partial(self._copies.copy_due, self._clock, covered, stuck_ids=not_reading, dismissed_at=dismissed_at)
@@ -425,7 +426,10 @@ class StallWatch:
 
     def _covers_copies(self, episode: _Episode) -> bool:
         """Check whether an episode's report is the alarm for the notices that wait for its subject."""
-        if episode.stall.family in (GONE, wording.REPLY):  # its time may have begun with much later mail
+        if episode.stall.family in (
+            StallFamily.GONE,
+            StallFamily.REPLY,
+        ):  # its time may have begun with much later mail
             is_due_soon = episode.due_at <= self._clock.now + MERGE_S
             return episode.is_backlog or self._was_reported(episode) or is_due_soon
         return episode.stall.notice is None  # the notification of a spent budget says nothing of them

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.machine.text import counted
 from sotbus.machine.times import local_minute
-from sotbus.supervision.notify.digest import STALLED
 from sotbus.wire import results
 from sotbus.wire.message import shown_line, stamp
+from sotbus.wire.needs import StallCause
+from sotbus.wire.notices import NoticeKind
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -21,20 +23,29 @@ MAX_LISTED = 30
 MAX_DETAIL = 400
 """Maximum length of a text from outside sotbus, in characters."""
 
-BACKLOG = "backlog"
-"""The ``cause`` of the report about the stalls that are older than the stall watch."""
 
 REPLY, UNSENT_REPLY = "awaited reply", "unsent reply"
 
 INTERRUPTED = "interrupted request that may have partly run"
 
 
+class WorkKind(StrEnum):
+    """A kind of work that waits. Each value is the noun that a report uses."""
+
+    RESULT = "job result"
+    REPLY = "awaited reply"
+    PERSONS_MAIL = "message from you"
+    OTHER_MAIL = "unread message"
+    UNSENT_REPLY = "unsent reply"
+    INTERRUPTED = "interrupted request that may have partly run"
+
+
 def list_counts(counts: Mapping[str, int]) -> str:
     """List what waits, given the number for each noun."""
-    plurals = {
-        REPLY: "awaited replies",
-        UNSENT_REPLY: "unsent replies",
-        INTERRUPTED: "interrupted requests that may have partly run",
+    plurals: dict[str, str] = {
+        WorkKind.REPLY: "awaited replies",
+        WorkKind.UNSENT_REPLY: "unsent replies",
+        WorkKind.INTERRUPTED: "interrupted requests that may have partly run",
     }
     phrases = [counted(count, noun, plurals.get(noun, "")) for noun, count in counts.items() if count]
     return ", ".join(phrases)
@@ -71,8 +82,8 @@ def report(stalls: Sequence[Stall], node: str, *, is_backlog: bool) -> tuple[str
         paragraphs.append(f"Run 'sotbus node --json' there for the other {len(stalls) - MAX_LISTED}.")
 
     fields: dict[str, object] = {
-        "kind": STALLED,
-        "cause": BACKLOG if is_backlog else first.cause,
+        "kind": NoticeKind.STALLED,
+        "cause": StallCause.BACKLOG if is_backlog else first.cause,
         "count": len(stalls),
         "subject": first.subject,
         "name": first.name,

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from enum import StrEnum
 
 from sotbus.errors import NoLiveSession, SotbusError
 from sotbus.machine.text import bounded
@@ -31,12 +32,30 @@ from sotbus.wire.resolve.directory import (
 )
 from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, ServiceDown
 
-LIVE, PARKED, FORKS = "a live session", "a parked conversation", "only forks are live"
-BY_SERVICE, BY_LABEL = "services come first", "a label, since no service or handle matches"
-LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE = "a live handle", "a parked handle", "a handle without a session"
+
+class RankRule(StrEnum):
+    """A rule by which a candidate recipient matches a name or an ID. The best comes first."""
+
+    LIVE = "a live session"
+    PARKED = "a parked conversation"
+    FORKS = "only forks are live"
+    BY_SERVICE = "services come first"
+    LIVE_HANDLE = "a live handle"
+    PARKED_HANDLE = "a parked handle"
+    ENDED_HANDLE = "a handle without a session"
+    BY_LABEL = "a label, since no service or handle matches"
 
 
-_RULES = (LIVE, PARKED, FORKS, BY_SERVICE, LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE, BY_LABEL)
+_RULES = (
+    RankRule.LIVE,
+    RankRule.PARKED,
+    RankRule.FORKS,
+    RankRule.BY_SERVICE,
+    RankRule.LIVE_HANDLE,
+    RankRule.PARKED_HANDLE,
+    RankRule.ENDED_HANDLE,
+    RankRule.BY_LABEL,
+)
 """The rules that rank the candidate recipients for a name or an ID, best first."""
 
 
@@ -49,8 +68,8 @@ def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Cl
     by_rule: dict[str, list[Claim]] = {}
     for claim in claims:
         by_rule.setdefault(_rule(wanted, claim), []).append(claim)
-    if len(handles := by_rule.get(LIVE_HANDLE, [])) > 1:
-        by_rule[LIVE_HANDLE] = _without_replaced(handles)
+    if len(handles := by_rule.get(RankRule.LIVE_HANDLE, [])) > 1:
+        by_rule[RankRule.LIVE_HANDLE] = _without_replaced(handles)
     for rule in _RULES:
         if found := by_rule.get(rule):
             return rule, sorted(found, key=lambda candidate: (candidate.node, candidate.recipient)) if len(
@@ -71,14 +90,16 @@ def _rule(wanted: Instance | Name, claim: Claim) -> str:
     recipient = claim.recipient
     if isinstance(wanted, Instance):
         if recipient == wanted:
-            return LIVE if claim.live else PARKED if claim.parked else ""
+            return RankRule.LIVE if claim.live else RankRule.PARKED if claim.parked else ""
         is_fork = isinstance(recipient, Instance) and recipient.uuid == wanted.uuid and wanted.fork == 1
-        return FORKS if is_fork and claim.live else ""
+        return RankRule.FORKS if is_fork and claim.live else ""
     if claim.kind == RecipientKind.SERVICE and str(recipient).lower() == wanted.text.lower():
-        return BY_SERVICE
+        return RankRule.BY_SERVICE
     if claim.kind == RecipientKind.HANDLE and recipient == wanted:
-        return LIVE_HANDLE if claim.live else PARKED_HANDLE if claim.parked else ENDED_HANDLE
-    return BY_LABEL if claim.kind == RecipientKind.INSTANCE and claim.label == wanted.text and claim.live else ""
+        return RankRule.LIVE_HANDLE if claim.live else RankRule.PARKED_HANDLE if claim.parked else RankRule.ENDED_HANDLE
+    return (
+        RankRule.BY_LABEL if claim.kind == RecipientKind.INSTANCE and claim.label == wanted.text and claim.live else ""
+    )
 
 
 def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
@@ -114,9 +135,6 @@ def is_resumable(wanted: Instance, directory: Directory) -> bool:
         return False
     return wanted.is_program or seen[-1].harness in directory.parkable
 
-
-REMOTE = "remote"
-"""The kind of a recipient that another node has yet to resolve."""
 
 HERE, ANY_BOX = "", "*"
 """Special values for a destination's node: this node, and whichever linked box has the recipient's handle."""
@@ -231,13 +249,13 @@ class _Search:
         :param subagent: the subagent that the sender addressed, if ``wanted`` is its parent and gets the mail for it.
         """
         rule, best = rank(wanted, claims_on(wanted, self._in))
-        if rule == LIVE and len(best) > 1 and not self._exact:  # a reply is safe: they share one mailbox
+        if rule == RankRule.LIVE and len(best) > 1 and not self._exact:  # a reply is safe: they share one mailbox
             self._note("ID", f"{len(best)} live sessions")
             raise Ambiguous(f"{wanted} is running in {len(best)} agents", [self._at(subagent or wanted)])
-        if rule == LIVE:
+        if rule == RankRule.LIVE:
             self._note("ID", f"a live {best[0].harness} session")
             return ResolvedTarget(RecipientKind.INSTANCE, self._at(wanted))
-        if rule == FORKS and not self._exact and subagent is None:
+        if rule == RankRule.FORKS and not self._exact and subagent is None:
             self._note("ID", f"not running; live forks: {len(best)}")
             forks = [self._at(fork.recipient) for fork in best]
             raise Ambiguous(f"only forks of {wanted} are running", forks)
@@ -335,7 +353,7 @@ class _Search:
 
     def _name(self, text: str) -> ResolvedTarget:
         rule, best = rank(Name(text), claims_on(Name(text), self._in))
-        if rule == BY_SERVICE:
+        if rule == RankRule.BY_SERVICE:
             name = best[0].recipient
             if best[0].live:
                 self._note("service", "up")
@@ -345,7 +363,7 @@ class _Search:
         self._note("service", "none")
         if self._exact:
             raise Gone(f"the service {bounded(text)} was released and no longer receives mail")
-        if best and rule != BY_LABEL:
+        if best and rule != RankRule.BY_LABEL:
             return self._handle(text, best[0])
         self._note("handle", "none")
         return self._label(text, best)

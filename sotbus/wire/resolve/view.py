@@ -11,11 +11,14 @@ from sotbus.wire.address import Address, Instance, Name, Recipient, Subagent
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.directory import Claim
 from sotbus.wire.resolve.errors import Ambiguous, NotFound, Unavailable
-from sotbus.wire.resolve.local import BY_SERVICE, ENDED_HANDLE, FORKS, LIVE_HANDLE, PARKED, PARKED_HANDLE, rank
+from sotbus.wire.resolve.local import (
+    RankRule,
+    rank,
+)
 
 OWN_USER = ""
 
-HANDLE_RULES = (LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE)
+HANDLE_RULES = (RankRule.LIVE_HANDLE, RankRule.PARKED_HANDLE, RankRule.ENDED_HANDLE)
 
 
 class Answer(NamedTuple):
@@ -97,10 +100,10 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
         return Decision(_unavailable(wanted, failed, best), "every node in view must answer")
     if not best:
         return Decision(NotFound(f"unknown recipient {bounded(str(wanted))}"), "no node lists it")
-    if not isinstance(wanted, Name) and rule != FORKS:
+    if not isinstance(wanted, Name) and rule != RankRule.FORKS:
         users = dict.fromkeys(answer.user for answer in answers)
         ranked = [_rank(wanted, [answer for answer in answers if answer.user == user]) for user in users]
-        if len(listing := [claims for found, claims in ranked if found not in ("", FORKS)]) > 1:
+        if len(listing := [claims for found, claims in ranked if found not in ("", RankRule.FORKS)]) > 1:
             best = [claim for claims in listing for claim in claims]
             error = _ambiguous(
                 f"{looked_up(wanted)} exists on the nodes of {len(listing)} different users", wanted, best
@@ -112,7 +115,7 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
 def is_lacking(name: Name, answers: Sequence[Answer]) -> bool:
     """Check whether the view has no recipient for a name, as far as is known. A handle without a session is none."""
     rule, _ = _rank(name, answers)
-    return rule in ("", ENDED_HANDLE) and not _possible_holders(answers)
+    return rule in ("", RankRule.ENDED_HANDLE) and not _possible_holders(answers)
 
 
 def decide_beyond(name: Name, here: str, view: Sequence[Answer], beyond: Sequence[Answer]) -> Decision:
@@ -122,13 +125,13 @@ def decide_beyond(name: Name, here: str, view: Sequence[Answer], beyond: Sequenc
     """
     rule, best = _rank(name, beyond)
     is_missing_holder = bool(_possible_holders(beyond))
-    if rule in (LIVE_HANDLE, PARKED_HANDLE) or (is_missing_holder and rule != BY_SERVICE):
+    if rule in (RankRule.LIVE_HANDLE, RankRule.PARKED_HANDLE) or (is_missing_holder and rule != RankRule.BY_SERVICE):
         handles = [
             answer._replace(claims=[c for c in answer.claims if c.kind == RecipientKind.HANDLE]) for answer in beyond
         ]
         return decide(name, here, [*view, *handles])
     decision = decide(name, here, view)
-    if isinstance(decision.outcome, SotbusError) and rule not in ("", ENDED_HANDLE):
+    if isinstance(decision.outcome, SotbusError) and rule not in ("", RankRule.ENDED_HANDLE):
         addresses = " or ".join(str(Address(name, claim.node)) for claim in best)
         decision.outcome.hint = f"outside this node's view, only a handle is found by its bare name; use {addresses}"
     return decision
@@ -141,9 +144,9 @@ def _possible_holders(answers: Sequence[Answer]) -> list[Answer]:
 
 def choose(wanted: Recipient, here: str, rule: str, best: Sequence[Claim]) -> Claim | SotbusError:
     """Choose one of the best candidates, as returned by :func:`rank`. Return an error if the choice is ambiguous."""
-    if rule == FORKS:
+    if rule == RankRule.FORKS:
         return _ambiguous(f"only forks of {looked_up(wanted)} are running", wanted, best)
-    if rule in (PARKED, ENDED_HANDLE):
+    if rule in (RankRule.PARKED, RankRule.ENDED_HANDLE):
         return min(best, key=lambda claim: (claim.node != here, claim.node))
     if len(best) > 1:
         return _ambiguous(f"{len(best)} recipients match {bounded(str(looked_up(wanted)))}", wanted, best)

@@ -24,7 +24,7 @@ from sotbus.links import public
 from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers import table
 from sotbus.state.messages.lines import new_ulid
-from sotbus.state.values import OVERSEER
+from sotbus.state.values import CallerKind
 from sotbus.testing import FakeInbound
 from sotbus.wire import link_frames
 from sotbus.wire.releases import OLDEST_LINKED
@@ -304,7 +304,9 @@ def test_every_operation_of_a_peer_has_a_case():
     shared = {name for name, operation in table.OPERATIONS.items() if operation.callers & table.NODES}
     assert CASES.keys() == shared | table.PEER_OPERATIONS.keys()
     assert CASES.keys() >= public.REQUESTS.keys() | public.RESULTS.keys()
-    assert OVERSEEN.keys() == {name for name, operation in table.OPERATIONS.items() if OVERSEER in operation.callers}
+    assert OVERSEEN.keys() == {
+        name for name, operation in table.OPERATIONS.items() if CallerKind.OVERSEER in operation.callers
+    }
 
 
 @pytest.mark.promise("peer rights")

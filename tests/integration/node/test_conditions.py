@@ -16,7 +16,7 @@ from support.tools import require_root
 
 from sotbus.errors import SotbusError
 from sotbus.node import preflight
-from sotbus.node.preflight import FAULT, Line, check
+from sotbus.node.preflight import Line, Severity, check
 from sotbus.state import config
 
 pytestmark = pytest.mark.quick
@@ -48,7 +48,7 @@ class Start:
         return self.runtime / "sotbus" / "sotbus.sock"
 
     def faults(self) -> list[Line]:
-        return [line for line in check(self.environ, None) if line.level == FAULT]
+        return [line for line in check(self.environ, None) if line.level == Severity.FAULT]
 
     def refusal(self) -> str:
         """What a start says before it makes anything; ``""`` where it goes ahead."""

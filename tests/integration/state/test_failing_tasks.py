@@ -20,7 +20,7 @@ from sotbus.client.session.record import BLOCKED
 from sotbus.errors import FolderError
 from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.state.tasks import Step
-from sotbus.supervision.jobs.job import RUN, TrackedJob
+from sotbus.supervision.jobs.job import JobKind, TrackedJob
 
 __all__ = ["night"]
 
@@ -122,7 +122,9 @@ async def end_jobs(night, *results):
     supervisor.kill()
     os.makedirs(jobs.local.folder.root, exist_ok=True)
     for number, result in enumerate(results):
-        job = jobs.table.add(TrackedJob(0, RUN, "train", "", "", "", process, JobStatus(str(number)), time.time()))
+        job = jobs.table.add(
+            TrackedJob(0, JobKind.RUN, "train", "", "", "", process, JobStatus(str(number)), time.time())
+        )
         await trio.Path(jobs.local.folder.status(job.id)).write_text(json.dumps(result))
     async with supervised(night, jobs.local.run):
         await trio.to_thread.run_sync(until, lambda: jobs.table.get(job.id).ended)

@@ -12,7 +12,7 @@ from sotbus.cli import commands, keys
 from sotbus.config.loader import Config
 from sotbus.config.node_name import NO_CONFIG, own_user
 from sotbus.errors import ConfigError
-from sotbus.node.preflight import FAULT, check
+from sotbus.node.preflight import Severity, check
 
 
 def named(monkeypatch: pytest.MonkeyPatch, name: str | None) -> None:
@@ -73,7 +73,7 @@ def test_serve_check_and_keys_report_the_error_before_creating_anything(
     named(monkeypatch, "CORP\\jane")
     environ = {"HOME": str(tmp_path), "SOT_SELF_HOST": "vm"}
     [line] = check(environ, None)
-    assert (line.name, line.level) == ("config", FAULT)
+    assert (line.name, line.level) == ("config", Severity.FAULT)
     assert "cannot be used in a node name" in line.text
     for name in [name for name in os.environ if name.startswith(("SOT", "XDG"))]:
         monkeypatch.delenv(name)

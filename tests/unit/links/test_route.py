@@ -9,7 +9,7 @@ from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.links.links import Links
 from sotbus.links.routing import route
-from sotbus.state.sessions.registry_view import MISSING, UNREADABLE, RegistrySnapshot
+from sotbus.state.sessions.registry_view import RegistrySnapshot, RegistryTrouble
 from sotbus.state.values import Hop
 from sotbus.wire.message import stamp
 from sotbus.wire.resolve.local import ANY_BOX, HERE
@@ -18,8 +18,8 @@ NOW_S = 1_800_000_000.0
 AGENTS = {"b": entry(last_seen=stamp(NOW_S)), "stale": entry(last_seen=stamp(NOW_S - 3600)), "null": None, "odd": {}}
 
 OWN = RegistrySnapshot(MANAGER, "", False, AGENTS, "", 0.0)
-EMPTY = RegistrySnapshot(MANAGER, "", False, {}, MISSING, 0.0)
-UNREAD = RegistrySnapshot(MANAGER, "", False, {}, UNREADABLE, 0.0)
+EMPTY = RegistrySnapshot(MANAGER, "", False, {}, RegistryTrouble.MISSING, 0.0)
+UNREAD = RegistrySnapshot(MANAGER, "", False, {}, RegistryTrouble.UNREADABLE, 0.0)
 FOREIGN = RegistrySnapshot(None, "another manager's", False, AGENTS, "", 0.0)
 GUEST = RegistrySnapshot(None, "a guest's", True, AGENTS, "", 0.0)
 

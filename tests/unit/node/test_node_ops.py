@@ -22,9 +22,9 @@ from sotbus.node.handlers.table import BOXES, OPERATIONS, NodeService, names_han
 from sotbus.node.node import DRAIN_S
 from sotbus.state.sessions.rows import Rows, WatchedRow
 from sotbus.state.store.store import Store
-from sotbus.state.values import AGENT, ANSWER_S, CLIENTS, SESSION, Caller
+from sotbus.state.values import ANSWER_S, CLIENTS, Caller, CallerKind
 
-CLIENT = Caller(SESSION, "sotd-window", ANSWER_S, ANSWER_S)
+CLIENT = Caller(CallerKind.SESSION, "sotd-window", ANSWER_S, ANSWER_S)
 ME = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}
 
 
@@ -109,7 +109,7 @@ def ops(world: World) -> Iterator[Ops]:
 
 def test_the_protocol_page_names_every_operation_and_who_may_ask_for_it() -> None:
     page = (ROOT / "docs" / "protocol.md").read_text()
-    ways = {"`sotbus.sock`": CLIENTS, "links": BOXES, "`agent.sock`": {AGENT}}
+    ways = {"`sotbus.sock`": CLIENTS, "links": BOXES, "`agent.sock`": {CallerKind.AGENT}}
     named: dict[str, set[str]] = {}
     for way, section in re.findall(r"^#+ [\w ]*\b[Oo]n (\S+)\n(.*?)(?=^#)", page, re.MULTILINE | re.DOTALL):
         table = section.partition("| op |")[2].partition("\n\n")[0]

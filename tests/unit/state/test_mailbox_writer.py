@@ -47,7 +47,7 @@ from sotbus.state.filing.settling import line_hash
 from sotbus.state.filing.writer import IDLE_KEPT, LOCK_WAITERS, RECENT_BATCHES, FolderWriter, MailboxWriter, Workers
 from sotbus.state.standstill import elapsed_s
 from sotbus.state.store.database import StoreError
-from sotbus.state.store.store import FILED, NOT_FILED, OPEN, Intent, Store
+from sotbus.state.store.store import Intent, IntentState, Store
 
 pytestmark = pytest.mark.never_rerun
 
@@ -270,11 +270,11 @@ async def test_nobody_is_answered_before_the_sync(
     await settled()
     assert sorted(node.texts()) == ["first", "x", "y"]
     assert not any(ask.over.is_set() for ask in asks)
-    assert node.states("id 1") == [OPEN]
+    assert node.states("id 1") == [IntentState.OPEN]
     disk.go_on.set()
     for ask in asks:
         assert isinstance(await ask.end(), Receipt)
-    assert node.states("id 1") == [FILED]
+    assert node.states("id 1") == [IntentState.FILED]
 
 
 async def test_filings_without_ids_do_not_use_the_store(
@@ -354,11 +354,11 @@ async def test_a_failed_batch_fails_every_filing_and_leaves_only_blank_lines(
         assert (str(error), error.outcome_unknown) == ("the append failed: Input/output error", False)
     assert len(set(map(id, errors))) == 3
     assert node.texts() == ["first", "", ""]
-    assert node.states("id 0", "id 1", "id 2") == [NOT_FILED] * 3
+    assert node.states("id 0", "id 1", "id 2") == [IntentState.NOT_FILED] * 3
     for at in range(3):
         await node.file(filing(str(at), f"id {at}"))
     assert node.texts() == ["first", "", "", "0", "1", "2"]
-    assert node.states("id 0", "id 1", "id 2") == [FILED] * 3
+    assert node.states("id 0", "id 1", "id 2") == [IntentState.FILED] * 3
     assert node.own.mailboxes()[0].failed == 3
 
 
@@ -372,13 +372,13 @@ async def test_a_retry_resolves_an_unknown_outcome_by_finding_the_line(
         with pytest.raises(FilingFailed) as caught:
             await node.file(filing("x", "id"))
         assert caught.value.outcome_unknown
-        assert node.states("id") == [OPEN]
+        assert node.states("id") == [IntentState.OPEN]
         with pytest.raises(FilingFailed, match="whether a message with this ID was already filed") as caught:
             await node.file(filing("x", "id"))
         assert caught.value.outcome_unknown
     assert isinstance(await node.file(filing("x", "id")), Receipt)
     assert node.texts() == ["first", "x"]
-    assert node.states("id") == [FILED]
+    assert node.states("id") == [IntentState.FILED]
 
 
 async def test_a_retry_after_an_unknown_outcome_files_the_missing_line(
@@ -391,7 +391,7 @@ async def test_a_retry_after_an_unknown_outcome_files_the_missing_line(
             with pytest.raises(FilingFailed, match="its lock may have been lost") as caught:
                 await node.file(filing("x", "id"))
         assert caught.value.outcome_unknown
-        assert node.states("id") == [OPEN]
+        assert node.states("id") == [IntentState.OPEN]
         await node.file(filing("x", "id"))
         assert node.texts() == ["first", "x"]
 
@@ -674,7 +674,7 @@ async def test_the_earlier_result_of_a_possibly_written_filing_is_unknown(
     with monkeypatch.context() as patch:
         patch.setattr(store, "settle", lambda _: None)  # as a process that is killed after the sync
         await node.file(filing("x", "id"))
-    assert node.states("id") == [OPEN]
+    assert node.states("id") == [IntentState.OPEN]
     with pytest.raises(FilingFailed, match="the outcome is unknown") as caught:
         await node.own.was_filed(filing("x", "id"))
     assert caught.value.outcome_unknown
@@ -701,7 +701,7 @@ async def test_an_intent_that_a_crash_left_open_is_settled_when_its_id_comes_aga
             let_go()
             for ask in asks:
                 await ask.end()
-    assert node.states("id 0", "id 1") == [OPEN, OPEN]
+    assert node.states("id 0", "id 1") == [IntentState.OPEN, IntentState.OPEN]
     stands = node.texts()[0]
     gone = "1" if stands == "0" else "0"
     world.inbox("b").write_bytes(world.inbox("b").read_bytes().splitlines(keepends=True)[0])
@@ -711,7 +711,7 @@ async def test_an_intent_that_a_crash_left_open_is_settled_when_its_id_comes_aga
         let_go()
         assert {type(await ask.end()) for ask in asks} == {Receipt}
     assert sorted(node.texts()) == sorted([stands, gone, "new"])
-    assert node.states("id 0", "id 1") == [FILED, FILED]
+    assert node.states("id 0", "id 1") == [IntentState.FILED, IntentState.FILED]
 
 
 async def test_an_intent_records_the_offset_of_its_line(
@@ -765,7 +765,7 @@ async def test_where_the_store_fails_an_open_intent_is_left_open(
             assert "the disk is full" in str(await ask.end())
     await settled()
     assert node.texts() == []
-    assert node.states("open", "new") == [OPEN, None]
+    assert node.states("open", "new") == [IntentState.OPEN, None]
     assert store.flights == {}
     for one in ("open", "new"):
         await node.file(filing("x", one))
@@ -900,7 +900,7 @@ async def test_cancelling_a_caller_in_mid_batch_keeps_its_result_and_the_others(
     disk.go_on.set()
     assert isinstance(await stays.end(), Receipt)
     assert sorted(node.texts()) == ["gone", "stays"]
-    assert node.states("id 0", "id 1") == [FILED, FILED]
+    assert node.states("id 0", "id 1") == [IntentState.FILED, IntentState.FILED]
     assert store.flights == {}
 
 
@@ -1062,10 +1062,10 @@ async def test_shutdown_abandons_a_hung_batch_with_an_unknown_outcome(
         "the node stopped while writing the message; the outcome is unknown",
         True,
     )
-    assert node.states("id") == [OPEN]
+    assert node.states("id") == [IntentState.OPEN]
     disk.go_on.set()
     with trio.fail_after(20):
-        while node.states("id") != [FILED]:
+        while node.states("id") != [IntentState.FILED]:
             await trio.sleep(0.01)
 
 

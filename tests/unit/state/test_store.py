@@ -23,7 +23,7 @@ from sotbus.machine.processes import ProcessId
 from sotbus.state.filing.settling import settle_open
 from sotbus.state.store.database import StoreError, network_mount, state_folder
 from sotbus.state.store.migrations import MIGRATIONS
-from sotbus.state.store.store import FILED, KEPT_S, NOT_FILED, OPEN, Intent, Store, WatchedRow
+from sotbus.state.store.store import KEPT_S, Intent, IntentState, Store, WatchedRow
 from sotbus.wire import message
 
 __all__ = ["clock", "path", "store"]
@@ -204,21 +204,21 @@ def test_an_id_is_new_then_open_then_filed(store: Store) -> None:
     store.settle({"1": True})
     found = store.intent_of("1")
     assert found is not None
-    assert found.state == FILED
+    assert found.state == IntentState.FILED
     assert store.open_intents() == []
 
 
 def test_an_intent_is_on_disk_at_once_and_a_result_with_the_next_commit(store: Store) -> None:
     store.intend([intent("1")])
-    assert after_a_crash(store) == {"1": OPEN}
+    assert after_a_crash(store) == {"1": IntentState.OPEN}
     store.settle({"1": True})
-    assert after_a_crash(store) == {"1": OPEN}
+    assert after_a_crash(store) == {"1": IntentState.OPEN}
     assert store.statistics().unwritten_results == 1
     store.intend([intent("2")])
-    assert after_a_crash(store) == {"1": FILED, "2": OPEN}
+    assert after_a_crash(store) == {"1": IntentState.FILED, "2": IntentState.OPEN}
     store.settle({"2": False})
     store.flush()
-    assert after_a_crash(store) == {"1": FILED, "2": NOT_FILED}
+    assert after_a_crash(store) == {"1": IntentState.FILED, "2": IntentState.NOT_FILED}
     assert store.statistics() == type(store.statistics())(commits=3, intents=2, unwritten_results=0)
     store.flush()
     assert store.statistics().commits == 3
@@ -242,7 +242,7 @@ def test_an_unfiled_id_can_be_reopened_by_a_new_intent(store: Store) -> None:
     store.settle({"1": False})
     store.intend([intent("1", offset=5, line=b"longer\n")])
     assert store.intent_of("1") == intent("1", offset=5, line=b"longer\n")
-    assert after_a_crash(store) == {"1": OPEN}
+    assert after_a_crash(store) == {"1": IntentState.OPEN}
 
 
 def test_open_intents_are_listed_in_order_by_folder_and_mailbox(store: Store) -> None:
@@ -290,11 +290,11 @@ def test_a_full_disk_is_reported_and_no_intent_is_saved(store: Store) -> None:
     with pytest.raises(StoreError, match=r"cannot use the node's store .*node\.db: database or disk is full"):
         store.intend([intent(str(number), folder="/" + "x" * 500) for number in range(100)])
     found = store.known(map(str, range(100)))
-    assert {key: one.state for key, one in found.items()} == {"1": FILED}
+    assert {key: one.state for key, one in found.items()} == {"1": IntentState.FILED}
     assert store.statistics().unwritten_results == 1
     store._writer.execute("PRAGMA max_page_count = 1000000")
     store.intend([intent("2")])
-    assert after_a_crash(store) == {"1": FILED, "2": OPEN}
+    assert after_a_crash(store) == {"1": IntentState.FILED, "2": IntentState.OPEN}
 
 
 # ---- rows
@@ -421,7 +421,7 @@ def test_a_result_is_seen_while_it_is_being_written(store: Store, monkeypatch: p
 
     monkeypatch.setattr(store, "_write", write)
     store.flush()
-    assert states == [FILED]
+    assert states == [IntentState.FILED]
 
 
 # ---- the state folder
@@ -545,7 +545,7 @@ def test_a_line_at_its_intended_offset_counts_as_filed(store: Store, world: Worl
     first = len(line(None))
     store.intend([the_intent(world, line("1"), first), the_intent(world, line("2"), first + len(line("1")))])
     assert settle(store, world) == (2, 0, {})
-    assert states(store) == {"1": FILED, "2": FILED}
+    assert states(store) == {"1": IntentState.FILED, "2": IntentState.FILED}
 
 
 def test_a_missing_line_counts_as_not_filed(store: Store, world: World) -> None:
@@ -553,7 +553,7 @@ def test_a_missing_line_counts_as_not_filed(store: Store, world: World) -> None:
     world.inbox("b").write_bytes(line(None) + b"\n\n")
     store.intend([the_intent(world, line("1"), len(line(None))), the_intent(world, line("2"), 9000)])
     assert settle(store, world) == (0, 2, {})
-    assert states(store) == {"1": NOT_FILED, "2": NOT_FILED}
+    assert states(store) == {"1": IntentState.NOT_FILED, "2": IntentState.NOT_FILED}
     assert world.inbox("b").read_bytes() == line(None) + b"\n\n"
 
 
@@ -610,8 +610,8 @@ def test_a_line_that_is_found_is_written_again_in_place_and_synced_before_it_cou
     at = [first, first + len(line("1")) + len(line("2"))]
     pieces = [(line("1")[o : o + 9], at[0] + o) for o in range(0, len(line("1")), 9)]
     pieces += [(line("3")[o : o + 9], at[1] + o) for o in range(0, len(line("3")), 9)]
-    assert calls == [*pieces, ({"1": OPEN, "3": OPEN}, data)]
-    assert states(store) == {"1": FILED, "3": FILED}
+    assert calls == [*pieces, ({"1": IntentState.OPEN, "3": IntentState.OPEN}, data)]
+    assert states(store) == {"1": IntentState.FILED, "3": IntentState.FILED}
 
 
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
@@ -628,7 +628,7 @@ def test_a_disk_that_fails_leaves_the_intents_open(
     monkeypatch.setattr(os, call, fail)
     assert settle(store, world) == (0, 0, {"b": "the append failed: Input/output error"})
     monkeypatch.undo()
-    assert states(store) == {"1": OPEN}
+    assert states(store) == {"1": IntentState.OPEN}
     assert world.inbox("b").read_bytes() == line("1")
     assert settle(store, world) == (1, 0, {})
 
@@ -644,7 +644,7 @@ def test_an_unreadable_mailbox_does_not_stop_others_from_being_settled(store: St
             0,
             {"b": "the inbox lock for @b was held for 0.05s — nothing was appended"},
         )
-    assert states(store) == {"1a": FILED, "1b": OPEN, "1c": FILED}
+    assert states(store) == {"1a": IntentState.FILED, "1b": IntentState.OPEN, "1c": IntentState.FILED}
 
 
 def test_where_this_process_may_not_append_the_intents_stay_open(store: Store, world: World) -> None:
@@ -655,10 +655,10 @@ def test_where_this_process_may_not_append_the_intents_stay_open(store: Store, w
 
     done = settle_open(store, world.folder, refused, 0)
     assert {mailbox: str(error) for mailbox, error in done.left.items()} == {"b": "the record names another machine"}
-    assert states(store) == {"1": OPEN}
+    assert states(store) == {"1": IntentState.OPEN}
 
 
 def test_intents_of_another_folder_are_left_open(store: Store, world: World) -> None:
     store.intend([intent("1", folder="/elsewhere")])
     assert settle(store, world) == (0, 0, {})
-    assert states(store) == {"1": OPEN}
+    assert states(store) == {"1": IntentState.OPEN}

@@ -12,7 +12,7 @@ from support.agents import U
 from support.job_node import JobNode
 
 from sotbus.protocols import JobStatus
-from sotbus.supervision.jobs.job import PID, RUN, TrackedJob
+from sotbus.supervision.jobs.job import JobKind, TrackedJob
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def add_ended_job(node, kind):
 
 def add_ended_command(node, **status):
     """Add a command whose supervisor has left this status file."""
-    path = Path(node.folder.status(add_ended_job(node, RUN).id))
+    path = Path(node.folder.status(add_ended_job(node, JobKind.RUN).id))
     path.parent.mkdir(exist_ok=True)
     path.write_text(json.dumps(status))
 
@@ -64,5 +64,5 @@ def test_the_outcome_is_unknown_if_the_supervisor_left_no_result(node):
 
 
 def test_the_outcome_of_a_tracked_process_is_unknown(node):
-    add_ended_job(node, PID)
+    add_ended_job(node, JobKind.PID)
     assert read_result(node) == ("unknown", None, None)

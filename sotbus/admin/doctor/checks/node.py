@@ -21,7 +21,7 @@ from sotbus.folder.settings import ENDPOINT, HUB, LINK
 from sotbus.machine import NO_NODE, system
 from sotbus.machine.text import clock_difference, counted
 from sotbus.machine.times import DAY_S
-from sotbus.wire.boxes import DOWN, BoxesRequest
+from sotbus.wire.boxes import BoxesRequest, ContactOutcome
 from sotbus.wire.edits import EditsRequest
 from sotbus.wire.message import shown
 from sotbus.wire.operations import PeersRequest
@@ -105,7 +105,7 @@ def hub_obstacle(place: Place, text: str) -> Check | None:
     except SotbusError:  # the node check reports a node that does not answer
         return None
     for hub in boxes.contacts:
-        if hub.outcome == DOWN:
+        if hub.outcome == ContactOutcome.DOWN:
             silent = f"{text}, and its hub {hub.node} does not answer: {hub.detail}"
             return fault(silent, hub.hint or f"run 'sotbus doctor' on {hub.node}")
         if hub.report is not None and (finding := hand_over_fault(boxes.own, boxes.role, hub.report)):

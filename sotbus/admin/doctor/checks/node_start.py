@@ -22,6 +22,7 @@ from sotbus.machine.files import open_regular
 from sotbus.machine.processes import pid_namespace
 from sotbus.machine.runtime_folder import peer_credentials
 from sotbus.node import keeper, systemd
+from sotbus.node.preflight import Severity
 
 PROGRAM_WAIT_S = 10.0
 
@@ -50,7 +51,7 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
         client = place.client
     except NotChecked:
         return None
-    from sotbus.node.preflight import FAULT, check
+    from sotbus.node.preflight import check
 
     record, config = _record(place), place.config
     launch = record.node if record.node and autostart.serves(record.node, client, config.path or "") else {}
@@ -64,7 +65,7 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
     is_default = {"state": not config.node_state, "socket": not (config.node_socket or config.node_agent_socket)}
     found = None
     for line in check(launch["environ"] if launch else place.environ, None):
-        if line.level == FAULT and line.name not in CHECKED_ELSEWHERE:
+        if line.level == Severity.FAULT and line.name not in CHECKED_ELSEWHERE:
             remedy = line.hint or "fix this, then run 'sotbus serve --check'"
             if is_used or not is_default.get(line.name):
                 return fault(f"the node cannot start: {line.text}", remedy)

@@ -8,7 +8,7 @@ from sotbus.admin.doctor.check import Check, NotChecked, fault, ok, warning
 from sotbus.client.session.status import BUDGET, FAILURES, SILENT, UNREAD
 from sotbus.machine.times import local_stamp
 from sotbus.wire.message import shown
-from sotbus.wire.results import TASK_FAILS
+from sotbus.wire.needs import StallCause
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -47,5 +47,5 @@ def summarize(found: Sequence[Stall]) -> Check:
         remedies.append("or dismiss it with the command that 'sotbus top --once' shows")
     if len(found) > LISTED:
         texts.append(f"and {len(found) - LISTED} more, which 'sotbus node --json' lists")
-    verdict = fault if any(stall.cause == TASK_FAILS for stall in found) else warning
+    verdict = fault if any(stall.cause == StallCause.TASK_FAILS for stall in found) else warning
     return verdict(shown("; ".join(texts)), shown("; ".join(dict.fromkeys(remedies))))

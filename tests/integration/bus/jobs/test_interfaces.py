@@ -22,6 +22,7 @@ from sotbus import aio, errors, sync
 from sotbus.bus.values import parse_message
 from sotbus.node.handlers import table
 from sotbus.node.http.routes import ROUTES
+from sotbus.state.values import CallerKind
 from sotbus.wire import operations as ops
 
 __all__ = ["one"]
@@ -109,7 +110,7 @@ def test_no_route_or_peer_has_an_operation_on_jobs():
     names = {request.op for request in (*requests, ops.ForgetJobRequest)}
     assert not names & {route.operation.request for route in ROUTES}
     for name in names:
-        for kind in (table.HTTP, *table.NODES):
+        for kind in (CallerKind.HTTP, *table.NODES):
             with pytest.raises(errors.Refused, match="unknown op"):
                 table.operation_for(name, kind)
 

@@ -18,8 +18,8 @@ from sotbus.config.peers import Peer
 from sotbus.machine.processes import read_process
 from sotbus.node.handlers.authentication import ProcessChain
 from sotbus.state.sessions.registry_view import FolderView
-from sotbus.state.values import AGENT, Caller
-from sotbus.wire.boxes import NEEDS
+from sotbus.state.values import Caller, CallerKind
+from sotbus.wire.boxes import WorkScope
 
 pytestmark = pytest.mark.quick
 
@@ -76,7 +76,7 @@ def make_caller(night, *, is_contained):
     own = read_process(os.getpid(), processes.proc)
     named = processes.named(own.pid, int(own.start), "1" if is_contained else processes.pidns)
     family = ProcessChain((own,), (named,), harnesses=())
-    return Caller(AGENT, "test", BOUND_S, BOUND_S, SimpleNamespace(family=family, runs=lambda: True))
+    return Caller(CallerKind.AGENT, "test", BOUND_S, BOUND_S, SimpleNamespace(family=family, runs=lambda: True))
 
 
 async def list_refused(night, caller, requests):
@@ -164,8 +164,8 @@ async def test_a_colleague_cannot_search_the_spokes_or_have_itself_listed(night)
 async def test_only_an_own_box_without_targets_learns_what_is_private(night):
     for op, payload in [
         ("holder", {"node": "ann.vm", "handle": "web", "id": "question"}),
-        ("box", {"work": NEEDS}),
-        ("spoke_boxes", {"work": NEEDS}),
+        ("box", {"work": WorkScope.NEEDS}),
+        ("spoke_boxes", {"work": WorkScope.NEEDS}),
         ("name_hint", {"name": "web"}),
         ("spoke_hints", {"name": "web"}),
     ]:

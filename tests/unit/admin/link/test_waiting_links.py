@@ -5,7 +5,8 @@ import pytest
 from sotbus.admin.link.waiting_links import explain
 from sotbus.config.peers import Peer
 from sotbus.links.advice import advise
-from sotbus.wire.results import KEY_REFUSED, REFUSED, UNREACHABLE, UNRESOLVED, LinkStatus
+from sotbus.wire.link_states import LinkCause
+from sotbus.wire.results import LinkStatus
 
 
 def down(user, cause):
@@ -17,10 +18,10 @@ def down(user, cause):
 @pytest.mark.parametrize(
     ("cause", "word", "may_come_up"),
     [
-        (UNRESOLVED, "--address", False),
-        (UNREACHABLE, "firewall", False),
-        (REFUSED, "firewall", True),
-        (KEY_REFUSED, "accepts", True),
+        (LinkCause.UNRESOLVED, "--address", False),
+        (LinkCause.UNREACHABLE, "firewall", False),
+        (LinkCause.REFUSED, "firewall", True),
+        (LinkCause.KEY_REFUSED, "accepts", True),
         ("unknown", "bob.fs: x", False),
     ],
 )
@@ -31,5 +32,5 @@ def test_only_a_link_that_acceptance_can_bring_up_is_promised(cause, word, may_c
 
 
 def test_colleagues_who_have_yet_to_accept_share_a_line():
-    [line] = explain([down("bob", REFUSED), down("cy", REFUSED)], "")
+    [line] = explain([down("bob", LinkCause.REFUSED), down("cy", LinkCause.REFUSED)], "")
     assert line.startswith("bob.fs, cy.fs: ")

@@ -6,7 +6,7 @@ import pytest
 
 from sotbus.bus.feed.merger import Merger
 from sotbus.bus.feed.runs import PAUSE_S, PROGRAM_REQUESTS, SESSION_REQUESTS, Folded, Run, Runs
-from sotbus.wire.feed import REQUEST, RESPONSE, FeedRow
+from sotbus.wire.feed import FeedRow, RunPart
 from sotbus.wire.message import stamp
 
 START_S = 1_600_000_000
@@ -23,9 +23,9 @@ def make_row(text, at_s=0, *, weight=0, route=("scan", "stage"), node="ann.desk"
 def make_scan(count, at_s=0, *, from_program=True, to_program=True):
     for number in range(count):
         asked = f"q{at_s}.{number}"
-        yield make_row(asked, at_s, part=REQUEST, from_program=from_program, to_program=to_program)
+        yield make_row(asked, at_s, part=RunPart.REQUEST, from_program=from_program, to_program=to_program)
         if to_program:
-            yield make_row(f"re {asked}", at_s, route=("stage", "scan"), re=asked, part=RESPONSE)
+            yield make_row(f"re {asked}", at_s, route=("stage", "scan"), re=asked, part=RunPart.RESPONSE)
 
 
 def fold(rows):

@@ -9,7 +9,7 @@ from sotbus.client.session import budget
 from sotbus.client.session.status import OBSTACLES
 from sotbus.supervision.jobs.wording import left_running
 from sotbus.supervision.remedies import dismissal, job_remedy
-from sotbus.wire.boxes import JOB_FAILED, JOB_STUCK
+from sotbus.wire.needs import JobCause
 from sotbus.wire.results import Message, Need, Overview
 
 TEXT = "run '{0} spawn --resume train', or cancel: {0} jobs cancel 7. sotbus jobs are tracked"
@@ -78,8 +78,8 @@ def test_no_command_is_built_from_other_words(frame, words):
         ({"kind": "stall", "dismiss_by": ["--json"]}, ""),
         ({"kind": "stall", "cause": "died", "target": "api", "dismiss": "id"}, ""),
         ({"kind": "job", "dismiss_by": ["7; id"]}, ""),
-        ({"kind": "job", "cause": JOB_FAILED, "dismiss_by": ["7", "8"]}, "sotbus jobs forget gpu:7 gpu:8"),
-        ({"kind": "job", "cause": JOB_FAILED, "target": "7", "dismiss_by": []}, ""),
+        ({"kind": "job", "cause": JobCause.FAILED, "dismiss_by": ["7", "8"]}, "sotbus jobs forget gpu:7 gpu:8"),
+        ({"kind": "job", "cause": JobCause.FAILED, "target": "7", "dismiss_by": []}, ""),
     ],
 )
 def test_a_dismissal_is_built_only_from_plain_words(fields, command):
@@ -89,11 +89,14 @@ def test_a_dismissal_is_built_only_from_plain_words(fields, command):
 @pytest.mark.parametrize(
     ("fields", "box", "command"),
     [
-        ({"cause": JOB_FAILED, "target": "7", "has_log": True}, "gpu", "sotbus jobs log gpu:7"),
-        ({"cause": JOB_FAILED, "target": "7"}, "gpu", "sotbus jobs --node gpu"),
-        ({"cause": JOB_STUCK, "target": "7"}, "gpu", "sotbus jobs cancel gpu:7"),
-        ({"cause": JOB_STUCK, "target": "7; id"}, "gpu", "sotbus jobs --node gpu"),
-        *(({"cause": JOB_STUCK, "target": "7"}, box, "sotbus jobs cancel ann.x:7") for box in ("slurm", "pid", "pbs")),
+        ({"cause": JobCause.FAILED, "target": "7", "has_log": True}, "gpu", "sotbus jobs log gpu:7"),
+        ({"cause": JobCause.FAILED, "target": "7"}, "gpu", "sotbus jobs --node gpu"),
+        ({"cause": JobCause.STUCK, "target": "7"}, "gpu", "sotbus jobs cancel gpu:7"),
+        ({"cause": JobCause.STUCK, "target": "7; id"}, "gpu", "sotbus jobs --node gpu"),
+        *(
+            ({"cause": JobCause.STUCK, "target": "7"}, box, "sotbus jobs cancel ann.x:7")
+            for box in ("slurm", "pid", "pbs")
+        ),
     ],
 )
 def test_a_jobs_command_has_an_id_that_means_that_job(fields, box, command):

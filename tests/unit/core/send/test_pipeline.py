@@ -25,7 +25,7 @@ from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.protocols import Filing, NotSentError, OutcomeUnknownError
 from sotbus.state.filing.batch import WriteTarget
 from sotbus.state.filing.writer import FolderWriter, Workers
-from sotbus.state.sessions.registry_view import MISSING, UNREADABLE
+from sotbus.state.sessions.registry_view import RegistryTrouble
 from sotbus.state.store.store import Store
 from sotbus.testing import FakeDelivery, FakeTransport
 from sotbus.wire.link_frames import decode_request, encode_response
@@ -173,7 +173,10 @@ async def test_a_failed_append_returns_file_failed_with_its_message(listed: View
 
 
 async def test_a_missing_registry_lists_nobody_and_an_unreadable_one_is_a_failure(world: World) -> None:
-    missing, unreadable = View(world, {}, trouble=MISSING), View(world, {}, trouble=UNREADABLE)
+    missing, unreadable = (
+        View(world, {}, trouble=RegistryTrouble.MISSING),
+        View(world, {}, trouble=RegistryTrouble.UNREADABLE),
+    )
     assert (await Bench(missing).ask())["code"] == "not_here"
     assert await Bench(unreadable).ask() == {
         "error": "the registry could not be read, so @b is unverified; nothing was filed",
