@@ -15,7 +15,7 @@ from sotbus.plugin.own_node import own_node_name
 
 if TYPE_CHECKING:
     from sotbus.admin.link.own_boxes import OwnBoxes
-    from sotbus.admin.link.remote_command import Route
+    from sotbus.admin.link.remote_command import SshRoute
     from sotbus.client.session.client import Client
     from sotbus.plugin.guards import GuardedScheduler
     from sotbus.wire.oversight import OwnBox
@@ -26,7 +26,7 @@ class JobIds:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._routes: dict[str, Route] = {}
+        self._routes: dict[str, SshRoute] = {}
 
     @cached_property
     def schedulers(self) -> dict[str, GuardedScheduler]:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from sotbus.admin.link.own_boxes import OwnBoxes
-from sotbus.admin.link.remote_command import Route, ssh_line
+from sotbus.admin.link.remote_command import SshRoute, ssh_line
 from sotbus.admin.setup.control import NodeControl
 from sotbus.admin.setup.notifier import NotifierSetup
 from sotbus.cli import output
@@ -148,7 +148,7 @@ def _change_others(given: Namespace, boxes: OwnBoxes, url: str, here: UrlChange)
     return outcomes
 
 
-def _change_over_ssh(route: Route, option: str, url: str) -> UrlChange:
+def _change_over_ssh(route: SshRoute, option: str, url: str) -> UrlChange:
     """Run this command on another box, with the URL on standard input. *Errors*: SotbusError."""
     line = ssh_line(route, ["notify", option, "--json"])
     try:  # ssh asks for passwords on the terminal itself

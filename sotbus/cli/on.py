@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
 from sotbus.admin.link.own_boxes import OwnBoxes
-from sotbus.admin.link.remote_command import Call, Route, decode, ssh_line
+from sotbus.admin.link.remote_command import Call, SshRoute, decode, ssh_line
 from sotbus.admin.setup.record import SetupRecord
 from sotbus.cli import caller, commands, context
 from sotbus.cli.bridge import own_node
@@ -85,7 +85,7 @@ def _answer(box: Box, host: str, call: Call) -> int:
         if not call.may_hop:
             why = f"ssh led to {box.declared_host}, and not to {host}; nothing was run"
             raise SotbusError(why, hint="if that box was renamed, run 'sotbus link' again")
-        _become_ssh(Route(call.name, host, host, call.program), call.words, may_hop=False)
+        _become_ssh(SshRoute(call.name, host, host, call.program), call.words, may_hop=False)
     with suppress(ConfigError):  # the command may be the one that repairs the record
         _take_setup_environment(box)
     caller.called_as = call.name
@@ -120,13 +120,13 @@ def _find_person() -> str:
     return ""
 
 
-def build_line(route: Route, words: list[str], *, terminal: bool = False, may_hop: bool = True) -> list[str]:
+def build_line(route: SshRoute, words: list[str], *, terminal: bool = False, may_hop: bool = True) -> list[str]:
     """Return the ssh command that runs ``sotbus WORDS`` for the caller on another box. See :func:`ssh_line`."""
     person = _find_person()
     return ssh_line(route, words, terminal=terminal, may_hop=may_hop, person=person, has_terminal=caller.sees_output())
 
 
-def _become_ssh(route: Route, words: list[str], *, may_hop: bool = True) -> NoReturn:
+def _become_ssh(route: SshRoute, words: list[str], *, may_hop: bool = True) -> NoReturn:
     # A terminal would merge the two outputs, and change the bytes of a pipe.
     line = build_line(route, words, terminal=all(map(os.isatty, (0, 1, 2))), may_hop=may_hop)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)

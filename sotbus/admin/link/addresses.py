@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from sotbus.admin.link.facts import Facts, is_same_node
+from sotbus.admin.link.facts import LinkFacts, is_same_node
 from sotbus.config.peers import MAX_NICKNAME, Peer
 from sotbus.errors import BadRequest
 from sotbus.folder.settings import GUEST, LINKED
 from sotbus.wire.resolve.nodes import KnownNode, select
 
 
-def check(box: Facts, entry: Peer) -> None:
+def check(box: LinkFacts, entry: Peer) -> None:
     """Check that a planned entry of ``box`` takes no address from another node. *Errors*: BadRequest."""
     known = known_nodes(box)
     itself = {entry.name, *(peer.name for peer in box.peers if is_same_node(peer, entry))}
@@ -37,14 +37,14 @@ def check(box: Facts, entry: Peer) -> None:
         )
 
 
-def pin_inbox(box: Facts, entries: Sequence[Peer]) -> str:
+def pin_inbox(box: LinkFacts, entries: Sequence[Peer]) -> str:
     """Return the full address of the person's inbox, if these entries make its present one ambiguous; else ``""``."""
     name, _, selector = box.inbox.partition("@")
     node = _find_ambiguous(box, entries).get(selector.lower())
     return f"{name}@{node}" if node else ""
 
 
-def keep_own_hosts(box: Facts, entries: Sequence[Peer]) -> list[Peer]:
+def keep_own_hosts(box: LinkFacts, entries: Sequence[Peer]) -> list[Peer]:
     """Return the entries of the user's own boxes whose hosts these colleagues share, with the host as their nickname.
 
     A nickname outranks a host, so ``NAME@HOST`` keeps its meaning. A box that has a nickname keeps that.
@@ -56,7 +56,7 @@ def keep_own_hosts(box: Facts, entries: Sequence[Peer]) -> list[Peer]:
     ]
 
 
-def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
+def describe(box: LinkFacts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
     """Yield the rows of a plan that name the addresses whose meaning these entries change."""
     spokes = [peer.name for peer in box.peers if peer.role in (LINKED, GUEST)]
     kept = {peer.name for peer in keep_own_hosts(box, entries)}
@@ -74,7 +74,7 @@ def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
                 yield "address", f"NAME@{entry.host} still means {peer.name}, by its nickname; write NAME@{entry.name}"
 
 
-def known_nodes(box: Facts) -> list[KnownNode]:
+def known_nodes(box: LinkFacts) -> list[KnownNode]:
     """Return the nodes that a box can name by their host: itself, its peers and its hub's other spokes."""
     nodes = [KnownNode(box.user, box.host)]
     nodes += [_as_known(peer) for peer in box.peers if peer.is_federated]
@@ -85,7 +85,7 @@ def known_nodes(box: Facts) -> list[KnownNode]:
     return nodes
 
 
-def _find_ambiguous(box: Facts, entries: Sequence[Peer]) -> dict[str, str]:
+def _find_ambiguous(box: LinkFacts, entries: Sequence[Peer]) -> dict[str, str]:
     """Return the hosts, in lower case, that these entries make ambiguous, each with the node that it means now."""
     known = known_nodes(box)
     ambiguous = {}

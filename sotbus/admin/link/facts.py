@@ -18,7 +18,7 @@ from sotbus.wire.fields import convert
 
 
 @dataclass(frozen=True)
-class Facts:
+class LinkFacts:
     """A box's description of itself and its link settings, from which ``sotbus link`` plans a link.
 
     :param hub: the host name of the box that forwards this box's mail, from the config; ``""`` if not set.
@@ -84,7 +84,7 @@ class Facts:
         has_spokes = any(peer.role in (LINKED, GUEST) for peer in self.peers)
         return (self.host if has_spokes else self.hub).lower()  # a renamed hub's config may have its former name
 
-    def entry_for(self, other: Facts) -> Peer | None:
+    def entry_for(self, other: LinkFacts) -> Peer | None:
         """Return this box's entry for another node: the one with its key, under any name, or else with its name."""
         by_key = (peer for peer in self.peers if peer.public_key and peer.public_key == other.public_key)
         return next(by_key, None) or self.entry_called(other.name)
@@ -98,7 +98,7 @@ class Facts:
         return vars(self) | {"peers": write_peers(self.peers), "all_boxes": granted, "roaming": marked}
 
     @classmethod
-    def from_json(cls, value: object) -> Facts:
+    def from_json(cls, value: object) -> LinkFacts:
         """Validate and convert the result of :meth:`to_json`. *Errors*: ValueError, KeyError, BadRequest."""
         given = convert(dict, value)
         values = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from sotbus.admin.link.facts import Facts, is_same_node
+from sotbus.admin.link.facts import LinkFacts, is_same_node
 from sotbus.config.all_boxes import TABLE, apply_grants, why_not_covered, why_not_granted
 from sotbus.config.editing import ConfigEdit
 from sotbus.config.peers import Peer
@@ -50,7 +50,7 @@ def with_entries(before: Sequence[Peer], entries: Iterable[Peer], user: str) -> 
     return apply_grants(plain, granted_keys(after), user)
 
 
-def grant(box: Facts, entry: Peer) -> Peer:
+def grant(box: LinkFacts, entry: Peer) -> Peer:
     """Return a planned entry of ``box`` with the grant. *Errors*: BadRequest if it cannot have it."""
     others = [peer for peer in box.peers if not is_same_node(peer, entry)]
     if reason := why_not_granted(entry, others, box.user):
@@ -61,7 +61,7 @@ def grant(box: Facts, entry: Peer) -> Peer:
     return replace(entry, all_boxes=True)
 
 
-def _refusal_remedy(box: Facts, entry: Peer, others: Sequence[Peer]) -> str:
+def _refusal_remedy(box: LinkFacts, entry: Peer, others: Sequence[Peer]) -> str:
     if box.hub_entry:
         return f"run this on the hub {box.hub_entry.name} instead, with its own invitation; that covers this box too"
     if not entry.is_colleague:
@@ -74,7 +74,7 @@ def _refusal_remedy(box: Facts, entry: Peer, others: Sequence[Peer]) -> str:
     return "if it is another person's, one of you must set another name as 'user' under [node] in each box's config"
 
 
-def can_offer(box: Facts, entries: Iterable[Peer]) -> bool:
+def can_offer(box: LinkFacts, entries: Iterable[Peer]) -> bool:
     """Check whether ``box`` could give the grant to all these entries."""
     for entry in entries:
         try:
@@ -85,7 +85,7 @@ def can_offer(box: Facts, entries: Iterable[Peer]) -> bool:
     return True
 
 
-def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
+def describe(box: LinkFacts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
     """Yield the rows of a plan that say what these entries of ``box`` mean for its links of all boxes."""
     after = with_entries(box.peers, entries, box.user)
     granted = [entry for entry in entries if entry.all_boxes]
@@ -108,7 +108,7 @@ def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
             yield "revoke", f"the link with {old.name} will no longer cover all boxes: {reason}"
 
 
-def _ungranted_rows(box: Facts, entries: Sequence[Peer], after: Sequence[Peer]) -> Iterator[tuple[str, str]]:
+def _ungranted_rows(box: LinkFacts, entries: Sequence[Peer], after: Sequence[Peer]) -> Iterator[tuple[str, str]]:
     """Yield the rows that say which boxes the entries without the grant connect."""
     colleagues = granted_keys(after)
     is_plain = any(entry.is_colleague and entry.name not in colleagues for entry in entries)
@@ -125,7 +125,7 @@ def _ungranted_rows(box: Facts, entries: Sequence[Peer], after: Sequence[Peer]) 
             yield "boxes", f"your colleagues ({', '.join(colleagues)}) will reach {entry.name} too"
 
 
-def _left_out_rows(box: Facts, peer: Peer) -> Iterator[tuple[str, str]]:
+def _left_out_rows(box: LinkFacts, peer: Peer) -> Iterator[tuple[str, str]]:
     reason = why_not_covered(peer, box.user)
     if not reason or peer.role not in (LINKED, GUEST):
         return

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.admin.link.planning import grant_command
 from sotbus.config.peers import FORWARD, RELAYED, SEND, Peer
 from sotbus.errors import BadRequest
 
 
-def check(sender: Facts, home: Facts, hub: Facts | None, name: str, *, relays: bool = False) -> None:
+def check(sender: LinkFacts, home: LinkFacts, hub: LinkFacts | None, name: str, *, relays: bool = False) -> None:
     """Check the way from ``sender`` to the inbox ``name`` on ``home``. *Errors*: BadRequest.
 
     :param hub: the hub of both, if that is a third box.
@@ -40,7 +40,7 @@ def not_own(node: str) -> BadRequest:
     )
 
 
-def _require(box: Facts, other: Facts, *rights: str) -> Peer:
+def _require(box: LinkFacts, other: LinkFacts, *rights: str) -> Peer:
     """Return the entry for ``other`` on ``box``, which must be of the same user and grant these rights."""
     entry = box.entry_for(other)
     if entry is None or not entry.is_federated:

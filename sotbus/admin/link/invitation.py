@@ -16,7 +16,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from sotbus.admin.link import endpoints
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.config.config_edit import DEFAULT
 from sotbus.config.key import is_dotted
 from sotbus.config.peers import is_address
@@ -52,12 +52,12 @@ class ListedNode(NamedTuple):
     """
 
     line: int
-    node: Facts
+    node: LinkFacts
     address: str
     via: str = DEFAULT
 
 
-def write(box: Facts, address: str, via: str = DEFAULT) -> str:
+def write(box: LinkFacts, address: str, via: str = DEFAULT) -> str:
     """Format the invitation text that another person passes to ``sotbus link --accept``.
 
     The public key is re-encoded, because its usual form (Z85) has characters that are special in a shell. It comes
@@ -135,7 +135,7 @@ def _decode(match: re.Match[str]) -> ListedNode | None:
     line = match.string.count("\n", 0, match.start()) + 1
     with suppress(ValueError, BadRequest):
         public_key = base64.b32decode(key.replace("-", ""), casefold=True).decode()
-        return ListedNode(line, Facts(user, host, public_key), address, via)
+        return ListedNode(line, LinkFacts(user, host, public_key), address, via)
     return None
 
 

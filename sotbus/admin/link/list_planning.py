@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from statistics import mode
 
 from sotbus.admin.link import grants, planning
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.admin.link.invitation import ListedNode
 from sotbus.admin.link.planning import Options
 from sotbus.admin.link.transports import LinkTransport
@@ -41,7 +41,7 @@ class ListPlan:
         return [*self.changed, *self.kept]
 
 
-def find_own(box: Facts, invitations: Sequence[ListedNode]) -> ListedNode | None:
+def find_own(box: LinkFacts, invitations: Sequence[ListedNode]) -> ListedNode | None:
     """Return the invitation with the present name and key of ``box``."""
     for listed in invitations:
         if listed.node.name == box.name and listed.node.public_key == box.public_key:
@@ -55,7 +55,11 @@ def choose_transport(invitations: Sequence[ListedNode], own: ListedNode | None) 
 
 
 def plan(
-    box: Facts, invitations: Sequence[ListedNode], listen: str, options: Options, transport: LinkTransport | None = None
+    box: LinkFacts,
+    invitations: Sequence[ListedNode],
+    listen: str,
+    options: Options,
+    transport: LinkTransport | None = None,
 ) -> ListPlan:
     """Plan the entries that ``box`` adds for a list. No existing entry changes, except that it may get the grant.
 
@@ -88,7 +92,12 @@ def plan(
 
 
 def _include(
-    planned: ListPlan, box: Facts, listed: ListedNode, listen: str, options: Options, transport: LinkTransport | None
+    planned: ListPlan,
+    box: LinkFacts,
+    listed: ListedNode,
+    listen: str,
+    options: Options,
+    transport: LinkTransport | None,
 ) -> None:
     old = box.entry_for(listed.node)
     if old is None:
@@ -103,7 +112,7 @@ def _include(
 
 
 def _why_skipped(
-    box: Facts, listed: ListedNode, listen: str, transport: LinkTransport | None
+    box: LinkFacts, listed: ListedNode, listen: str, transport: LinkTransport | None
 ) -> tuple[str, str] | None:
     node = listed.node
     old = box.entry_for(node)
@@ -159,7 +168,7 @@ def _unmarked_rows(existing: Sequence[Peer], options: Options) -> Iterator[tuple
         yield "differs", f"linked before, and still expected to be up: {', '.join(names)}; {remedy}"
 
 
-def _unlisted_rows(box: Facts, invitations: Sequence[ListedNode]) -> Iterator[tuple[str, str]]:
+def _unlisted_rows(box: LinkFacts, invitations: Sequence[ListedNode]) -> Iterator[tuple[str, str]]:
     listed = [box.entry_for(invited.node) for invited in invitations]
     colleagues = [peer for peer in box.peers if peer.is_colleague]
     if names := [peer.name for peer in colleagues if peer not in listed]:
@@ -167,7 +176,7 @@ def _unlisted_rows(box: Facts, invitations: Sequence[ListedNode]) -> Iterator[tu
 
 
 def _shared_address_rows(invitations: Sequence[ListedNode]) -> Iterator[tuple[str, str]]:
-    first: dict[str, Facts] = {}
+    first: dict[str, LinkFacts] = {}
     for listed in invitations:
         holder = first.setdefault(listed.address.lower(), listed.node)
         if listed.via == DEFAULT and listed.address and holder.user != listed.node.user:

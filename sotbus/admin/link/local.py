@@ -12,10 +12,10 @@ from dataclasses import asdict
 from functools import cached_property, partial
 
 from sotbus.admin.link import addresses, endpoints, folder_owner, grants, inbox_state, pool_stamp, probes, transports
-from sotbus.admin.link.facts import Facts, may_reach, read_peers
+from sotbus.admin.link.facts import LinkFacts, may_reach, read_peers
 from sotbus.admin.link.memo import Memo, memo_path
 from sotbus.admin.link.own_boxes import ASK_S, OwnBoxes
-from sotbus.admin.link.remote_command import Route
+from sotbus.admin.link.remote_command import SshRoute
 from sotbus.admin.setup import libraries, node_steps, node_variables
 from sotbus.admin.setup.control import NodeControl
 from sotbus.admin.setup.plan import SetupPlan
@@ -121,7 +121,7 @@ class LocalBox:
             "" if on_own_disk else folder_owner.obstacle(box, self._config, configs, access.record, access.can_file)
         )
         try:
-            return Facts(
+            return LinkFacts(
                 own.user,
                 own.host,
                 self._key.public,
@@ -293,7 +293,7 @@ class LocalBox:
         if first.public_key:
             self._save_key()
         memo = self.memo
-        before = Facts.from_json(self.facts())
+        before = LinkFacts.from_json(self.facts())
         if pinned := addresses.pin_inbox(before, added):
             self._set_inbox(pinned)
         self._save_link_table(before.peers)  # first, so that no stale grant or mark ever matches a new entry
@@ -390,7 +390,7 @@ class LocalBox:
         self._begin()
         self._remove(names)
 
-    def find_route(self, name: str) -> Route | None:
+    def find_route(self, name: str) -> SshRoute | None:
         """Return the route that ``sotbus on NAME`` takes, or None if it has none. Only for local callers."""
         boxes = OwnBoxes(self.node.box, autostart.make_node_client(self.node.client))
         with suppress(BadRequest):

@@ -11,7 +11,7 @@ from urllib.parse import unquote
 
 from sotbus.admin.link import endpoints, selection
 from sotbus.admin.link.memo import Memo, memo_path
-from sotbus.admin.link.remote_command import Route
+from sotbus.admin.link.remote_command import SshRoute
 from sotbus.config import loader, peers
 from sotbus.config.pool import members
 from sotbus.errors import BadRequest, SotbusError
@@ -65,7 +65,7 @@ class OwnBoxes:
         known = [KnownNode(peer.user, peer.host, peer.nickname or "") for peer in self._peers]
         return self._own.name in select(name, [KnownNode(self._own.user, self._own.host), *known])
 
-    def route(self, name: str) -> Route:
+    def route(self, name: str) -> SshRoute:
         """Find the way to another box. *Errors*: BadRequest."""
         node = self._select(name)
         if route := self._direct_route(name, node):
@@ -120,12 +120,12 @@ class OwnBoxes:
             hint=f"if it is yours, run 'sotbus keys trust {peer.name} --same-user'",
         )
 
-    def _direct_route(self, name: str, node: str) -> Route | None:
+    def _direct_route(self, name: str, node: str) -> SshRoute | None:
         if node in self._recorded:
             destination, program = self._recorded[node]
-            return Route(name, self._split(node).host, destination, program)
+            return SshRoute(name, self._split(node).host, destination, program)
         if node in self._pool:  # the hosts share this installation
-            return Route(name, self._pool[node], self._pool[node], ssh_command.join(installation.command()))
+            return SshRoute(name, self._pool[node], self._pool[node], ssh_command.join(installation.command()))
         return next((_route_from_entry(name, peer) for peer in self._own_peers if peer.name == node), None)
 
     def _split(self, node: str) -> KnownNode:
@@ -149,19 +149,19 @@ class OwnBoxes:
         return []
 
 
-def _route_from_entry(name: str, peer: Peer) -> Route:
+def _route_from_entry(name: str, peer: Peer) -> SshRoute:
     """Derive the way to a peer from its entry: the destination of a link over ssh, or else ``USER@HOST``."""
     address = peer.address or ""
     if peer.is_dialled_over_ssh:
         destination, _, program = address.partition("?command=")
         if not destination.startswith("ssh://"):
             destination = destination.removeprefix("ssh:")
-        return Route(name, peer.host, destination, unquote(program))
+        return SshRoute(name, peer.host, destination, unquote(program))
     by_name = f"{peer.user}@{peer.host}"
     dialled = endpoints.split(address)[0] if endpoints.can_dial(address) else peer.host
     if dialled == peer.host or _is_known_to_ssh(by_name):
-        return Route(name, peer.host, by_name, is_guess=True)
-    return Route(name, peer.host, f"{peer.user}@{dialled}", is_guess=True)
+        return SshRoute(name, peer.host, by_name, is_guess=True)
+    return SshRoute(name, peer.host, f"{peer.user}@{dialled}", is_guess=True)
 
 
 def _is_known_to_ssh(destination: str) -> bool:

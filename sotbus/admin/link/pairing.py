@@ -9,10 +9,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 from sotbus.admin.link import endpoints, grants, inbox_rights, planning, probes, report, selection, ssh, survey
-from sotbus.admin.link.facts import Change, Facts, may_reach
+from sotbus.admin.link.facts import Change, LinkFacts, may_reach
 from sotbus.admin.link.local import AUTOSTART, UNIT, LocalBox
 from sotbus.admin.link.planning import DialRoute, Options
-from sotbus.admin.link.remote_command import Route
+from sotbus.admin.link.remote_command import SshRoute
 from sotbus.admin.link.side import Side
 from sotbus.admin.link.single_inbox import SingleInbox
 from sotbus.admin.link.transports import LinkTransport
@@ -160,7 +160,7 @@ class Pairing:
             hint=f"if {entry.host} is gone or was renamed, run 'sotbus unlink --local {entry.name}' and link again",
         )
 
-    def _reach_hub(self, spoke: Facts, joining: list[Side], way: list[str], options: Options) -> Side:
+    def _reach_hub(self, spoke: LinkFacts, joining: list[Side], way: list[str], options: Options) -> Side:
         entry = spoke.hub_entry or Peer(spoke.user, spoke.hub_host, "")
         hub = self._reach(entry, self._ways_to(entry, way[1]))
         if hub is None and spoke is not self.here.facts:
@@ -215,7 +215,7 @@ class Pairing:
     def _try_through(self, hub: Side, entry: Peer) -> Side | None:
         """Connect to a peer of ``hub`` by the route of ``sotbus on``. Return None, and say why, if that fails."""
         destination, command = hub.ssh
-        route = Route(entry.host, hub.facts.host, destination, command, onward=entry.name)
+        route = SshRoute(entry.host, hub.facts.host, destination, command, onward=entry.name)
         try:
             return self.stack.enter_context(ssh.connect_through_hub(route, self.say))
         except SotbusError as error:
@@ -334,7 +334,7 @@ class Pairing:
                 )
         return notes
 
-    def _say_how_to_change_hubs(self, spoke: Facts, other: Facts) -> None:
+    def _say_how_to_change_hubs(self, spoke: LinkFacts, other: LinkFacts) -> None:
         if spoke.hub_entry and not self.local.is_up(spoke.hub_entry.name):
             self.say(
                 f"The hub {spoke.hub_host} is not connected. If it is gone for good, {planning.way_out(spoke)}, undo "
@@ -454,11 +454,11 @@ def _is_same_login(first: str, second: str) -> bool:
     return all(one.get(name) == other.get(name) for name in ("user", "hostname", "port", "proxyjump", "proxycommand"))
 
 
-def _without(box: Facts, name: str) -> list[Peer]:
+def _without(box: LinkFacts, name: str) -> list[Peer]:
     return [peer for peer in box.peers if not peer.is_called(name)]
 
 
-def _if_gone(hub: Peer, *spokes: Facts) -> str:
+def _if_gone(hub: Peer, *spokes: LinkFacts) -> str:
     """Say how these boxes leave a hub that no longer exists."""
     return f"If {hub.host} is gone for good, {' and '.join(map(planning.way_out, spokes))}, and link again"
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.admin.link import addresses, grants, oversight
 from sotbus.admin.link.endpoints import FALLBACK
-from sotbus.admin.link.facts import Change, Facts
+from sotbus.admin.link.facts import Change, LinkFacts
 from sotbus.admin.link.folder_owner import late_server, other_locks
 from sotbus.config.config_edit import DEFAULT
 from sotbus.config.key import is_dotted
@@ -66,7 +66,7 @@ class DialRoute:
     address: str
 
 
-def check_distinct(first: Facts, second: Facts) -> None:
+def check_distinct(first: LinkFacts, second: LinkFacts) -> None:
     """Check that two nodes have different names and keys. *Errors*: BadRequest."""
     if first.user == second.user and first.host.lower() == second.host.lower():
         raise BadRequest(
@@ -80,7 +80,7 @@ def check_distinct(first: Facts, second: Facts) -> None:
         )
 
 
-def why_peers(first: Facts, second: Facts, options: Options) -> str:
+def why_peers(first: LinkFacts, second: LinkFacts, options: Options) -> str:
     """Return why two nodes must be linked as equals, with neither as the other's hub; ``""`` if they need not be."""
     if options.peer:
         return "they belong to different people"
@@ -101,7 +101,7 @@ def why_peers(first: Facts, second: Facts, options: Options) -> str:
     return ""
 
 
-def nickname_from(destination: str, box: Facts, other: Facts) -> str | None:
+def nickname_from(destination: str, box: LinkFacts, other: LinkFacts) -> str | None:
     """Return the ssh alias by which ``box`` first links with ``other``, if it is of use as a nickname; else None."""
     alias = destination.rpartition("@")[2]
     hosts = [other.host, *(peer.host for peer in box.peers), *(node.host for node in addresses.known_nodes(box))]
@@ -111,12 +111,12 @@ def nickname_from(destination: str, box: Facts, other: Facts) -> str | None:
     return alias if is_valid and alias.lower() not in taken and not box.entry_for(other) else None
 
 
-def are_foreign(first: Facts, second: Facts, options: Options) -> bool:
+def are_foreign(first: LinkFacts, second: LinkFacts, options: Options) -> bool:
     """Return whether two nodes belong to different people."""
     return options.peer or any(not entry.same_user for entry in _peer_entries(first, second))
 
 
-def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | None:
+def spoke_of_another(first: LinkFacts, second: LinkFacts, options: Options) -> LinkFacts | None:
     """Return the one of the two boxes whose hub, the box that forwards its mail, is some third box.
 
     The remaining box must then link to that third box instead. Return None if neither has such a hub, or if the new
@@ -132,8 +132,8 @@ def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | N
 
 
 def plan(
-    first: Facts,
-    second: Facts,
+    first: LinkFacts,
+    second: LinkFacts,
     routes: Mapping[str, DialRoute],
     options: Options,
     *,
@@ -167,7 +167,7 @@ def plan(
             hint="omit --via, or use 'sotbus link --invite'",
         )
 
-    def change(box: Facts, other: Facts) -> Change:
+    def change(box: LinkFacts, other: LinkFacts) -> Change:
         role = PEER if hub is None else HUB if other is hub else GUEST if same_folder else LINKED
         own_options = options if box is first else replace(options, allow=None)
         entry = _entry(box, other, role, own_options, same_user=not is_foreign, transport=transport)
@@ -194,7 +194,12 @@ def plan(
 
 
 def plan_invited(
-    own: Facts, other: Facts, address: str, listen: str, options: Options, transport: LinkTransport | None = None
+    own: LinkFacts,
+    other: LinkFacts,
+    address: str,
+    listen: str,
+    options: Options,
+    transport: LinkTransport | None = None,
 ) -> Change:
     """Plan the settings that the box ``own`` must write to accept an invitation from ``other`` (``link --accept``).
 
@@ -225,7 +230,9 @@ def plan_invited(
     return _with_renames(own, other, Change(_with_grant(own, other, entry, options), listen=listen))
 
 
-def _check_invited_via(own: Facts, other: Facts, address: str, transport: LinkTransport, options: Options) -> None:
+def _check_invited_via(
+    own: LinkFacts, other: LinkFacts, address: str, transport: LinkTransport, options: Options
+) -> None:
     """Check an invitation over a plugin's transport. *Errors*: BadRequest."""
     if not (address or transport.own_address):
         hint = f"set its address in [plugin.{transport.name}] on one box, and invite from there"
@@ -240,7 +247,7 @@ def _check_invited_via(own: Facts, other: Facts, address: str, transport: LinkTr
         )
 
 
-def _with_grant(box: Facts, other: Facts, entry: Peer, options: Options) -> Peer:
+def _with_grant(box: LinkFacts, other: LinkFacts, entry: Peer, options: Options) -> Peer:
     """Return the entry of ``box`` for ``other``, with the grant for all boxes if it gets or keeps that."""
     if options.all_boxes:
         return grants.grant(box, entry)
@@ -248,12 +255,12 @@ def _with_grant(box: Facts, other: Facts, entry: Peer, options: Options) -> Peer
     return replace(entry, all_boxes=old is not None and grants.is_inherited(old, entry))
 
 
-def _hub_host(box: Facts, other: Facts) -> str:
-    """Return :attr:`Facts.hub_host` of ``box``, with the current name of ``other`` if that is its hub."""
+def _hub_host(box: LinkFacts, other: LinkFacts) -> str:
+    """Return :attr:`LinkFacts.hub_host` of ``box``, with the current name of ``other`` if that is its hub."""
     return other.host.lower() if box.hub_entry and box.hub_entry == box.entry_for(other) else box.hub_host
 
 
-def _with_renames(box: Facts, other: Facts, change: Change) -> Change:
+def _with_renames(box: LinkFacts, other: LinkFacts, change: Change) -> Change:
     """Add to a change the former names that it replaces on ``box``. *Errors*: BadRequest."""
     old = box.entry_for(other)
     if old and not old.is_called(other.name):
@@ -269,18 +276,18 @@ def _with_renames(box: Facts, other: Facts, change: Change) -> Change:
     return change
 
 
-def _peer_entries(first: Facts, second: Facts) -> list[Peer]:
+def _peer_entries(first: LinkFacts, second: LinkFacts) -> list[Peer]:
     entries = (first.entry_for(second), second.entry_for(first))
     return [entry for entry in entries if entry and entry.is_federated and entry.role == PEER]
 
 
 def _choose_hub(
-    first: Facts, second: Facts, routes: Mapping[str, DialRoute], options: Options, same_folder: bool
-) -> Facts:
+    first: LinkFacts, second: LinkFacts, routes: Mapping[str, DialRoute], options: Options, same_folder: bool
+) -> LinkFacts:
     if existing := _hub_host(first, second) or _hub_host(second, first):
         return first if first.host.lower() == existing else second
 
-    def merit(box: Facts) -> tuple[bool, ...]:
+    def merit(box: LinkFacts) -> tuple[bool, ...]:
         owns_folder = (box.on_own_disk, box.can_file) if same_folder else ()
         has_grants = any(peer.all_boxes for peer in box.peers)  # a spoke would lose them
         return (*owns_folder, not (options.roaming and box is first), has_grants, box.name in routes)
@@ -291,7 +298,7 @@ def _choose_hub(
     return hub
 
 
-def _check_filing(hub: Facts, spoke: Facts, same_folder: bool) -> None:
+def _check_filing(hub: LinkFacts, spoke: LinkFacts, same_folder: bool) -> None:
     """Check that each box can file mail in its comm folder, or is the guest of a hub that can.
 
     A box that has the folder on its own disk is never a guest (sot-comm v1, The lock manager).
@@ -312,7 +319,7 @@ def grant_command(entry: Peer) -> str:
     return f"sotbus keys trust {entry.name} --allow {','.join(GRANTS[entry.role])}"
 
 
-def way_out(spoke: Facts) -> str:
+def way_out(spoke: LinkFacts) -> str:
     """Return the step that frees a box from its hub without contacting the hub."""
     if spoke.in_pool:
         return f"run 'sotbus setup --no-pool' on {spoke.host}"
@@ -321,14 +328,16 @@ def way_out(spoke: Facts) -> str:
     return f"delete the key 'hub' from [topology] in {spoke.hub_file} on {spoke.host}"
 
 
-def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute], hub: Facts | None) -> Facts:
+def _choose_listener(
+    first: LinkFacts, second: LinkFacts, routes: Mapping[str, DialRoute], hub: LinkFacts | None
+) -> LinkFacts:
     """Choose which of the two boxes listens for the other's connection. Only a box in ``routes`` can be chosen.
 
     Prefer a box whose working address is already in the other's peers file, then the box ``hub``, then a box whose
     config already has a listen address.
     """
 
-    def merit(box: Facts) -> tuple[bool, ...]:
+    def merit(box: LinkFacts) -> tuple[bool, ...]:
         entry = (second if box is first else first).entry_for(box)
         return (entry is not None and entry.address == routes[box.name].address, box is hub, bool(box.listen))
 
@@ -336,7 +345,13 @@ def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute
 
 
 def _entry(
-    box: Facts, other: Facts, role: str, options: Options, *, same_user: bool, transport: LinkTransport | None = None
+    box: LinkFacts,
+    other: LinkFacts,
+    role: str,
+    options: Options,
+    *,
+    same_user: bool,
+    transport: LinkTransport | None = None,
 ) -> Peer:
     """Build the entry that describes ``other`` in the peers file of ``box``.
 

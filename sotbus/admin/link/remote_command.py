@@ -31,7 +31,7 @@ _HIDE_CALL = 'SOTBUS_CALL=$1; export SOTBUS_CALL; shift; exec "$@"'
 """A script that moves the call to the environment, so that no shell on the other box keeps showing it in ``ps``."""
 
 
-class Route(NamedTuple):
+class SshRoute(NamedTuple):
     """The way to one of the user's boxes.
 
     :param name: the name that the user has for the box.
@@ -65,7 +65,7 @@ class Call(Result):
 
 
 def ssh_line(
-    route: Route,
+    route: SshRoute,
     words: Sequence[str],
     *,
     terminal: bool = False,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from sotbus.admin.link import addresses, endpoints, grants, oversight, planning
-from sotbus.admin.link.facts import Change, Facts
+from sotbus.admin.link.facts import Change, LinkFacts
 from sotbus.admin.link.list_planning import ListPlan
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
@@ -14,7 +14,7 @@ from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
 ROLES = {HUB: "this box's hub", LINKED: "a linked box", GUEST: "a guest of this box's comm folder", PEER: "a peer"}
 
 
-def describe(box: Facts, change: Change | None, title: str, inbox: Sequence[str] = ()) -> Iterator[str]:
+def describe(box: LinkFacts, change: Change | None, title: str, inbox: Sequence[str] = ()) -> Iterator[str]:
     """Yield the plan for one box.
 
     :param change: None if its links stay as they are.
@@ -26,7 +26,7 @@ def describe(box: Facts, change: Change | None, title: str, inbox: Sequence[str]
     yield from _format(_box_rows(box, inbox))
 
 
-def describe_list(box: Facts, plan: ListPlan, listen: str) -> Iterator[str]:
+def describe_list(box: LinkFacts, plan: ListPlan, listen: str) -> Iterator[str]:
     """Yield the plan for a list of invitations, with one line for each person."""
     yield f"On {box.name} (this box):"
     yield from _format(_list_rows(box, plan, listen))
@@ -50,7 +50,7 @@ def _format(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
     return (f"  {topic:<8} {text}" for topic, text in rows)
 
 
-def _list_rows(box: Facts, plan: ListPlan, listen: str) -> Iterator[tuple[str, str]]:
+def _list_rows(box: LinkFacts, plan: ListPlan, listen: str) -> Iterator[tuple[str, str]]:
     width = max((len(entry.name) for entry in plan.changed), default=0)
     for entry in plan.new:
         yield "trust", f"{entry.name:<{width}}  {_proof(entry)}  {entry.address or 'dials this box'}"
@@ -89,7 +89,7 @@ def _rights(entry: Peer) -> str:
     return f"{', '.join(entry.allow or ()) or 'nothing'}{targets}{handles}"
 
 
-def _port(box: Facts, listen: str) -> str:
+def _port(box: LinkFacts, listen: str) -> str:
     if not listen:
         return "no new port opened" if box.listen else "no port opened"
     port = endpoints.split(listen)[1]
@@ -103,7 +103,7 @@ def interfaces(listen: str) -> str:
     return f"{where} (IPv4 and IPv6)" if host == "::" else where
 
 
-def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
+def _link_rows(box: LinkFacts, change: Change) -> Iterator[tuple[str, str]]:
     entry = change.entry
     nickname = f', nicknamed "{entry.nickname}"' if entry.nickname else ""
     yield (
@@ -144,7 +144,7 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
         yield "folder", f"stay a guest of the comm folder, which the hub does not share: {change.folder_obstacle}"
 
 
-def _box_rows(box: Facts, inbox: Sequence[str]) -> Iterator[tuple[str, str]]:
+def _box_rows(box: LinkFacts, inbox: Sequence[str]) -> Iterator[tuple[str, str]]:
     yield from (("" if number else "inbox", line) for number, line in enumerate(inbox))
     yield "config", box.config
     yield (

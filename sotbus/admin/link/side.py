@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from sotbus.admin.link import endpoints, grants
-from sotbus.admin.link.facts import Change, Facts, write_peers
+from sotbus.admin.link.facts import Change, LinkFacts, write_peers
 from sotbus.admin.link.inbox_state import InboxState
 from sotbus.admin.link.local import LocalBox
 from sotbus.config import roaming
@@ -36,7 +36,7 @@ class Side:
         return cls(lambda name, *values: getattr(box, name)(*values), "this box", [])
 
     def refresh_facts(self) -> None:
-        self.facts: Facts = self._ask(Facts.from_json, "facts")
+        self.facts: LinkFacts = self._ask(LinkFacts.from_json, "facts")
 
     def do(self, name: str, *values: object) -> None:
         """Call the :class:`LocalBox` method ``name`` on this side's box, for methods that return nothing."""

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from sotbus.admin.link import inbox_rights
-from sotbus.admin.link.facts import Change, Facts
+from sotbus.admin.link.facts import Change, LinkFacts
 from sotbus.admin.link.inbox_state import InboxState
 from sotbus.admin.link.side import Side
 from sotbus.errors import BadRequest, SotbusError
@@ -71,7 +71,7 @@ class SingleInbox:
     def check_rights(self, changes: Mapping[Side, Change]) -> None:
         """Check that each sender's mail will arrive once these changes are made."""
 
-        def planned(side: Side) -> Facts:
+        def planned(side: Side) -> LinkFacts:
             return (
                 replace(side.facts, peers=(changes[side].entry, *side.facts.peers)) if side in changes else side.facts
             )
@@ -124,7 +124,7 @@ class SingleInbox:
             )
 
 
-def _uses_inbox(side: Side, other: Facts) -> bool:
+def _uses_inbox(side: Side, other: LinkFacts) -> bool:
     """Check whether a box sends the person's mail to ``other``."""
     entry = side.facts.entry_for(other)
     node = side.inbox().node

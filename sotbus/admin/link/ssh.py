@@ -23,7 +23,7 @@ from typing import IO, Any
 
 from sotbus.admin.link.local import LocalBox
 from sotbus.admin.link.pool import open_box
-from sotbus.admin.link.remote_command import Route, ssh_line
+from sotbus.admin.link.remote_command import SshRoute, ssh_line
 from sotbus.admin.link.side import Side
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.machine import ssh_command
@@ -105,7 +105,7 @@ def connect(
 
 
 @contextmanager
-def connect_through_hub(route: Route, say: Callable[[str], None]) -> Iterator[Side]:
+def connect_through_hub(route: SshRoute, say: Callable[[str], None]) -> Iterator[Side]:
     """Do as :func:`connect` for a route with ``onward``: the hub logs in there by its own way, as for ``sotbus on``."""
     title = f"{route.name} through {route.destination}"
     say(f"Connecting to {title} with ssh ...")

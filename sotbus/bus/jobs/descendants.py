@@ -35,7 +35,7 @@ SERVICES = {"gpg-agent", "dirmngr", "keyboxd", "git-credential-cache--daemon", "
 ARGUMENT_BYTES = 4096
 
 
-class Process:
+class JobProcess:
     """A process as it was at one moment.
 
     :param fields: the result of :meth:`System.stat_fields`.
@@ -68,9 +68,9 @@ class Descendants:
         self.are_adopted = system.adopt_orphans()
         self.command = 0
 
-    def find(self) -> list[Process]:
+    def find(self) -> list[JobProcess]:
         """Return the job's running processes, parents before their children. This reads all processes."""
-        children: dict[int, list[Process]] = {}
+        children: dict[int, list[JobProcess]] = {}
         with suppress(OSError):
             for process in filter(None, map(self._read, self._system.all_pids(self._system.PROC))):
                 children.setdefault(process.parent, []).append(process)
@@ -89,12 +89,12 @@ class Descendants:
         hidden = {process.pid for process in self._with_offspring(foreign, roots, children)}
         return [process for process in found if not process.has_exited and process.pid not in hidden]
 
-    def is_running(self, process: Process) -> bool:
+    def is_running(self, process: JobProcess) -> bool:
         """Return whether a process still runs, and its pid has not been reused."""
         now = self._read(process.pid)
         return now is not None and now.start == process.start and not now.has_exited
 
-    def signal(self, process: Process, number: int) -> bool:
+    def signal(self, process: JobProcess, number: int) -> bool:
         """Signal a process unless it has exited. Return False if it is shared, or belongs to another user."""
         try:
             if not process.is_shared and self.is_running(process):
@@ -103,13 +103,13 @@ class Descendants:
             return isinstance(error, ProcessLookupError)
         return not process.is_shared
 
-    def _read(self, pid: int) -> Process | None:
+    def _read(self, pid: int) -> JobProcess | None:
         try:
-            return Process(pid, self._system.stat_fields(pid, self._system.PROC) or [])
+            return JobProcess(pid, self._system.stat_fields(pid, self._system.PROC) or [])
         except (OSError, IndexError):
             return None
 
-    def _is_root(self, process: Process) -> bool:
+    def _is_root(self, process: JobProcess) -> bool:
         """Return whether a process is the job's for a reason other than that its parent is."""
         if self.are_adopted:
             return process.parent == os.getpid()
@@ -118,7 +118,7 @@ class Descendants:
         is_marked = process.parent == 1 and bool(self._marker) and self._read_marker(process) == self._marker
         return is_marked and process.pid != os.getpid()
 
-    def _is_foreign(self, process: Process) -> bool:
+    def _is_foreign(self, process: JobProcess) -> bool:
         """Return whether a process is a node, part of another job, or a shared service."""
         words = process.arguments
         if _is_ssh_master(process) or SERVICES.intersection([process.program, *words[1:2]]):
@@ -130,7 +130,7 @@ class Descendants:
         # The orphans of another job come here once their own supervisor has exited.
         return process.parent == os.getpid() and self._read_marker(process) not in ("", self._marker)
 
-    def _ssh_proxies(self, processes: list[Process]) -> list[Process]:
+    def _ssh_proxies(self, processes: list[JobProcess]) -> list[JobProcess]:
         """Find the ``ProxyJump`` and ``ProxyCommand`` processes of control masters, which are not their children.
 
         A master holds the pipes to its proxy's input and output, but also those of each client that it is serving.
@@ -146,28 +146,28 @@ class Descendants:
         return [process for process in processes if len(pipes.intersection(self._open_files(process))) >= 2]
 
     def _with_offspring(
-        self, parents: list[Process], roots: list[Process], children: dict[int, list[Process]]
-    ) -> list[Process]:
+        self, parents: list[JobProcess], roots: list[JobProcess], children: dict[int, list[JobProcess]]
+    ) -> list[JobProcess]:
         """Add to ``parents`` their descendants, and the orphans in the sessions that they have created."""
         family = _with_descendants(parents, children)
         sessions = {process.session for process in family if process.session == process.pid or _is_node(process)}
         sessions.discard(self.command)
         return _with_descendants([*family, *(root for root in roots if root.session in sessions)], children)
 
-    def _read_marker(self, process: Process) -> str:
+    def _read_marker(self, process: JobProcess) -> str:
         try:
             return self._system.environ(process.pid, self._system.PROC).get(JOB_VARIABLE, "")
         except OSError:
             return ""
 
-    def _open_files(self, process: Process) -> list[str]:
+    def _open_files(self, process: JobProcess) -> list[str]:
         try:
             return self._system.open_files(process.pid, self._system.PROC)
         except OSError:
             return []
 
 
-def _with_descendants(parents: Iterable[Process], children: dict[int, list[Process]]) -> list[Process]:
+def _with_descendants(parents: Iterable[JobProcess], children: dict[int, list[JobProcess]]) -> list[JobProcess]:
     """List processes and their descendants, each once, and a generation at a time."""
     given = {process.pid: process for process in parents}
     found = [process for process in given.values() if process.parent not in given]
@@ -178,15 +178,15 @@ def _with_descendants(parents: Iterable[Process], children: dict[int, list[Proce
     return found
 
 
-def _is_node(process: Process) -> bool:
+def _is_node(process: JobProcess) -> bool:
     return not NODE_ARGUMENTS.isdisjoint(pairwise(process.arguments))
 
 
-def _is_ssh_master(process: Process) -> bool:
+def _is_ssh_master(process: JobProcess) -> bool:
     """Recognise the title that ssh takes under ``ControlPersist``: ``ssh: PATH [mux]``."""
     title = " ".join(process.arguments)
     return title.startswith("ssh: ") and (title.rstrip().endswith("[mux]") or process.session == process.pid)
 
 
-def _is_tmux_server(process: Process) -> bool:
+def _is_tmux_server(process: JobProcess) -> bool:
     return process.program.startswith("tmux") and process.session == process.pid

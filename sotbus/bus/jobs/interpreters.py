@@ -22,7 +22,7 @@ INERT_ARGUMENT = re.compile(r"-[esux]*|[\d.]+[smhd]?")
 """A dash, a common flag or a duration. Any other argument may name code to run, as in ``node --require=./work``."""
 
 
-class Syntax(NamedTuple):
+class OptionSyntax(NamedTuple):
     """The options of a program. Each field lists letters, and then long options, separated by spaces.
 
     :param valued: the options that take a value, which may be the next word.
@@ -37,41 +37,43 @@ class Syntax(NamedTuple):
     operands: int = 0
 
 
-SHELL = Syntax("oO --rcfile --init-file")
+SHELL = OptionSyntax("oO --rcfile --init-file")
 
 INTERPRETERS = {
     **dict.fromkeys(("sh", "bash", "zsh", "dash", "ash", "ksh", "mksh", "csh", "tcsh"), SHELL),
-    **dict.fromkeys(("python", "pypy", "ipython"), Syntax("WX", "cmhV")),
-    **dict.fromkeys(("node", "nodejs"), Syntax("rC --require --import", "ephv --eval --print --test --run")),
-    **dict.fromkeys(("R", "Rscript"), Syntax("dg", "efh --file")),
-    **dict.fromkeys(("octave", "octave-cli"), Syntax("p --path", "hv --eval")),
-    **dict.fromkeys(("matlab", "tclsh", "gnuplot"), Syntax()),
-    "fish": Syntax("Cdo", "chv --command"),
-    "perl": Syntax("I", "eEhvV", "CdDFimMx"),
-    "ruby": Syntax("CEIr", "ehv", "FiKWx"),
-    "julia": Syntax("CJLpt --threads --procs --sysimage", "eEmhv --eval --print --module"),
-    "lua": Syntax("l", "ev"),
-    "php": Syntax("cd", "BEfFhimrRSv"),
+    **dict.fromkeys(("python", "pypy", "ipython"), OptionSyntax("WX", "cmhV")),
+    **dict.fromkeys(("node", "nodejs"), OptionSyntax("rC --require --import", "ephv --eval --print --test --run")),
+    **dict.fromkeys(("R", "Rscript"), OptionSyntax("dg", "efh --file")),
+    **dict.fromkeys(("octave", "octave-cli"), OptionSyntax("p --path", "hv --eval")),
+    **dict.fromkeys(("matlab", "tclsh", "gnuplot"), OptionSyntax()),
+    "fish": OptionSyntax("Cdo", "chv --command"),
+    "perl": OptionSyntax("I", "eEhvV", "CdDFimMx"),
+    "ruby": OptionSyntax("CEIr", "ehv", "FiKWx"),
+    "julia": OptionSyntax("CJLpt --threads --procs --sysimage", "eEmhv --eval --print --module"),
+    "lua": OptionSyntax("l", "ev"),
+    "php": OptionSyntax("cd", "BEfFhimrRSv"),
 }
 """The interpreters, by their name without a version."""
 
 WRAPPERS = {
-    **dict.fromkeys(("nohup", "setsid", "exec", "poetry run", "pipenv run"), Syntax()),
-    **dict.fromkeys(("conda run", "mamba run", "micromamba run"), Syntax("np --name --prefix --cwd")),
-    **dict.fromkeys(("apptainer exec", "singularity exec"), Syntax("BHW --bind --env --home --pwd", operands=1)),
-    "env": Syntax("uC --unset --chdir", "S --split-string"),
-    "nice": Syntax("n --adjustment"),
-    "ionice": Syntax("cn --class --classdata"),
-    "stdbuf": Syntax("ioe"),
-    "time": Syntax("of --format --output"),
-    "timeout": Syntax("ks --kill-after --signal", operands=1),
-    "taskset": Syntax(operands=1),
-    "flock": Syntax("Ew --timeout", operands=1),
-    "caffeinate": Syntax("tw"),
-    "sudo": Syntax("CDghpRTu --user --group"),
-    "uv run": Syntax("pw --python --with --extra --group --project --directory --package --env-file", "m --module"),
-    "pixi run": Syntax("e --environment --manifest-path"),
-    "srun": Syntax(
+    **dict.fromkeys(("nohup", "setsid", "exec", "poetry run", "pipenv run"), OptionSyntax()),
+    **dict.fromkeys(("conda run", "mamba run", "micromamba run"), OptionSyntax("np --name --prefix --cwd")),
+    **dict.fromkeys(("apptainer exec", "singularity exec"), OptionSyntax("BHW --bind --env --home --pwd", operands=1)),
+    "env": OptionSyntax("uC --unset --chdir", "S --split-string"),
+    "nice": OptionSyntax("n --adjustment"),
+    "ionice": OptionSyntax("cn --class --classdata"),
+    "stdbuf": OptionSyntax("ioe"),
+    "time": OptionSyntax("of --format --output"),
+    "timeout": OptionSyntax("ks --kill-after --signal", operands=1),
+    "taskset": OptionSyntax(operands=1),
+    "flock": OptionSyntax("Ew --timeout", operands=1),
+    "caffeinate": OptionSyntax("tw"),
+    "sudo": OptionSyntax("CDghpRTu --user --group"),
+    "uv run": OptionSyntax(
+        "pw --python --with --extra --group --project --directory --package --env-file", "m --module"
+    ),
+    "pixi run": OptionSyntax("e --environment --manifest-path"),
+    "srun": OptionSyntax(
         "ABcCdDeGJLmMnNopqrStTwx --account --constraint --cpus-per-task --gpus --gres --job-name --jobid --mem --nodes "
         "--ntasks --partition --qos --time",
         "i --input",
@@ -79,7 +81,7 @@ WRAPPERS = {
 }
 """The programs that run the rest of their command line, and give it their standard input."""
 
-SSH = Syntax("BbcDEeFIiJLlmoPpRSw", "fGNnOQsVW")
+SSH = OptionSyntax("BbcDEeFIiJLlmoPpRSw", "fGNnOQsVW")
 
 
 def does_nothing(argv: Sequence[str]) -> bool:
@@ -139,7 +141,7 @@ def _line_reads_script(line: str) -> bool:
     return reads_script(words[max((at + 1 for at, word in enumerate(words) if word in (";", "&&")), default=0) :])
 
 
-def _parse(words: list[str], syntax: Syntax) -> tuple[str, list[str]] | None:
+def _parse(words: list[str], syntax: OptionSyntax) -> tuple[str, list[str]] | None:
     """Split arguments into the letters of the leading options, and the rest. Return None if one asks for other work."""
     valued, *long_valued = syntax.valued.split(" ")
     other_work, *long_other_work = syntax.other_work.split(" ")

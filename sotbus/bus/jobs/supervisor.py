@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import Any
 
-    from sotbus.bus.jobs.descendants import Descendants, Process
+    from sotbus.bus.jobs.descendants import Descendants, JobProcess
 
 CANCEL = signal.SIGUSR1
 
@@ -190,13 +190,13 @@ class Supervisor:
         except ChildProcessError:
             self._has_children = False
 
-    def _find(self) -> list[Process]:
+    def _find(self) -> list[JobProcess]:
         """Return the job's processes. One search can miss a process whose parent forks it and exits meanwhile."""
         if not self._processes.are_adopted:
             return self._processes.find()
         return (self._processes.find() or self._processes.find()) if self._has_children else []
 
-    def _wait_for(self, processes: list[Process], deadline: float) -> bool:
+    def _wait_for(self, processes: list[JobProcess], deadline: float) -> bool:
         """Wait until these processes have exited, or until a deadline. Return whether a cancellation came meanwhile."""
         is_asked = False
         while any(map(self._processes.is_running, processes)) and time.monotonic() < deadline:
@@ -224,7 +224,7 @@ class Supervisor:
                     self._processes.signal(process, signal.SIGCONT)
                 self._wait_for(reached, deadline)
 
-    def _find_left(self) -> list[Process]:
+    def _find_left(self) -> list[JobProcess]:
         """Return the processes that outlive the command, except those that are about to exit."""
         began = time.monotonic()
         while (left := self._find()) and not self._is_cancelled:
@@ -306,7 +306,7 @@ def _as_bytes(value: object) -> Any:
     return value.encode("latin-1") if isinstance(value, str) else value
 
 
-def _short_command(process: Process) -> str:
+def _short_command(process: JobProcess) -> str:
     return os.fsencode(" ".join(process.arguments))[:LEFT_BYTES].decode("latin-1")
 
 

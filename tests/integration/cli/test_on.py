@@ -18,7 +18,7 @@ from support.sshd import Sshd
 from support.tools import require_root, require_tool
 
 from sotbus.admin.link.memo import Memo
-from sotbus.admin.link.remote_command import Route, decode, ssh_line
+from sotbus.admin.link.remote_command import SshRoute, decode, ssh_line
 from sotbus.cli import commands
 from sotbus.errors import UsageError
 
@@ -42,7 +42,7 @@ def require_terminals():
 def through(shell, home, program, words):
     """Run the remote command as sshd would."""
     environ = {"HOME": str(home), "PATH": os.defpath, "SHELL": shutil.which(require_tool(shell, shell))}
-    line = ssh_line(Route("gpu", "gpu", "gpu", shlex.join(program)), words)[-1]
+    line = ssh_line(SshRoute("gpu", "gpu", "gpu", shlex.join(program)), words)[-1]
     return subprocess.run([shell, "-c", line], env=environ, input="input", capture_output=True, text=True, check=False)
 
 
@@ -70,7 +70,7 @@ def test_a_missing_or_old_sotbus_is_explained(tmp_path, program, status):
 
 def test_arguments_that_no_shell_could_take_are_refused():
     with pytest.raises(UsageError, match="too long"):
-        ssh_line(Route("gpu", "gpu", "gpu"), ["x" * 100_000])
+        ssh_line(SshRoute("gpu", "gpu", "gpu"), ["x" * 100_000])
 
 
 def test_only_an_own_box_is_reached(federation):

@@ -11,14 +11,14 @@ from support.redis_server import redis_server
 from support.setup_home import setup_home
 
 from sotbus.admin.link import invitation
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.config import peers
 from sotbus.config.key_file import KeyPair
 
 pytestmark = pytest.mark.slow
 
 NODES = ("ann.desk", "bob.lab")
-CY = Facts("cy", "far", KeyPair.new().public)
+CY = LinkFacts("cy", "far", KeyPair.new().public)
 
 
 @pytest.fixture(scope="module")

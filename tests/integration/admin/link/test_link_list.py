@@ -9,7 +9,7 @@ from support.setup_home import setup_home
 from support.zmq_ends import reserved
 
 from sotbus.admin.link import invitation
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.config import peers, peers_edit
 from sotbus.config.key_file import KeyPair
 
@@ -26,7 +26,7 @@ def home(tmp_path):
 
 
 def line(user, host="lab", key=""):
-    return invitation.write(Facts(user, host, key or KEYS[user]), "")
+    return invitation.write(LinkFacts(user, host, key or KEYS[user]), "")
 
 
 def accept(home, added, *options, **more):

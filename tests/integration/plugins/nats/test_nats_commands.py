@@ -14,7 +14,7 @@ from support.nats_cluster import DAY_S, Cluster, address
 from support.nats_site import NatsSite
 
 from sotbus.admin.link import invitation
-from sotbus.admin.link.facts import Facts, write_peers
+from sotbus.admin.link.facts import LinkFacts, write_peers
 from sotbus.admin.link.local import LocalBox
 from sotbus.api import Identity
 from sotbus.config import peers
@@ -128,7 +128,7 @@ def test_trust_names_an_invalid_address_in_the_entry_that_it_changes(desk):
 
 def test_link_leaves_a_nats_peer_alone(desk):
     ok(desk, "keys", "trust", "bob.lab", "--address", BOB)
-    line = invitation.write(Facts("bob", "lab", KeyPair.new().public), "tcp://127.0.0.1:1")
+    line = invitation.write(LinkFacts("bob", "lab", KeyPair.new().public), "tcp://127.0.0.1:1")
     assert "already reaches bob.lab" in refusal(desk, "link", "--accept", line, "--yes", "--no-listen")
 
 

@@ -5,17 +5,17 @@ from dataclasses import replace
 import pytest
 
 from sotbus.admin.link import addresses, list_planning, planning, report
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.admin.link.invitation import ListedNode
 from sotbus.admin.link.planning import DialRoute, Options
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
 
-ANN = Facts("ann", "fs", "1" * 40)
-GPU = Facts("ann", "gpu1", "2" * 40)
-BOB = Facts("bob", "lab", "3" * 40)
-CY = Facts("cy", "desk", "4" * 40)
+ANN = LinkFacts("ann", "fs", "1" * 40)
+GPU = LinkFacts("ann", "gpu1", "2" * 40)
+BOB = LinkFacts("bob", "lab", "3" * 40)
+CY = LinkFacts("cy", "desk", "4" * 40)
 NEW_KEY = "5" * 40
 LISTEN = "tcp://*:7710"
 
@@ -64,7 +64,7 @@ def test_only_the_option_gives_the_grant():
     [({}, True), ({"host": "bench"}, True), ({"user": "dan"}, False), ({"public_key": NEW_KEY}, False)],
 )
 def test_the_grant_follows_a_new_host_but_no_new_user_or_key(changed, is_kept):
-    box = Facts.from_json(GRANTING.to_json())
+    box = LinkFacts.from_json(GRANTING.to_json())
     change = accept(box, replace(BOB, **changed), replace=True)
     assert change.entry.all_boxes == is_kept
     assert bool(rows(box, change, "revoke")) != is_kept
@@ -136,7 +136,7 @@ def test_an_inbox_on_an_unknown_spoke_is_not_redirected():
 
 
 def test_a_list_skips_own_boxes():
-    unlinked = Facts("ann", "laptop", NEW_KEY)
+    unlinked = LinkFacts("ann", "laptop", NEW_KEY)
     plan = accept_list(HUB, ANN, GPU, unlinked, BOB, replace(CY, user="ann.lee"), all_boxes=True)
     assert [peer.name for peer in plan.changed] == ["bob.lab", "ann.lee.desk"]
 
@@ -168,7 +168,7 @@ def test_two_boxes_that_do_not_listen_still_link_with_the_others():
 
 
 def test_the_plan_for_ten_people_fits_on_a_screen():
-    people = [Facts(f"user{number}", f"box{number}", f"a{number}" * 20) for number in range(10)]
+    people = [LinkFacts(f"user{number}", f"box{number}", f"a{number}" * 20) for number in range(10)]
     lines = list(report.describe_list(HUB, accept_list(HUB, *people, all_boxes=True), LISTEN))
     assert len(lines) < 24
     for node in people:

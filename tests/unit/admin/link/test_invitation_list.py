@@ -5,11 +5,11 @@ import textwrap
 import pytest
 
 from sotbus.admin.link import invitation, invitation_list
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.errors import BadRequest
 
-ANN = invitation.write(Facts("ann.lee", "srv1", "1" * 40), "tcp://srv1:7710")
-BOB = invitation.write(Facts("bob", "fs", "2" * 40), "")
+ANN = invitation.write(LinkFacts("ann.lee", "srv1", "1" * 40), "tcp://srv1:7710")
+BOB = invitation.write(LinkFacts("bob", "fs", "2" * 40), "")
 
 ANN_FOUND = ("ann.lee.srv1", "tcp://srv1:7710")
 

@@ -10,19 +10,19 @@ from support.config_files import load_config
 from support.paths import ROOT
 
 from sotbus.admin.link import invitation, selection, ssh
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.admin.link.side import Side
 from sotbus.config import config_edit, editing
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
 
-BOX = Facts("a.b", "desk", ONE, peers=(Peer("bob", "lab", "1" * 40, allow=("send",), targets=("guard",)),))
+BOX = LinkFacts("a.b", "desk", ONE, peers=(Peer("bob", "lab", "1" * 40, allow=("send",), targets=("guard",)),))
 LINE = invitation.write(BOX, "tcp://desk:7710")
 
 
 def test_an_invitation_needs_no_quotes_and_has_only_name_key_and_address():
     assert shlex.quote(LINE) == LINE
-    assert invitation.read(LINE) == (1, Facts("a.b", "desk", ONE), "tcp://desk:7710", "zmq")
+    assert invitation.read(LINE) == (1, LinkFacts("a.b", "desk", ONE), "tcp://desk:7710", "zmq")
     assert LINE.startswith("v1,a.b,desk,tcp://desk:7710,")
 
 
@@ -31,7 +31,7 @@ def test_an_invitation_over_a_plugin_has_any_address_and_may_be_wrapped_anywhere
     line = invitation.write(BOX, address, "mq-v1")
     assert shlex.quote(line) == line
     for cut in range(1, len(line) + 1):
-        assert invitation.read(f"{line[:cut]}\n> {line[cut:]}") == (1, Facts("a.b", "desk", ONE), address, "mq-v1")
+        assert invitation.read(f"{line[:cut]}\n> {line[cut:]}") == (1, LinkFacts("a.b", "desk", ONE), address, "mq-v1")
 
 
 @pytest.mark.parametrize(

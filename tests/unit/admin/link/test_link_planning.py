@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from sotbus.admin.link import planning
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.admin.link.planning import DialRoute, Options
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
 
-DESK, GPU, LAB = (Facts("ann", host, str(number) * 40) for number, host in enumerate(("desk", "gpu", "lab")))
+DESK, GPU, LAB = (LinkFacts("ann", host, str(number) * 40) for number, host in enumerate(("desk", "gpu", "lab")))
 BASIC = ("send", "reply", "list")
 
 
@@ -50,7 +50,7 @@ def test_the_named_box_becomes_the_hub_and_listens():
 def test_linking_again_keeps_a_chosen_hold(before, after):
     desk, gpu = linked(DESK, GPU)
     desk = replace(desk, peers=(replace(desk.peers[0], hold=before),))
-    assert plan(Facts.from_json(desk.to_json()), gpu)[0].entry.hold_time == after
+    assert plan(LinkFacts.from_json(desk.to_json()), gpu)[0].entry.hold_time == after
 
 
 @pytest.mark.parametrize(
@@ -227,7 +227,7 @@ def on_home(host, lock, recorded=None, owner="", **more):
     """A box on a shared home whose lock record names ``recorded``."""
     can_file, on_disk = recorded in (None, lock), lock.startswith("local")
     fields = {"lock": lock, "can_file": can_file, "on_own_disk": on_disk, "needs_own_folder": not on_disk}
-    return Facts("ann", host, (host * 40)[:40], folder_owner="" if can_file else owner, **fields, **more)
+    return LinkFacts("ann", host, (host * 40)[:40], folder_owner="" if can_file else owner, **fields, **more)
 
 
 SERVER, V4, V3 = "local 1", "nfs4 fs:/home", "none@3"

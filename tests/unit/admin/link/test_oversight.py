@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 
 from sotbus.admin.link import planning, report
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.admin.link.planning import DialRoute, Options
 from sotbus.admin.link.transports import LinkTransport
 from sotbus.config.peers import OVERSEE
 from sotbus.errors import BadRequest
 from sotbus.protocols import LinkMethod
 
-DESK = Facts("ann", "desk", "0" * 40)
-GPU = Facts("ann", "gpu", "1" * 40)
+DESK = LinkFacts("ann", "desk", "0" * 40)
+GPU = LinkFacts("ann", "gpu", "1" * 40)
 SSH = LinkTransport("ssh", LinkMethod(dial=lambda destination, _: f"ssh:{destination}"), "")
 
 

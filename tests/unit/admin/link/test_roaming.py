@@ -6,7 +6,7 @@ import pytest
 from unit.admin.link.test_colleague_planning import ANN, BOB, CY, GPU, HUB, NEW_KEY, accept, accept_list, entry, pair
 
 from sotbus.admin.link import grants
-from sotbus.admin.link.facts import Facts
+from sotbus.admin.link.facts import LinkFacts
 from sotbus.config.roaming import apply_marks, marked_names
 
 MARKING = replace(ANN, peers=(entry(BOB, marked_roaming=True),))
@@ -57,4 +57,4 @@ def test_a_list_marks_only_newcomers_and_names_the_others():
 
 def test_a_roaming_box_is_marked_by_a_colleague():
     assert [change.entry.marked_roaming for change in pair(ANN, BOB, peer=True, roaming=True)] == [False, True]
-    assert marked_names(Facts.from_json(MARKING.to_json()).peers) == [BOB.name]
+    assert marked_names(LinkFacts.from_json(MARKING.to_json()).peers) == [BOB.name]

@@ -6,7 +6,7 @@ from dataclasses import asdict, replace
 import pytest
 
 from sotbus.admin.link import inbox_rights
-from sotbus.admin.link.facts import Change, Facts
+from sotbus.admin.link.facts import Change, LinkFacts
 from sotbus.admin.link.inbox_state import InboxState
 from sotbus.admin.link.planning import GRANTS
 from sotbus.admin.link.side import Side
@@ -22,8 +22,8 @@ def entry(host, role):
     return Peer("ann", host, KEYS[host], role, allow=GRANTS[role], same_user=True, default_route=role == "hub")
 
 
-LAPTOP, DESK = (Facts("ann", host, KEYS[host], peers=(entry("gpu", "hub"),)) for host in ("laptop", "desk"))
-GPU = Facts("ann", "gpu", KEYS["gpu"], peers=(entry("desk", "linked"), entry("laptop", "linked")))
+LAPTOP, DESK = (LinkFacts("ann", host, KEYS[host], peers=(entry("gpu", "hub"),)) for host in ("laptop", "desk"))
+GPU = LinkFacts("ann", "gpu", KEYS["gpu"], peers=(entry("desk", "linked"), entry("laptop", "linked")))
 
 
 def side(facts, configured="human", **state):
