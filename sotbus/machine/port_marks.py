@@ -9,20 +9,26 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from contextlib import suppress
+from enum import IntEnum
 
 FOLDER = "/var/tmp"
 """A folder that all users of a machine share, and that outlasts a reboot."""
 
-OWN, UNMARKED, FOREIGN = range(3)
-"""The states of a port, in the order of preference."""
+
+class PortState(IntEnum):
+    """The states of a port, in the order of preference."""
+
+    OWN = 0
+    UNMARKED = 1
+    FOREIGN = 2
 
 
-def read_state(port: int) -> int:
+def read_state(port: int) -> PortState:
     try:
         owner = os.lstat(_path(port)).st_uid
     except OSError:
-        return UNMARKED
-    return OWN if owner == os.geteuid() else FOREIGN
+        return PortState.UNMARKED
+    return PortState.OWN if owner == os.geteuid() else PortState.FOREIGN
 
 
 def mark(port: int) -> None:
@@ -34,7 +40,7 @@ def mark(port: int) -> None:
 def clear(ports: Iterable[int]) -> None:
     """Remove this user's marks from these ports."""
     for port in ports:
-        if read_state(port) == OWN:
+        if read_state(port) == PortState.OWN:
             with suppress(OSError):
                 os.rmdir(_path(port))
 

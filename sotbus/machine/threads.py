@@ -12,6 +12,7 @@ import os
 import threading
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
+from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -40,8 +41,15 @@ DISK_S = 5.0
 
 _limiters: trio.lowlevel.RunVar[dict[int, trio.CapacityLimiter]] = trio.lowlevel.RunVar("sotbus mount limiters")
 
-FREE, BUSY, ENDED, REVOKED = "free", "busy", "ended", "revoked"
-"""The states of a job: not started, running in its thread, finished, or cancelled before it started."""
+
+class _JobState(StrEnum):
+    FREE = "free"
+    """The job has not started."""
+    BUSY = "busy"
+    """It is running in its thread."""
+    ENDED = "ended"
+    REVOKED = "revoked"
+    """It was cancelled before it started."""
 
 
 def check_trio() -> None:
@@ -213,12 +221,12 @@ class Worker:
                 if scope is None or trio.current_time() < scope.deadline:
                     with trio.move_on_after(self._grace_s, shield=True):
                         await job.over.wait()
-                if job.state != ENDED or isinstance(stop, KeyboardInterrupt):
+                if job.state != _JobState.ENDED or isinstance(stop, KeyboardInterrupt):
                     raise
                 return job.result()
             finally:
                 self._stuck = job.leave()
-        raise self._hung(begun=job.state != REVOKED)
+        raise self._hung(begun=job.state != _JobState.REVOKED)
 
     def _deadline(self) -> AbstractContextManager[trio.CancelScope | None]:
         """Return a cancel scope that enforces the worker's time limit, ``bound_s``.
@@ -263,7 +271,7 @@ class _Job(Generic[T]):
         self._left = False
         self._watched = False
         self._token = trio.lowlevel.current_trio_token()
-        self.state = FREE
+        self.state = _JobState.FREE
         self.over = trio.Event()
         self._value: list[T] = []
         self._error: BaseException | None = None
@@ -271,9 +279,9 @@ class _Job(Generic[T]):
     def run(self) -> T:
         """Do the work, unless it was cancelled. This runs in the worker thread."""
         with self._lock:
-            if self.state == REVOKED:
+            if self.state == _JobState.REVOKED:
                 raise RuntimeError("cancelled")  # nobody waits for this result any more
-            self.state = BUSY
+            self.state = _JobState.BUSY
         try:
             value = self._work()
             self._value.append(value)
@@ -283,7 +291,7 @@ class _Job(Generic[T]):
             raise
         finally:
             with self._lock:
-                self.state = ENDED
+                self.state = _JobState.ENDED
                 watched = self._watched
             if watched:
                 with suppress(trio.RunFinishedError):  # then nobody waits
@@ -300,11 +308,11 @@ class _Job(Generic[T]):
         Otherwise, the event ``over`` will be set when the job ends.
         """
         with self._lock:
-            if self.state == FREE:
-                self.state = REVOKED
+            if self.state == _JobState.FREE:
+                self.state = _JobState.REVOKED
                 return True
             self._watched = True
-            if self.state == ENDED:
+            if self.state == _JobState.ENDED:
                 self.over.set()
             return False
 
@@ -320,7 +328,7 @@ class _Job(Generic[T]):
         The job's ``release`` callback lets the worker start its next job. It is called now if this job is not running,
         and otherwise when this job ends.
         """
-        if self.state == BUSY and not self.over.is_set():
+        if self.state == _JobState.BUSY and not self.over.is_set():
             self._left = True
         else:
             self._error = None  # break the reference cycle through its traceback

@@ -26,7 +26,7 @@ from typing import Any
 
 import trio
 
-from sotbus.folder.lock.holder import ALIVE, DEAD, Holder, check_holder, own_record
+from sotbus.folder.lock.holder import Holder, HolderState, check_holder, own_record
 from sotbus.machine import PROC, processes, runtime_folder, system
 from sotbus.machine.box import Box
 from sotbus.machine.files import has_no_reader
@@ -305,12 +305,14 @@ class _Trial:
         me = own_record(self._box, fresh=True)
         _expect(me.is_one_process, "the registry lock cannot name its holder")
         holder = Holder(me.name, me.machine, me.boot, me.pidns, str(process.pid), start)
-        _expect(check_holder(holder, me)[0] == ALIVE, "a live holder of the registry lock is not seen as alive")
+        state, _ = check_holder(holder, me)
+        _expect(state == HolderState.ALIVE, "a live holder of the registry lock is not seen as alive")
         _expect(not self._can_lock(), "flock does not exclude")
         process.kill()
         _expect(wait_until(lambda: not processes.is_alive(process.pid, start), WAIT_S), "an exit is not noticed")
         process.wait()
-        _expect(check_holder(holder, me)[0] == DEAD, "a dead holder of the registry lock is not seen as dead")
+        state, _ = check_holder(holder, me)
+        _expect(state == HolderState.DEAD, "a dead holder of the registry lock is not seen as dead")
         _expect(self._can_lock(), "flock outlives its holder")
 
     def _can_lock(self) -> bool:

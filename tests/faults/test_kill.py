@@ -35,7 +35,7 @@ from sotbus.client.session.outbox import Outbox
 from sotbus.client.session.session import Session
 from sotbus.errors import NotJoined
 from sotbus.folder.lock import gate
-from sotbus.folder.lock.holder import DEAD, check_holder, link_record, own_record, parse
+from sotbus.folder.lock.holder import HolderState, check_holder, link_record, own_record, parse
 from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox import cursor, reader
 from sotbus.folder.mailbox.inbox import Inbox
@@ -254,7 +254,7 @@ def check_lock_is_whole(world: World) -> None:
     record = parse(text.removesuffix("\n"))
     assert record is not None, text
     assert text == f"{record}\n"
-    assert check_holder(record, own_record(world.box(), fresh=True))[0] == DEAD
+    assert check_holder(record, own_record(world.box(), fresh=True))[0] == HolderState.DEAD
 
 
 def check_lock_is_free(world: World) -> None:

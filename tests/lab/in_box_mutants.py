@@ -69,7 +69,7 @@ def foreign_death_believed() -> None:
 
     def believing(*arguments: Any) -> tuple[str, str]:
         verdict, why = check_holder(*arguments)
-        return (holder.DEAD if why == "it is on another machine" else verdict), why
+        return (holder.HolderState.DEAD if why == "it is on another machine" else verdict), why
 
     patch.object(reclaim, "check_holder", believing).start()
 

@@ -78,7 +78,7 @@ def reserve_port() -> None:
     for _ in range(PORTS):
         port = endpoints.split(free_listen())[1]
         port_marks.mark(port)
-        if port_marks.read_state(port) != port_marks.FOREIGN:  # else another user was faster
+        if port_marks.read_state(port) != port_marks.PortState.FOREIGN:  # else another user was faster
             return
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import time
+from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.folder.folder import close_quietly, create_file, remove_quietly, touch_folder, write_whole
@@ -22,9 +23,13 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 
-ALIVE = "alive"
-DEAD = "dead"
-UNPROVABLE = "unprovable"
+class HolderState(StrEnum):
+    """Whether the process that holds a lock still runs."""
+
+    ALIVE = "alive"
+    DEAD = "dead"
+    UNPROVABLE = "unprovable"
+
 
 MAYBE_A_CLONE = "it may be another machine with the same host name and machine id"
 """The reason that a holder from another boot cannot be proved dead on a shared mount."""
@@ -151,7 +156,7 @@ def check_holder(
     me: Holder,
     start_of: Callable[[int], str | None] = start_ticks,
     is_over: Callable[[], bool] = lambda: True,
-) -> tuple[str, str]:
+) -> tuple[HolderState, str]:
     """Return whether the process that holds a lock is ``ALIVE``, ``DEAD`` or ``UNPROVABLE``, and the reason.
 
     A holder from this boot and PID namespace is looked up by its PID. One from an earlier boot of this machine is
@@ -164,9 +169,9 @@ def check_holder(
         disk it is always an earlier boot (:mod:`sotbus.folder.lock.boots`).
     """
     if record is None:
-        return UNPROVABLE, "its record names no holder"
+        return HolderState.UNPROVABLE, "its record names no holder"
     if not me.can_prove:
-        return UNPROVABLE, "this box cannot prove a death"
+        return HolderState.UNPROVABLE, "this box cannot prove a death"
     same_boot = known(record.boot) and record.boot == me.boot
     if same_boot and known(record.pidns) and record.pidns == me.pidns:
         return _state_here(record, start_of)
@@ -174,31 +179,31 @@ def check_holder(
     same_name = known(record.name) and record.name == me.name
     if same_machine and same_name and known(record.boot) and known(me.boot) and not same_boot:
         if not valid_pid(record.pid):
-            return UNPROVABLE, f"its pid {record.pid} is invalid"
+            return HolderState.UNPROVABLE, f"its pid {record.pid} is invalid"
         if not is_over():
-            return UNPROVABLE, MAYBE_A_CLONE
-        return DEAD, "its machine has rebooted since"
+            return HolderState.UNPROVABLE, MAYBE_A_CLONE
+        return HolderState.DEAD, "its machine has rebooted since"
     if not same_machine or not same_name:
-        return UNPROVABLE, "it is on another machine"
-    return UNPROVABLE, "it is in another pid namespace"
+        return HolderState.UNPROVABLE, "it is on another machine"
+    return HolderState.UNPROVABLE, "it is in another pid namespace"
 
 
-def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[str, str]:
+def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[HolderState, str]:
     """Look up a lock holder's PID, and return ``ALIVE``, ``DEAD`` or ``UNPROVABLE`` with the reason.
 
     The holder must be from this boot and this PID namespace.
     """
     if not valid_pid(record.pid):
-        return UNPROVABLE, f"its pid {record.pid} is invalid"
+        return HolderState.UNPROVABLE, f"its pid {record.pid} is invalid"
     try:
         start = start_of(int(record.pid))
     except OSError:
-        return UNPROVABLE, "its /proc entry cannot be read"
+        return HolderState.UNPROVABLE, "its /proc entry cannot be read"
     if start is None:
-        return DEAD, "it has exited"
+        return HolderState.DEAD, "it has exited"
     if known(record.start) and start != record.start:
-        return DEAD, "its pid now names another process"
-    return ALIVE, "it is running"
+        return HolderState.DEAD, "its pid now names another process"
+    return HolderState.ALIVE, "it is running"
 
 
 def link_record(target: str, folder: str, record: Holder) -> bool:

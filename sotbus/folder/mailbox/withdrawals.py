@@ -18,6 +18,7 @@ import os
 import time
 from contextlib import suppress
 from datetime import datetime
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.errors import SotbusError
@@ -41,11 +42,19 @@ if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
     from sotbus.folder.mailbox.reader import Snapshot
 
-WITHDRAWN, NOT_RUN = "withdrawn", "not-run"
-"""The marks of a request: it must not begin any more; and it has never begun."""
 
-ABANDONED, TURN_ENDED = "abandoned", "turn-ended"
-"""The marks of a question that is not for a service: its asker has stopped waiting; its recipient has finished."""
+class RequestMark(StrEnum):
+    """A fact about a request or question, recorded as a file beside its mailbox."""
+
+    WITHDRAWN = "withdrawn"
+    """The request must not begin any more."""
+    NOT_RUN = "not-run"
+    """The request has never begun."""
+    ABANDONED = "abandoned"
+    """The asker of a question that is not for a service has stopped waiting."""
+    TURN_ENDED = "turn-ended"
+    """The recipient of such a question has finished."""
+
 
 KEPT_S = 30 * 86400
 """Seconds for which the marks of a request are kept after the service has passed it."""
@@ -77,7 +86,8 @@ class Withdrawals:
         if deadline is None:
             expiry = request.expiry
             return _to_seconds(expiry) - time.time() if expiry else math.inf
-        if self._has_mark(request, WITHDRAWN, ABANDONED):  # its recipient may have become a service since
+        # The recipient of an abandoned question may have become a service since.
+        if self._has_mark(request, RequestMark.WITHDRAWN, RequestMark.ABANDONED):
             return 0
         return deadline.left_s(self._clock.now)
 
@@ -87,25 +97,25 @@ class Withdrawals:
 
     def is_not_run(self, request: StoredMessage) -> bool:
         """Check whether it is settled that a request has never begun, and never will."""
-        return self._has_mark(request, NOT_RUN)
+        return self._has_mark(request, RequestMark.NOT_RUN)
 
     def is_awaited(self, question: StoredMessage) -> bool:
         """Check whether the asker of a question that is not for a service may still be waiting."""
-        return not (self.has_ended(question) or self._has_mark(question, ABANDONED, TURN_ENDED))
+        return not (self.has_ended(question) or self._has_mark(question, RequestMark.ABANDONED, RequestMark.TURN_ENDED))
 
     def abandon(self, question: StoredMessage) -> None:
         """Record that the asker has stopped waiting. Anybody but a service still reads the question."""
         if self.is_awaited(question):
-            self._add_mark(question, ABANDONED)
+            self._add_mark(question, RequestMark.ABANDONED)
             self._sweep(question)
 
     def end_turn(self, question: StoredMessage) -> None:
         """Record that a question's recipient has finished without replying. *Durability*: synced when this returns."""
-        self._add_mark(question, TURN_ENDED)
+        self._add_mark(question, RequestMark.TURN_ENDED)
         self._sweep(question)
 
     def has_turn_ended(self, question: StoredMessage) -> bool:
-        return self._has_mark(question, TURN_ENDED)
+        return self._has_mark(question, RequestMark.TURN_ENDED)
 
     def settle(self, request: StoredMessage, number: int, *, sees_record: bool = True) -> bool:
         """Withdraw a request, and return whether it has certainly never begun. This is the node's side.
@@ -115,9 +125,9 @@ class Withdrawals:
 
         *Durability*: the withdrawal and a certain result are synced when this returns.
         """
-        self._add_mark(request, WITHDRAWN)
+        self._add_mark(request, RequestMark.WITHDRAWN)
         if sees_record and not self.may_have_begun(number) and not may_be_forgotten(request):
-            self._add_mark(request, NOT_RUN)
+            self._add_mark(request, RequestMark.NOT_RUN)
         return self.is_not_run(request)
 
     def may_have_begun(self, number: int) -> bool:
@@ -128,8 +138,8 @@ class Withdrawals:
         """Record that the service passes an ended request without ever having begun it."""
         if request.deadline is None:  # no receipt looks for its marks
             return
-        self._add_mark(request, WITHDRAWN)  # in case this service dies, and the next one has another clock
-        self._add_mark(request, NOT_RUN)
+        self._add_mark(request, RequestMark.WITHDRAWN)  # in case this service dies, and the next one has another clock
+        self._add_mark(request, RequestMark.NOT_RUN)
         self._sweep(request)
 
     def may_hand_out(self, request: StoredMessage, number: int) -> bool:
@@ -182,13 +192,13 @@ class Withdrawals:
             return 0
         return int(text) if text.isdigit() else 0  # a power loss can empty it
 
-    def _mark_path(self, request: StoredMessage, kind: str) -> str:
+    def _mark_path(self, request: StoredMessage, kind: RequestMark) -> str:
         """Return the path of a mark. It includes the time, because a sender can reuse an ID after a prune."""
         ts = request.ts
         name = hashlib.sha256(shown_replies.mark_for(request.filing_id or None, ts)).hexdigest()[:32]
         return f"{self._path}/{ts.replace(':', '') if message.is_stamp(ts) else ''}-{name}.{kind}"
 
-    def _has_mark(self, request: StoredMessage, *kinds: str) -> bool:
+    def _has_mark(self, request: StoredMessage, *kinds: RequestMark) -> bool:
         """Check whether a request has a mark of any of these kinds."""
         refresh_folder(self._folder.state)
         refresh_folder(self._path)
@@ -198,7 +208,7 @@ class Withdrawals:
                 return True
         return False
 
-    def _add_mark(self, request: StoredMessage, kind: str) -> None:
+    def _add_mark(self, request: StoredMessage, kind: RequestMark) -> None:
         if self._has_mark(request, kind):
             return
         make_folders(self._path)

@@ -14,9 +14,9 @@ from sotbus.errors import RegistryLockFailed
 from sotbus.folder.folder import touch_folder
 from sotbus.folder.lock.boots import REMEDY
 from sotbus.folder.lock.holder import (
-    DEAD,
     MAYBE_A_CLONE,
     Holder,
+    HolderState,
     check_holder,
     link_record,
     lock_age,
@@ -136,7 +136,7 @@ class Reclaim:
             if len(chain) > 1 and time.monotonic() > deadline:
                 return LockObstacle(LockRemedy.HELD, UNFINISHED, holder, latest)
             state, why = self._state_of_last(chain)
-            if state != DEAD:
+            if state != HolderState.DEAD:
                 if len(chain) == 1 and self._mount_doubt is not None:
                     why = self._mount_doubt
                 may_be_clone = why == MAYBE_A_CLONE
@@ -229,7 +229,7 @@ class Reclaim:
     def _is_me(self, record: Holder) -> bool:
         return self._me.can_prove and record == self._me
 
-    def _state_of_last(self, chain: list[Holder]) -> tuple[str, str]:
+    def _state_of_last(self, chain: list[Holder]) -> tuple[HolderState, str]:
         """Return whether the last process in ``chain`` is alive, dead or unprovable, and the reason.
 
         ``chain`` holds the lock's holder, followed by the processes that began to remove its lock.

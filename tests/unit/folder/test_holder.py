@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.world import MACHINE, World
 
-from sotbus.folder.lock.holder import ALIVE, DEAD, UNPROVABLE, Holder, check_holder, own_record, parse, valid_pid
+from sotbus.folder.lock.holder import Holder, HolderState, check_holder, own_record, parse, valid_pid
 from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
 
@@ -120,7 +120,7 @@ def test_a_pid_is_decimal_without_a_leading_zero_and_fits_32_bits(text: str, val
 @pytest.mark.parametrize("boot", ["b1", "b2"])
 def test_an_invalid_pid_is_never_proved_dead(pid: str, boot: str) -> None:
     verdict, why = check_holder(Holder("vm", "m1", boot, "n1", pid, "1"), ME, nobody)
-    assert (verdict, why) == (UNPROVABLE, f"its pid {pid} is invalid")
+    assert (verdict, why) == (HolderState.UNPROVABLE, f"its pid {pid} is invalid")
 
 
 @pytest.mark.spec("S39")
@@ -129,7 +129,7 @@ def test_a_process_whose_entry_cannot_be_read_is_not_proved_dead() -> None:
         raise PermissionError(13, "Permission denied")
 
     assert check_holder(Holder("vm", "m1", "b1", "n1", "5", "1"), ME, unreadable) == (
-        UNPROVABLE,
+        HolderState.UNPROVABLE,
         "its /proc entry cannot be read",
     )
 
@@ -146,15 +146,15 @@ def expected(record: Holder, me: Holder, running: str | None) -> str:
         return a == b and a not in ("-", "")
 
     if all(field in ("-", "") for field in (me.machine, me.boot, me.pidns, me.start)):
-        return UNPROVABLE
+        return HolderState.UNPROVABLE
     if same(record.boot, me.boot) and same(record.pidns, me.pidns):
         if running is None:
-            return DEAD
-        return DEAD if record.start not in ("-", "") and record.start != running else ALIVE
+            return HolderState.DEAD
+        return HolderState.DEAD if record.start not in ("-", "") and record.start != running else HolderState.ALIVE
     rebooted = record.boot not in ("-", "") and me.boot not in ("-", "") and record.boot != me.boot
     if rebooted and same(record.machine, me.machine) and same(record.name, me.name):
-        return DEAD
-    return UNPROVABLE
+        return HolderState.DEAD
+    return HolderState.UNPROVABLE
 
 
 @pytest.mark.spec("S31", "S38", "S39")

@@ -16,7 +16,7 @@ from sotbus.admin.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.folder.lock import declared, gate, mismatch
 from sotbus.folder.lock.flock import LockTimeoutError
-from sotbus.folder.lock.holder import ALIVE, DEAD, Holder, check_holder, own_record, parse, read_first_line
+from sotbus.folder.lock.holder import Holder, HolderState, check_holder, own_record, parse, read_first_line
 from sotbus.folder.lock.managers import NONE, FlockManager, fresh_read_doubt, is_fallback
 from sotbus.folder.settings import GUEST, HUB
 from sotbus.machine import mounts
@@ -219,7 +219,7 @@ def registry_lock(place: Place) -> Check:
 def registry_lock_holder(place: Place) -> Check:
     """Check that the registry lock is not held by a process that is known to be dead."""
     holder, state, why = _holder_state(place)
-    if state == DEAD:
+    if state == HolderState.DEAD:
         return fault(
             f"held by {holder.described}, and {why}",
             "run 'sotbus join'; any command that writes the registry reclaims the lock",
@@ -230,7 +230,7 @@ def registry_lock_holder(place: Place) -> Check:
 def registry_lock_age(place: Place) -> Check:
     """Check that the registry lock has not been held for too long by a process that may still be alive."""
     holder, state, why = _holder_state(place)
-    if state == DEAD:
+    if state == HolderState.DEAD:
         raise NotChecked("its holder is dead (see registry-lock-holder)")
     age_s = _age_s(place)
     if age_s is None:
@@ -238,7 +238,7 @@ def registry_lock_age(place: Place) -> Check:
     if age_s <= LONG_S:
         return ok(f"{age_s}s old")
     remedy = f"if the process is hung, run: kill {holder.pid}"
-    if state != ALIVE:
+    if state != HolderState.ALIVE:
         remedy = f"if the holder is dead, run 'sotbus join' on {holder.name} to reclaim the lock"
         if not holder.provable:
             remedy = "no box can verify whether the holder is alive"
@@ -259,7 +259,7 @@ def _holder_state(place: Place) -> tuple[Holder, str, str]:
     for _ in range(TRIES):
         holder = _holder(place)
         state, why = check_holder(holder, me, lambda pid: start_ticks(pid, box.proc), lambda: _predates_boot(place))
-        if state != DEAD or _holder(place) == holder:
+        if state != HolderState.DEAD or _holder(place) == holder:
             return holder, state, why
     raise NotChecked("the lock's holder changed on every attempt")
 
