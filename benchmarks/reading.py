@@ -16,6 +16,7 @@ from sotbus.client.session.client import Client
 from sotbus.client.session.outbox import Outbox
 from sotbus.folder.mailbox.reader import advance, look_at
 from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 SHORT, LONG = 1_000, sized(1_000_000, 2_000)
 ROUNDS = sized(60, 2)
@@ -52,7 +53,7 @@ def polls(base: Path) -> None:
 def poll(reader: Client, handle: str, expected: int) -> None:
     """What ``sotbus poll`` does but for printing."""
     seen = look_at(reader, handle, print)
-    shown = [message.parse(line) for line in seen.lines]
+    shown = [StoredMessage.parse(line) for line in seen.lines]
     if len(shown) != expected:
         raise RuntimeError(f"a poll showed {len(shown)} messages instead of {expected}")
     advance(reader, handle, seen)
@@ -68,7 +69,7 @@ def whole(base: Path) -> None:
     line = message.encode("alpha", handle, "alpha", "x" * 60, "2026-05-29T18:00:00Z")
     with open(reader.folder.inbox(handle), "wb") as file:
         file.writelines(line * 1000 for _ in range(LONG // 1000))
-    parsing = 10 * timed(lambda: [message.parse(line[:-1]) for _ in range(LONG // 10)])
+    parsing = 10 * timed(lambda: [StoredMessage.parse(line[:-1]) for _ in range(LONG // 10)])
     print(f"{LONG:,} lines parsed one by one: {parsing:.2f} s")
     environ = {key: value for key, value in os.environ.items() if not key.startswith("SOT")} | {
         "SOT_COMM_HOME": reader.folder.root,

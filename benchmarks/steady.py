@@ -16,7 +16,7 @@ from benchmarks.node_place import NodePlace
 from benchmarks.past_mail import varied_texts
 from sotbus.client.state_folder import StateMail
 from sotbus.folder.mailbox.reader import advance, look_at
-from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from multiprocessing.sharedctypes import Synchronized
@@ -54,14 +54,14 @@ class Session:
         unread = look_at(self._mail, self._sender.id, print)
         advance(self._mail, self._sender.id, unread)
         replies = 0
-        for value in filter(None, map(message.parse, unread.each_line())):
-            if message.is_question(value):
-                self._sender.call("send", to="", re=value["sotbus"]["id"], text=self._write())
+        for stored in filter(None, map(StoredMessage.parse, unread.each_line())):
+            if stored.is_question:
+                self._sender.call("send", to="", re=stored.filing_id, text=self._write())
                 replies += 1
-            elif "re" in value["sotbus"]:
-                self._sender.call("first_reply", id=value["sotbus"]["re"])
+            elif stored.re:
+                self._sender.call("first_reply", id=stored.re)
             elif self._chance.random() < 0.01:
-                self._sender.call("ack", ids=[value["sotbus"]["id"]])
+                self._sender.call("ack", ids=[stored.filing_id])
         return BURST + replies
 
     def _send(self, recipient: str) -> None:

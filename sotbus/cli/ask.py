@@ -23,10 +23,11 @@ from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import duration
 from sotbus.machine.times import MAX_WHOLE_S
-from sotbus.wire.message import parse, shown_text
+from sotbus.wire.message import shown_text
 from sotbus.wire.operations import MUTUAL_ASK
 from sotbus.wire.questions import TURN_ENDED
 from sotbus.wire.results import HELD
+from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -281,8 +282,7 @@ def advise_after_silence(given: Namespace) -> str:
 
 def reply_status(line: str) -> int:
     """Return the exit status for a reply, given as a stored line."""
-    fields = (parse(line.encode()) or {}).get("sotbus", {})
-    return EX_FAILED if fields.get("error") is True else 0
+    return EX_FAILED if StoredMessage.parse_or_empty(line.encode()).is_error else 0
 
 
 def is_agent(client: Client, given: Namespace) -> bool:
@@ -293,7 +293,7 @@ def is_agent(client: Client, given: Namespace) -> bool:
 def format_reply(client: Client, given: Namespace, line: str) -> str:
     """Return a reply as ``poll`` prints it, or with ``--body`` only its text."""
     if given.body:
-        return str((parse(line.encode()) or {}).get("msg", ""))
+        return StoredMessage.parse_or_empty(line.encode()).text
     return format_line(line, given, client)
 
 

@@ -31,7 +31,7 @@ from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.folder.mailbox import reader
 from sotbus.folder.registry.registry import Registry
 from sotbus.folder.settings import Settings
-from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 
@@ -125,8 +125,8 @@ class ThroughApi(Session):
     def _poll(self, out: list[str]) -> None:
         handle = self.client.identity().handle
         seen = reader.look_at(self.client, handle, out.append)
-        mail = filter(None, map(message.parse, seen.lines))
-        out.extend(f"[{one['ts']}] [{one['from']}:{one['repo']}] {message.message_text(one)}" for one in mail)
+        mail = filter(None, map(StoredMessage.parse, seen.lines))
+        out.extend(f"[{one.ts}] [{one.sender}:{one.repo}] {one.text}" for one in mail)
         reader.advance(self.client, handle, seen)
         touch(self.client, handle)
 

@@ -27,6 +27,7 @@ from sotbus.folder.lock import gate
 from sotbus.folder.mailbox import cursor, reader
 from sotbus.machine.box import Box
 from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 T = TypeVar("T")
 
@@ -201,12 +202,12 @@ def _check_inbox(
     there: dict[tuple[str, int], int] = {}
     last_round: dict[str, int] = {}
     for at, line in enumerate(lines):
-        value = message.parse(line) or {}
-        sender = str(value.get("from"))
-        words = message.message_text(value).split(" ")
+        stored = StoredMessage.parse_or_empty(line)
+        sender = stored.sender
+        words = stored.text.split(" ")
         number = int(words[1]) if len(words) == 4 and words[1].isdigit() else -1
         serial = there.get((sender, number), 0)
-        whole = message.encode(sender, to, sender, text_of(sender, number, serial), str(value.get("ts")))
+        whole = message.encode(sender, to, sender, text_of(sender, number, serial), stored.ts)
         if sender not in senders or number < last_round.get(sender, 0) or line + b"\n" != whole:
             found["faults"].append(f"@{to} line {at} is not {sender}'s {serial} of round {number}: {line[:100]!r}")
             continue

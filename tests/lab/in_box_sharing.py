@@ -37,6 +37,7 @@ from sotbus.folder.mailbox.reader import open_history
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
 from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 Notes = Generator[object, None, Any]
 """A call that notes as it goes and answers at its end."""
@@ -189,7 +190,7 @@ class Session:
         """The texts that a poll shows; the cursor moves."""
         seen = reader.look_at(self.client, handle, print)
         reader.advance(self.client, handle, seen)
-        return [message.message_text(value) for line in seen.lines if (value := message.parse(line))]
+        return [stored.text for stored in map(StoredMessage.parse, seen.lines) if stored]
 
     def unread(self, handle: str) -> list[int]:
         seen = reader.look_at(self.client, handle, print)

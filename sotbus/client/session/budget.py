@@ -5,15 +5,9 @@ A session's budget and pause are in its record; see :class:`~sotbus.client.sessi
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from sotbus.client.session.record_parts import REFILL_S
 from sotbus.client.session.states import PauseReason
-from sotbus.wire.message import is_from_node, is_from_person
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
+from sotbus.wire.stored_message import StoredMessage
 
 PAUSE_REASONS: dict[str, str] = {
     PauseReason.SPENT: "paused, because its wake budget ran out",
@@ -26,16 +20,14 @@ def how_to_resume(name: str) -> str:
     return f"type into it, or run 'sotbus resume {name}'"
 
 
-def passes_pause(fields: Mapping[str, object], reason: PauseReason | str) -> bool:
+def passes_pause(stored: StoredMessage, reason: PauseReason | str) -> bool:
     """Check whether a message may wake a session that is paused for this reason.
 
     The person's mail always may. Unless the pause is manual, so may the notice of a job that the session itself started
     at least ``REFILL_S`` earlier. A quicker job has not earned its wake, and could be run again for ever.
-
-    :param fields: the message's ``sotbus`` object.
     """
-    notice = fields.get("notice")
-    if reason == PauseReason.SPENT and is_from_node(fields) and "via" not in fields and isinstance(notice, dict):
+    notice = stored.notice
+    if reason == PauseReason.SPENT and notice is not None and not stored.is_forwarded:
         took_s = notice.get("tracked_s")
         return notice.get("own") is True and isinstance(took_s, (int, float)) and took_s >= REFILL_S
-    return is_from_person(fields)
+    return stored.is_from_person

@@ -528,6 +528,6 @@ def attention_deadline(line: bytes, handle: str, pause: str = "") -> str:
     stored = StoredMessage.parse_mail(line, handle)
     if stored is None or stored.is_quiet:
         return ""
-    if pause and not passes_pause(stored.copy_fields(), pause):
+    if pause and not passes_pause(stored, pause):
         return ""
     return stored.expiry or FOREVER

@@ -19,7 +19,8 @@ from support.tmux import end_server
 from support.tools import new_pid_namespace, require_tool
 from support.world import until
 
-from sotbus.wire.message import MAX_TEXT_BYTES, is_from_person
+from sotbus.wire.message import MAX_TEXT_BYTES
+from sotbus.wire.stored_message import StoredMessage
 
 __all__ = ["federation"]
 
@@ -66,7 +67,7 @@ def answer(agent, text):
 def test_the_person_sends_and_reads_the_answer(terminal, agent):
     assert f"delivered -> api@{NODE}" in terminal.type("sotbus send api 'which port?'")
     question = answer(agent, "8080")
-    assert is_from_person(question)
+    assert StoredMessage.of_fields(question).is_from_person
     assert terminal.type("sotbus unread") == "1 1\n"
     shown = terminal.type("sotbus poll --wait 60")
     assert re.fullmatch(r"\[.*, id (\w+)\] \[api\] 8080\n", shown)
@@ -74,7 +75,7 @@ def test_the_person_sends_and_reads_the_answer(terminal, agent):
     assert terminal.type(f"sotbus message {question['id']}").startswith("replied")
     reply = f"sotbus reply {re.search(r'id (.*?)]', shown)[1]} thanks"
     assert terminal.type(reply).startswith(f"delivered -> api@{NODE}\n")
-    assert is_from_person(next_mail(agent)["sotbus"])
+    assert StoredMessage(next_mail(agent)).is_from_person
     for for_program in (f"{reply} | cat", f"{reply} --json"):
         assert f"{U}@{NODE}" in terminal.type(for_program)
 
@@ -102,7 +103,7 @@ def test_resuming_all_includes_a_terminal_that_was_paused_by_name(terminal):
 
 def test_an_answer_that_ask_has_shown_is_read(terminal, agent):
     terminal.begin("sotbus ask --body api 'which port?'")
-    assert is_from_person(answer(agent, "8080"))
+    assert StoredMessage.of_fields(answer(agent, "8080")).is_from_person
     assert terminal.finish().endswith("8080\n")
     assert terminal.type("sotbus poll") == "No new messages.\n"
     assert "No new messages" in terminal.type("sotbus human")
@@ -113,7 +114,7 @@ def test_an_answer_that_ask_has_shown_is_read(terminal, agent):
 )
 def test_each_form_of_send_is_the_persons(terminal, agent, words):
     assert "FAILED" not in terminal.type(f"sotbus {words} stop")
-    assert is_from_person(next_mail(agent)["sotbus"])
+    assert StoredMessage(next_mail(agent)).is_from_person
 
 
 def test_the_inbox_gets_the_result_of_a_job(terminal):
@@ -134,7 +135,7 @@ def test_the_inbox_gets_the_answer_to_a_spawned_task(nodes, terminal, is_typed):
     finally:
         for socket in nodes.runtime.glob("tmux-*/*"):
             end_server(socket)
-    assert is_from_person(json.loads((nodes.base / "task").read_text())["sotbus"]) == is_typed
+    assert StoredMessage(json.loads((nodes.base / "task").read_text())).is_from_person == is_typed
 
 
 @pytest.mark.parametrize("name", SHELLS)
@@ -341,7 +342,7 @@ def test_an_answer_is_shown_on_the_asking_box_and_can_be_answered_in_the_inbox(l
     with Terminal(lab[here]) as terminal, Terminal(lab["laptop"]) as laptop:
         assert "delivered" in terminal.type(f"sotbus send api@{lab[there].name} 'which port?'")
         question = answer(agent, "which service?")
-        assert is_from_person(question) == (there != "fs")
+        assert StoredMessage.of_fields(question).is_from_person == (there != "fs")
         passed_on = laptop.type("sotbus poll --wait 30")
         assert re.search(rf"\] \[api(@(bob.)?{there})?\] which service\?\n", passed_on), passed_on
         shown = terminal.type("sotbus poll")

@@ -15,7 +15,7 @@ from support.tmux import end_server
 from support.tools import require_root, require_tool
 from support.world import until
 
-from sotbus.wire.message import is_from_person
+from sotbus.wire.stored_message import StoredMessage
 
 WHOAMI = "sotbus whoami"
 
@@ -76,7 +76,7 @@ def test_a_notebook_sends_as_a_script_and_leaves_the_persons_mail(nodes, termina
     try:
         sent = json.loads(agent.run("send", "--json", "human", "private")[1])
         assert "'sotbus human send'" in terminal.type(f"{UNKNOWN} sh -c 'sotbus send api done'")
-        assert not is_from_person(json.loads(agent.run("poll", "--json")[1])["sotbus"])
+        assert not StoredMessage(json.loads(agent.run("poll", "--json")[1])).is_from_person
         refusal = terminal.type(f"{UNKNOWN} sh -c 'sotbus poll'")
         assert "'sotbus human'" in refusal
         assert "private" not in refusal

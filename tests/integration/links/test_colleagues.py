@@ -15,7 +15,7 @@ from support.world import until
 
 from sotbus.config import peers, peers_edit
 from sotbus.node.handlers.recipients import PAGE
-from sotbus.wire.message import is_from_own_user
+from sotbus.wire.stored_message import StoredMessage
 
 PRIVATE = {"project", "summary", "status", "unread", "unread_since"}
 
@@ -72,7 +72,7 @@ def test_spokes_of_two_people_converse_and_stay_colleagues(federation, lab):
     [fields] = (line["sotbus"] for line in train.mail())
     assert fields["origin"]["id"] == "human"
     assert "proof" not in fields["origin"]
-    assert not is_from_own_user(fields)
+    assert not StoredMessage.of_fields(fields).is_from_own_user
     assert web.send("@train")["error"] == "not_here"
     assert web.send("train")["error"] == "not_found"
     assert web.send("train@gpu")["error"] == "unknown_node"

@@ -19,7 +19,7 @@ from sotbus.client.session.outbox import Outbox
 from sotbus.folder.mailbox import reader
 from sotbus.folder.mailbox.blocks import read_signature
 from sotbus.folder.registry.registry import RegistryFile
-from sotbus.wire import message
+from sotbus.wire.stored_message import StoredMessage
 
 FOREIGN = f"other:{OTHER}:-:-:1:1\n"
 
@@ -68,7 +68,7 @@ class OtherBox:
 def poll(client, handle):
     seen = reader.look_at(client, handle, client.notify)
     reader.advance(client, handle, seen)
-    return [message.message_text(message.parse(line)) for line in seen.lines]
+    return [StoredMessage.parse(line).text for line in seen.lines]
 
 
 def joins(world):

@@ -4,8 +4,8 @@ import pytest
 
 from sotbus.config.peers import Peer
 from sotbus.links.rights import vouched
-from sotbus.wire.message import is_from_own_user, is_from_person
 from sotbus.wire.message_fields import check_fields
+from sotbus.wire.stored_message import StoredMessage
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,8 @@ def test_only_a_peer_of_the_same_user_can_vouch_for_a_sender(peer_is_own, node, 
     origin = {"kind": "service", "id": "human", "node": node, "proof": "person"}
     given = check_fields({"origin": origin, "same_user": claimed})
     stored = vouched(given, Peer("ann", "hub", "", same_user=peer_is_own)) | {"via": "ann.hub"}
-    assert is_from_own_user(stored) == is_from_person(stored) == ("proof" in stored["origin"]) == expected
+    mail = StoredMessage.of_fields(stored)
+    assert mail.is_from_own_user == mail.is_from_person == ("proof" in stored["origin"]) == expected
 
 
 def test_a_local_client_cannot_write_same_user():

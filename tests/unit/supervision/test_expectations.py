@@ -16,6 +16,7 @@ from sotbus.supervision.expect.wording import describe
 from sotbus.supervision.notices import OwnWords
 from sotbus.wire.message import encode, stamp
 from sotbus.wire.results import Fact, Receipt, RecipientState, SessionStatus
+from sotbus.wire.stored_message import StoredMessage
 
 ID = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
@@ -55,7 +56,7 @@ def line(sender="other", to="asker", origin=None, **fields):
     ],
 )
 def test_a_later_message_answers_if_it_is_from_the_recipient_and_wakes(expected, value, counts):
-    assert is_answer(expected, value, "u.vm", "another question".__eq__) == counts
+    assert is_answer(expected, StoredMessage(value), "u.vm", "another question".__eq__) == counts
 
 
 def test_earlier_mail_is_no_answer_even_after_the_mailbox_was_rewritten(tmp_path):
@@ -84,7 +85,8 @@ def test_earlier_mail_is_no_answer_even_after_the_mailbox_was_rewritten(tmp_path
 )
 def test_other_mail_answers_only_if_it_was_written_after_the_reading(at, fields, counts):
     expected = question(unread_at=stamp(1100), read_at=stamp(1110))
-    assert is_answer(expected, line(origin={"id": ID}, **fields) | {"ts": stamp(at)}, "u.vm", "".__eq__) == counts
+    stored = StoredMessage(line(origin={"id": ID}, **fields) | {"ts": stamp(at)})
+    assert is_answer(expected, stored, "u.vm", "".__eq__) == counts
 
 
 def test_the_wait_for_a_link_and_its_held_mail_is_bounded():

@@ -4,7 +4,7 @@ import pytest
 from support.agents import U, V
 
 from sotbus.wire.address import parse_target
-from sotbus.wire.label import is_from
+from sotbus.wire.stored_message import StoredMessage
 
 
 @pytest.mark.parametrize(
@@ -33,4 +33,4 @@ def test_a_label_is_dropped_and_never_chooses_the_target(text, target):
 )
 def test_a_line_matches_each_name_of_its_sender(identity, matching, others):
     line = {"from": "h", "repo": "r", "sotbus": {"origin": {"id": identity, "node": "u.vm", "label": "k"}}}
-    assert [name for name in matching + others if is_from(line, name)] == matching
+    assert [name for name in matching + others if StoredMessage(line).is_from(name)] == matching

@@ -17,9 +17,10 @@ from sotbus.plugin.folder_delivery import line_of
 from sotbus.plugin.link_delivery import file_request
 from sotbus.state.values import Dispatch, Outgoing
 from sotbus.wire import message
-from sotbus.wire.message import MAX_DEPTH, check_text, counts, encode, is_stamp, message_text, parse, stamp
+from sotbus.wire.message import MAX_DEPTH, check_text, counts, encode, is_stamp, parse, stamp
 from sotbus.wire.message_fields import FIELDS, MessageField
 from sotbus.wire.operations import FileRequest
+from sotbus.wire.stored_message import StoredMessage
 
 NOW_S = 1_780_077_840
 NOW = "2026-05-29T18:04:00Z"
@@ -223,14 +224,14 @@ def test_parsing_arbitrary_bytes_never_raises(line: bytes) -> None:
         ({"text": "c"}, "c"),
         ({"msg": None, "message": False, "text": "c"}, "c"),
         ({"msg": "", "text": "c"}, ""),
-        ({"msg": 0, "text": "c"}, 0),
-        ({"msg": [], "text": "c"}, []),
+        ({"msg": 0, "text": "c"}, "0"),
+        ({"msg": [], "text": "c"}, "[]"),
         ({"msg": None}, ""),
         ({}, ""),
     ],
 )
-def test_the_text_is_the_first_that_is_neither_null_nor_false(value: dict[str, object], text: object) -> None:
-    assert message_text(value) == text
+def test_the_text_is_the_first_that_is_neither_null_nor_false(value: dict[str, object], text: str) -> None:
+    assert StoredMessage(value).text == text
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from sotbus.node.handlers.table import operation_for
 from sotbus.node.http.routes import ROUTES
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
-from sotbus.wire.message import is_from_own_user, is_from_person
+from sotbus.wire.stored_message import StoredMessage
 
 __all__ = ["federation"]
 
@@ -66,7 +66,7 @@ def test_the_person_answers_a_question_and_gets_the_reply_after_a_restart(nodes,
     assert f"[human@{NODE}] yes, --json is fine" in answer.read_text()
 
     sent = json.loads(human(nodes, "send", "--json", "one", "stop at six"))
-    assert is_from_person(json.loads(agent.run("poll", "--json")[1])["sotbus"])
+    assert StoredMessage(json.loads(agent.run("poll", "--json")[1])).is_from_person
     assert agent.run("reply", sent["id"], "will do")[0] == 0
     assert nodes.command("prune", "--ended", "--older", "1s", "--unread", "--yes").returncode == 0
     place.node.end()
@@ -214,7 +214,7 @@ def test_no_http_route_reads_the_inbox_or_sends_as_it(nodes, place):
                 seen.append(client.get(path + "?to=human" * (name == "resolve")))
     assert json.loads(place.agent.run("message", "--json", question)[1])["state"] == "filed"
     assert SECRET not in str(seen)
-    assert not any(is_from_person(line["sotbus"]) for line in nodes.lines("one"))
+    assert not any(StoredMessage(line).is_from_person for line in nodes.lines("one"))
     assert [mail["text"] for mail in unread(nodes)] == [SECRET]
 
 
@@ -298,7 +298,7 @@ def test_linked_nodes_use_the_inbox_that_their_config_names_and_vouch_only_for_t
 
     human(laptop, "reply", "1", "yes")
     human(laptop, "send", "@far", "to the handle")
-    assert [(line["msg"], is_from_person(line["sotbus"])) for line in far.mail()] == [
+    assert [(line["msg"], StoredMessage(line).is_from_person) for line in far.mail()] == [
         ("yes", True),
         ("to the handle", True),
     ]
@@ -306,4 +306,4 @@ def test_linked_nodes_use_the_inbox_that_their_config_names_and_vouch_only_for_t
     for member in (near, far):
         human(other, "send", member.address, "from another person")
         (fields,) = (line["sotbus"] for line in member.mail())
-        assert ("proof" in fields["origin"], is_from_own_user(fields)) == (False, False)
+        assert ("proof" in fields["origin"], StoredMessage.of_fields(fields).is_from_own_user) == (False, False)

@@ -28,6 +28,7 @@ from sotbus.supervision.jobs import table as table_module
 from sotbus.supervision.jobs.job import PID, RUN, TrackedJob, describe
 from sotbus.testing import FakeScheduler
 from sotbus.wire.resolve.errors import Unavailable
+from sotbus.wire.stored_message import StoredMessage
 
 pytestmark = pytest.mark.quick
 
@@ -433,10 +434,8 @@ async def test_a_late_job_gets_one_notice_with_its_current_state_for_each_time(l
     async with lab.running():
         (again,) = await lab.wait(HOUR, 30)
         origin = {"kind": "service", "id": "sotbus", "node": "u.vm"}
-        assert [passes_pause({"origin": origin, "notice": each}, PauseReason.SPENT) for each in (late, again)] == [
-            True,
-            False,
-        ]
+        notices = [StoredMessage.of_fields({"origin": origin, "notice": each}) for each in (late, again)]
+        assert [passes_pause(notice, PauseReason.SPENT) for notice in notices] == [True, False]
         lab.local.finish(job_id)
         assert kinds(await lab.wait(MINUTE, 30)) == ["job"]
         with pytest.raises(BadRequest, match="already ended"):

@@ -31,6 +31,7 @@ from sotbus.supervision.notices import Notices
 from sotbus.testing import FakeScheduler
 from sotbus.wire.notices import NoticeKind
 from sotbus.wire.operations import FileRequest
+from sotbus.wire.stored_message import StoredMessage
 
 pytestmark = pytest.mark.quick
 
@@ -146,11 +147,10 @@ def test_a_job_passes_a_budget_pause_only_if_its_owner_has_waited_three_minutes_
     send_notices(node, [node.jobs.get(job.id) for job in jobs])
     mail = [line["sotbus"] for line in node.mail("instance", U)]
     assert [fields["notice"]["own"] for fields in mail] == [True] * 5 + [False]
-    assert [passes_pause(fields, PauseReason.SPENT) for fields in mail] == [True] * 3 + [False] * 3
-    assert not any(
-        passes_pause(fields, PauseReason.MANUAL) or passes_pause({**fields, "via": "hub"}, PauseReason.SPENT)
-        for fields in mail
-    )
+    stored = [StoredMessage.of_fields(fields) for fields in mail]
+    assert [passes_pause(each, PauseReason.SPENT) for each in stored] == [True] * 3 + [False] * 3
+    assert not any(passes_pause(each, PauseReason.MANUAL) for each in stored)
+    assert not any(passes_pause(each.with_fields({"via": "hub"}), PauseReason.SPENT) for each in stored)
 
 
 def test_notices_are_not_rate_limited_and_keep_their_order(node, monkeypatch):
