@@ -10,6 +10,7 @@ from sotbus.errors import BadRequest, SotbusError
 from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.wire import message
 from sotbus.wire.label import clean
+from sotbus.wire.message_fields import pick_shown
 from sotbus.wire.sending import ReplyKeywords
 from sotbus.wire.stored_message import Origin, StoredMessage
 
@@ -268,8 +269,7 @@ def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> di
         "at": mail.ts,
         "text": mail.text,
     }
-    found |= {"thread": stored.thread} if stored.thread else {}
-    found |= {"re": stored.re} if stored.re else {}
+    found |= pick_shown(stored.copy_fields())
     found |= {"written": mail.written} if mail.written else {}
     found |= {"error": True} if mail.error else {}
     found |= {"many": True} if mail.many else {}

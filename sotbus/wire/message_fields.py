@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
+from sotbus.wire.fields import convert
 from sotbus.wire.message import (
     ASK,
     FROM_SERVICE,
@@ -174,6 +176,16 @@ def pick_fields(fields: Mapping[str, object], names: Iterable[str]) -> dict[str,
 def pick_repeated(fields: Mapping[str, object]) -> dict[str, object]:
     """Return those of a message's fields that a retry must repeat."""
     return {name: value for name in REPEATED_FIELDS if (value := fields.get(name))}
+
+
+def pick_shown(fields: Mapping[str, object]) -> dict[str, object]:
+    """Return those of a stored message's fields that its recipient is shown as they are, if they have their type."""
+    shown = {}
+    for name, kind in SHOWN_FIELDS.items():
+        if value := fields.get(name):
+            with suppress(ValueError):  # another program may have written the line
+                shown[name] = convert(kind, value)
+    return shown
 
 
 def read_request_fields(request: SendRequest) -> dict[str, object]:
