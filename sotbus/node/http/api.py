@@ -34,9 +34,9 @@ if TYPE_CHECKING:
 
     from sotbus.core.send.waiters import Waiters
     from sotbus.node.handlers.table import NodeService
-    from sotbus.node.http.guard import Guard
+    from sotbus.node.http.guard import RequestGuard
     from sotbus.node.http.metrics import Metrics
-    from sotbus.node.http.routes import Route
+    from sotbus.node.http.routes import HttpRoute
 
 MOST_WAITERS = 128
 """Maximum number of concurrent long-poll requests. Event streams are not counted."""
@@ -64,7 +64,7 @@ class Api:
     :param guard: validates and authenticates each request.
     """
 
-    def __init__(self, shared: SharedState, guard: Guard) -> None:
+    def __init__(self, shared: SharedState, guard: RequestGuard) -> None:
         self._shared = shared
         self._guard = guard
         self._special: dict[str, Callable[[Sender, dict[str, Any], Request], Awaitable[Response]]] = {
@@ -78,7 +78,7 @@ class Api:
             "events": self._events,
         }
 
-    async def respond(self, route: Route, request: Request) -> Response:
+    async def respond(self, route: HttpRoute, request: Request) -> Response:
         """Handle a request and return its response. A SotbusError becomes an error response."""
         try:
             service = self._guard.check(request)
@@ -101,7 +101,7 @@ class Api:
         except SotbusError as error:
             return refusal(refusal_payload(error))
 
-    async def _given(self, route: Route, request: Request) -> dict[str, Any]:
+    async def _given(self, route: HttpRoute, request: Request) -> dict[str, Any]:
         """Parse the arguments from the query string, or from the body of a POST.
 
         *Errors*: BadRequest, TooLarge, Refused.
@@ -288,7 +288,7 @@ def _mailbox(sender: Sender) -> tuple[str, str]:
     return sender.kind, str(sender.recipient).lower()
 
 
-def _fields(route: Route, arguments: dict[str, Any]) -> dict[str, Any]:
+def _fields(route: HttpRoute, arguments: dict[str, Any]) -> dict[str, Any]:
     """Convert a route's arguments into the payload of the node's operation."""
     if route.operation.name == "reply":
         return {"to": "", **arguments}
@@ -297,5 +297,5 @@ def _fields(route: Route, arguments: dict[str, Any]) -> dict[str, Any]:
     return arguments
 
 
-def _result(route: Route, found: dict[str, Any]) -> dict[str, Any]:
+def _result(route: HttpRoute, found: dict[str, Any]) -> dict[str, Any]:
     return {"acknowledged": found["ids"][0]} if route.operation.name == "ack" else found

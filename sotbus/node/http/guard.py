@@ -31,7 +31,7 @@ OPEN_PATHS = frozenset({"/healthz"})
 """Paths that need no token."""
 
 
-class Guard:
+class RequestGuard:
     """The validator and authenticator for the requests of one listener.
 
     :param names: the ``Host`` values, besides IP addresses, that are accepted without a token.

@@ -7,7 +7,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from sotbus.node.http.errors import STATUSES
-from sotbus.node.http.routes import EVENTS, JSON, ROUTES, SERVICE, Route
+from sotbus.node.http.routes import EVENTS, JSON, ROUTES, SERVICE, HttpRoute
 from sotbus.package import __version__
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ def document() -> dict[str, Any]:
     }
 
 
-def _described(route: Route) -> dict[str, Any]:
+def _described(route: HttpRoute) -> dict[str, Any]:
     operation, in_path = route.operation, IN_PATH.findall(route.path)
     schema = operation.schema
     parameters = [

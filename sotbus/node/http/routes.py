@@ -28,7 +28,7 @@ WAIT = Argument("how long to wait for a message, such as 30s; at most 60s", Argu
 
 
 @dataclass(frozen=True)
-class Route:
+class HttpRoute:
     """One HTTP endpoint: a method and a path.
 
     :param operation: defines the arguments and the result. Arguments that are not part of the path come from the body
@@ -154,18 +154,18 @@ METRICS = PublishedOperation(
 DOCUMENT = PublishedOperation("openapi", "Get this OpenAPI document.", "", {}, (), {"type": "object"}, changes=False)
 
 ROUTES = (
-    Route("POST", "/v1/messages", SEND, 202),
-    Route("GET", "/v1/messages/{id}", OPERATIONS["message"]),
-    Route("GET", "/v1/messages/{id}/replies", REPLIES),
-    Route("POST", "/v1/messages/{id}/replies", REPLY, 202, SERVICE),
-    Route("POST", "/v1/messages/{id}/ack", ACK, 200, SERVICE),
-    Route("GET", "/v1/recipients", OPERATIONS["list"]),
-    Route("GET", "/v1/resolve", RESOLVE),
-    Route("GET", "/v1/inbox", INBOX, 200, SERVICE),
-    Route("POST", "/v1/inbox/confirm", CONFIRM, 200, SERVICE),
-    Route("GET", "/v1/events", EVENT_STREAM, 200, SERVICE, EVENTS),
-    Route("GET", "/v1/node", OPERATIONS["node"]),
-    Route("GET", "/healthz", HEALTH),
-    Route("GET", "/metrics", METRICS, gives=PLAIN),
-    Route("GET", "/v1/openapi.json", DOCUMENT),
+    HttpRoute("POST", "/v1/messages", SEND, 202),
+    HttpRoute("GET", "/v1/messages/{id}", OPERATIONS["message"]),
+    HttpRoute("GET", "/v1/messages/{id}/replies", REPLIES),
+    HttpRoute("POST", "/v1/messages/{id}/replies", REPLY, 202, SERVICE),
+    HttpRoute("POST", "/v1/messages/{id}/ack", ACK, 200, SERVICE),
+    HttpRoute("GET", "/v1/recipients", OPERATIONS["list"]),
+    HttpRoute("GET", "/v1/resolve", RESOLVE),
+    HttpRoute("GET", "/v1/inbox", INBOX, 200, SERVICE),
+    HttpRoute("POST", "/v1/inbox/confirm", CONFIRM, 200, SERVICE),
+    HttpRoute("GET", "/v1/events", EVENT_STREAM, 200, SERVICE, EVENTS),
+    HttpRoute("GET", "/v1/node", OPERATIONS["node"]),
+    HttpRoute("GET", "/healthz", HEALTH),
+    HttpRoute("GET", "/metrics", METRICS, gives=PLAIN),
+    HttpRoute("GET", "/v1/openapi.json", DOCUMENT),
 )

@@ -12,10 +12,10 @@ from hypercorn.config import Config as HypercornConfig
 from hypercorn.trio.worker_context import WorkerContext
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
-from starlette.routing import Route as StarletteRoute
+from starlette.routing import HttpRoute as StarletteRoute
 
 from sotbus.node.http.api import Api, SharedState, refusal
-from sotbus.node.http.guard import Guard
+from sotbus.node.http.guard import RequestGuard
 from sotbus.node.http.metrics import Metrics
 from sotbus.node.http.protocol import Draining, Protocol
 from sotbus.node.http.routes import ROUTES
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from starlette.responses import Response
 
     from sotbus.node.handlers.table import NodeService
-    from sotbus.node.http.routes import Route
+    from sotbus.node.http.routes import HttpRoute
     from sotbus.node.sockets.listener import Listening, UnixListener, UnixStream
     from sotbus.node.sockets.node_lock import NodeLock
     from sotbus.node.wiring import Parts
@@ -90,7 +90,7 @@ class HttpServer:
             task_status.started()
 
     async def _accept_unix(self, nursery: trio.Nursery, listener: UnixListener) -> None:
-        app = self._app(Guard(SOCKET_NAMES, lambda: "", self._service_of))
+        app = self._app(RequestGuard(SOCKET_NAMES, lambda: "", self._service_of))
 
         async def serve(stream: UnixStream) -> None:
             await self._serve(app, HttpStream(stream.detach(), stream.peer))
@@ -106,10 +106,10 @@ class HttpServer:
         if not is_loopback(host):
             self._log.warning("serves other machines", address=f"{host} port {port}", hint="HTTP is not encrypted")
         names = ("localhost", self._setup.box.declared_host)
-        guard = Guard(names, lambda: read_token(path) if path is not None else "", self._service_of)
+        guard = RequestGuard(names, lambda: read_token(path) if path is not None else "", self._service_of)
         nursery.start_soon(partial(trio.serve_listeners, partial(self._serve, self._app(guard)), [listener]))
 
-    def _app(self, guard: Guard) -> ASGIWrapper:
+    def _app(self, guard: RequestGuard) -> ASGIWrapper:
         """Build the ASGI application for one listener."""
         api = Api(self._shared, guard)
         routes = [StarletteRoute(route.path, self._endpoint(api, route), methods=[route.method]) for route in ROUTES]
@@ -117,7 +117,7 @@ class HttpServer:
         app.router.redirect_slashes = False  # a wrong trailing slash gives 404, not a redirect
         return ASGIWrapper(cast("Any", Draining(app)))
 
-    def _endpoint(self, api: Api, route: Route) -> Callable[[Request], Awaitable[Response]]:
+    def _endpoint(self, api: Api, route: HttpRoute) -> Callable[[Request], Awaitable[Response]]:
         async def respond(request: Request) -> Response:
             try:
                 return await api.respond(route, request)
