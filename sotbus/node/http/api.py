@@ -18,7 +18,7 @@ from sotbus.machine.text import quoted
 from sotbus.node.http import metrics, openapi
 from sotbus.node.http.errors import STATUSES
 from sotbus.node.http.guard import read_body
-from sotbus.node.http.routes import EVENTS, JSON, SERVICE
+from sotbus.node.http.routes import EVENTS, JSON, RouteAccess
 from sotbus.state.values import ANSWER_S, Caller, CallerKind, Sender, anonymous
 from sotbus.wire.address import Name
 from sotbus.wire.kinds import SenderKind
@@ -82,7 +82,7 @@ class Api:
         """Handle a request and return its response. A SotbusError becomes an error response."""
         try:
             service = self._guard.check(request)
-            if route.callers == SERVICE and service is None:
+            if route.callers == RouteAccess.SERVICE and service is None:
                 raise Refused(
                     "this route requires a service token (Authorization: Bearer TOKEN)",
                     "unauthorized",

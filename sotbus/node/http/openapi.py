@@ -7,7 +7,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from sotbus.node.http.errors import STATUSES
-from sotbus.node.http.routes import EVENTS, JSON, ROUTES, SERVICE, HttpRoute
+from sotbus.node.http.routes import EVENTS, JSON, ROUTES, HttpRoute, RouteAccess
 from sotbus.package import __version__
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ def _described(route: HttpRoute) -> dict[str, Any]:
             str(route.status): {"description": "success", "content": {route.gives: {"schema": operation.result}}},
             **_refusals((*EVERYWHERE, *operation.errors, *(WITH_BODY if route.method == "POST" else ()))),
         },
-        "security": [{"token": []}] if route.callers == SERVICE else [{}, {"token": []}],
+        "security": [{"token": []}] if route.callers == RouteAccess.SERVICE else [{}, {"token": []}],
     }
     if route.method == "POST":
         body = {name: argument for name, argument in schema["properties"].items() if name not in in_path}

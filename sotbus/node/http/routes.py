@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import BadRequest
@@ -19,12 +20,16 @@ if TYPE_CHECKING:
 
 JSON, EVENTS, PLAIN = "application/json", "text/event-stream", "text/plain"
 
-ANYBODY, SERVICE = "anybody", "a service"
-"""Access levels of a route: open to anonymous callers too, or only to callers with a service token."""
-
 FROM = Argument("display name of an anonymous sender; it is not verified", longest=256)
 AFTER = Argument("mark messages as read up to and including this position")
 WAIT = Argument("how long to wait for a message, such as 30s; at most 60s", ArgumentKind.DURATION)
+
+
+class RouteAccess(StrEnum):
+    """The callers of a route: anonymous ones too, or only those with a service token."""
+
+    ANYBODY = "anybody"
+    SERVICE = "a service"
 
 
 @dataclass(frozen=True)
@@ -40,7 +45,7 @@ class HttpRoute:
     path: str
     operation: PublishedOperation
     status: int = 200
-    callers: str = ANYBODY
+    callers: RouteAccess = RouteAccess.ANYBODY
     gives: str = JSON
 
     def arguments(self, in_path: Mapping[str, str], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -157,13 +162,13 @@ ROUTES = (
     HttpRoute("POST", "/v1/messages", SEND, 202),
     HttpRoute("GET", "/v1/messages/{id}", OPERATIONS["message"]),
     HttpRoute("GET", "/v1/messages/{id}/replies", REPLIES),
-    HttpRoute("POST", "/v1/messages/{id}/replies", REPLY, 202, SERVICE),
-    HttpRoute("POST", "/v1/messages/{id}/ack", ACK, 200, SERVICE),
+    HttpRoute("POST", "/v1/messages/{id}/replies", REPLY, 202, RouteAccess.SERVICE),
+    HttpRoute("POST", "/v1/messages/{id}/ack", ACK, 200, RouteAccess.SERVICE),
     HttpRoute("GET", "/v1/recipients", OPERATIONS["list"]),
     HttpRoute("GET", "/v1/resolve", RESOLVE),
-    HttpRoute("GET", "/v1/inbox", INBOX, 200, SERVICE),
-    HttpRoute("POST", "/v1/inbox/confirm", CONFIRM, 200, SERVICE),
-    HttpRoute("GET", "/v1/events", EVENT_STREAM, 200, SERVICE, EVENTS),
+    HttpRoute("GET", "/v1/inbox", INBOX, 200, RouteAccess.SERVICE),
+    HttpRoute("POST", "/v1/inbox/confirm", CONFIRM, 200, RouteAccess.SERVICE),
+    HttpRoute("GET", "/v1/events", EVENT_STREAM, 200, RouteAccess.SERVICE, EVENTS),
     HttpRoute("GET", "/v1/node", OPERATIONS["node"]),
     HttpRoute("GET", "/healthz", HEALTH),
     HttpRoute("GET", "/metrics", METRICS, gives=PLAIN),

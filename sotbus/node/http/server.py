@@ -12,7 +12,7 @@ from hypercorn.config import Config as HypercornConfig
 from hypercorn.trio.worker_context import WorkerContext
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
-from starlette.routing import HttpRoute as StarletteRoute
+from starlette.routing import Route as StarletteRoute
 
 from sotbus.node.http.api import Api, SharedState, refusal
 from sotbus.node.http.guard import RequestGuard
