@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from sotbus.machine import system
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
 
 @cache
@@ -80,15 +80,3 @@ UNTIL = "until"
 
 FOR_SERVICE = "service"
 """The field of a message with a deadline whose recipient was a service when it was filed. The filing node sets it."""
-
-
-def read_deadline(value: Mapping[str, Any]) -> Moment | None:
-    """Return the deadline of a stored message, if it has one."""
-    more = value.get("sotbus")
-    return Moment.read(more.get(UNTIL)) if isinstance(more, dict) else None
-
-
-def is_for_service(value: Mapping[str, Any]) -> bool:
-    """Check whether a stored message has a deadline that every reader of its mailbox must keep."""
-    more = value.get("sotbus")
-    return isinstance(more, dict) and more.get(FOR_SERVICE) is True

@@ -6,13 +6,8 @@ label contains ``@`` or ``·``, so the text after the last ``·`` is always the 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
-
 from sotbus.errors import BadSender
 from sotbus.machine.text import SEPARATOR, is_control, quoted
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 MAX_LABEL = 64
 """Maximum length of a sender's label, in characters. The address shown after the label is never truncated."""
@@ -97,32 +92,3 @@ def shown(label: str | None, attested: str) -> str:
         never truncated.
     """
     return f"{label}{SEPARATOR}{attested}" if label else attested
-
-
-def is_from(line: Mapping[str, Any], named: str) -> bool:
-    """Return whether a stored message comes from the sender that ``named`` describes.
-
-    ``named`` may have any form that sotbus prints: a handle (also ``@handle`` and ``handle:repo``), a label, an ID, a
-    service, ``name@node`` or ``label · id@node``. A message without an ``origin`` field does not say which node it came
-    from, so it matches ``handle@node`` for any node.
-    """
-    from sotbus.wire.address import without_label  # slow to import, and a plain poll does not need it
-
-    more = line.get("sotbus")
-    origin = more.get("origin") if isinstance(more, dict) else None
-    origin = origin if isinstance(origin, dict) else {}
-    sender, label, identity = line.get("from"), origin.get("label"), str(origin.get("id", ""))
-    named, plain = named.removeprefix("@"), f"{sender}:{line.get('repo')}"
-    if named in (sender, plain, f"[{plain}]"):
-        return True
-    address = without_label(named)
-    name, _, node = address.partition("@")
-    if node and origin and not f".{origin.get('node')}".lower().endswith(f".{node.lower()}"):
-        return False
-    head, slash, child = name.partition("/")
-    own_head, own_slash, own_child = identity.partition("/")
-    is_same = bool(origin) and (head.lower(), slash) == (own_head.lower(), own_slash) and child in (own_child, label)
-    if address != named and SEPARATOR in named:  # the attested part counts; anonymous senders differ only by label
-        pasted = named.partition(SEPARATOR)[0].replace("\\]", "]")
-        return is_same and (name != ANONYMOUS or pasted in (label, f"[{label}"))
-    return is_same or name in (sender, label, origin.get("handle"))

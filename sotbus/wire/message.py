@@ -1,7 +1,7 @@
 """The format of a stored message: one JSON object on one line of a mailbox (sot-comm v1, section "The inbox").
 
-:func:`encode` writes such a line, and :func:`parse` reads it. :func:`counts` says whether a line counts as mail for the
-mailbox's owner.
+:func:`encode` writes such a line, and :class:`~sotbus.wire.stored_message.StoredMessage` reads it. :func:`counts` says
+whether a line counts as mail for the mailbox's owner.
 """
 
 from __future__ import annotations
@@ -14,10 +14,9 @@ from typing import TYPE_CHECKING, Any
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
 from sotbus.machine.text import UndecodableTextError, quoted
 from sotbus.wire.compact_json import encode_json
-from sotbus.wire.kinds import Proof
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
 MAX_TEXT_BYTES = 256 * 1024
 """Default size limit of a message's text, in bytes of UTF-8."""
@@ -157,22 +156,6 @@ PERSON = "person"
 """The ``proof`` in the origin of a message that was sent from the person's inbox."""
 
 
-def is_from_own_user(fields: Mapping[str, object]) -> bool:
-    """Check whether a stored message has an attested sender that belongs to the same user as its recipient.
-
-    :param fields: the message's ``sotbus`` object. For mail that came over a link, the filing node sets ``same_user``.
-    """
-    origin = fields.get("origin")
-    is_attested = isinstance(origin, dict) and origin.get("attested") is True
-    return is_attested and ("via" not in fields or fields.get("same_user") is True)
-
-
-def is_from_person(fields: Mapping[str, object]) -> bool:
-    """Check whether a stored message was sent from the inbox of the recipient's own person."""
-    origin = fields.get("origin")
-    return isinstance(origin, dict) and origin.get("proof") == Proof.PERSON and is_from_own_user(fields)
-
-
 PASSED, AWAITED = "passed", "awaited"
 """The fields of a message that has followed a conversation: the token of that step, and whether it is an answer."""
 
@@ -192,43 +175,12 @@ Unlike a time stamp, it does not depend on the two nodes' clocks agreeing.
 MAX_HELD_S = 10**9
 
 
-def written(value: Mapping[str, Any]) -> str:
-    """Return when a stored message was written, on the clock of its ``ts``, if it was held; otherwise ``""``."""
-    more = value.get("sotbus")
-    held_s = more.get(HELD_FOR) if isinstance(more, dict) else None
-    if type(held_s) is not int or not 0 < held_s <= MAX_HELD_S:
-        return ""
-    from datetime import datetime
-
-    try:
-        return stamp(max(0, datetime.fromisoformat(value["ts"]).timestamp() - held_s))
-    except (KeyError, TypeError, ValueError):
-        return ""
-
-
 MANY, TOPIC = "many", "topic"
 """The fields of a copy of a message to many: that others got it too, and the topic, unless it went to all agents."""
 
 
-def audience(value: Mapping[str, Any]) -> str:
-    """Say in safe words who got a stored message, such as ``all agents``; or return ``""`` if it went to one."""
-    more = value.get("sotbus")
-    if not isinstance(more, dict) or more.get(MANY) is not True:
-        return ""
-    topic = more.get(TOPIC)
-    if not isinstance(topic, str):
-        return "all agents"
-    return f"topic {topic}" if is_token(topic) else "a topic"
-
-
 ASK = "ask"
 """The field of a question: a message whose sender waits for a reply, or expects one."""
-
-
-def is_question(value: Mapping[str, Any]) -> bool:
-    """Check whether the sender of a stored message has asked for a reply."""
-    more = value.get("sotbus")
-    return isinstance(more, dict) and more.get(ASK) is True
 
 
 FROM_SERVICE = "from_service"
@@ -237,18 +189,6 @@ FROM_SERVICE = "from_service"
 
 OTHER_USER = "other_user"
 """The field of plain mail, which has no origin, that names the node of another user from which it came."""
-
-
-def other_users_node(value: Mapping[str, Any]) -> str:
-    """Return the node of a stored message's sender if that is another user's, and otherwise ``""``."""
-    more = value.get("sotbus")
-    if not isinstance(more, dict):
-        return ""
-    origin = more.get("origin")
-    if not isinstance(origin, dict):
-        return str(more.get(OTHER_USER, ""))
-    is_own = "via" not in more or more.get("same_user") is True
-    return "" if is_own else str(origin.get("node"))
 
 
 NO_FIELDS: Mapping[str, object] = {}
@@ -298,7 +238,7 @@ def line_text(line: bytes) -> str:
 
 
 def parse(line: bytes) -> dict[str, Any] | None:
-    """Parse a stored line, given without its newline. Return None unless it is a strict JSON object.
+    """Parse a line, given without its newline, into a dict. Return None unless it is a strict JSON object.
 
     Strict means UTF-8, no NaN or Infinity, no lone surrogate, and at most ``MAX_DEPTH`` levels of nesting. Other lines
     are never shown. NUL bytes, and a byte order mark left by an editor, are removed first.
@@ -363,46 +303,6 @@ def is_token(message_id: str) -> bool:
     A sender can choose the ID, and could otherwise use it to imitate other output.
     """
     return 0 < len(message_id) <= 64 and message_id.isascii() and all(c.isalnum() or c in "._-:" for c in message_id)
-
-
-def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = str) -> str:
-    """Return a message's verified sender, formatted as ``label · id@node``.
-
-    The sender's node verifies who sent a message, and records that in the message's ``origin`` field. Return ``""`` if
-    the message has no such field.
-
-    :param nickname: maps a node's name to the reader's nickname for it.
-    """
-    more = value.get("sotbus")
-    origin = more.get("origin") if isinstance(more, dict) else None
-    if not isinstance(origin, dict):
-        return ""
-    from sotbus.wire.label import clean
-    from sotbus.wire.label import shown as labelled
-
-    return labelled(clean(origin.get("label")), shown(f"{origin.get('id')}@{nickname(str(origin.get('node')))}"))
-
-
-def expiry(value: Mapping[str, Any]) -> str:
-    """Return the timestamp at which a message expires, or ``""`` if its sender has set none."""
-    more = value.get("sotbus")
-    expires = more.get("exp") if isinstance(more, dict) else None
-    return expires if isinstance(expires, str) and is_stamp(expires) else ""
-
-
-def is_expired(value: dict[str, Any], now: str) -> bool:
-    """Return whether the expiry time set by a message's sender has passed at the timestamp ``now``."""
-    expires = expiry(value)
-    return bool(expires) and expires <= now
-
-
-def message_text(value: dict[str, Any]) -> Any:
-    """Return a message's text: the first of ``msg``, ``message`` and ``text`` that is neither null nor false."""
-    for key in ("msg", "message", "text"):
-        found = value.get(key)
-        if found is not None and found is not False:
-            return found
-    return ""
 
 
 def to_valid_unicode(text: str) -> str:

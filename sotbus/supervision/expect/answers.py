@@ -89,7 +89,7 @@ def has_answer(
                     continue
                 if stored.re == expected.message_id:
                     return True
-                is_too_early = is_unread or stored.ts < earliest
+                is_too_early = is_unread or _filed_at(stored) < earliest
                 if not is_too_early and is_answer(expected, stored, node, is_question):
                     return True
             expected.ends[path] = info.st_ino, end
@@ -103,7 +103,7 @@ def is_answer(expected: Expectation, stored: StoredMessage, node: str, is_questi
     have been written after the question was read, which for a reply to other mail must be certain. A reply to another
     question never counts, since each question needs its own answer.
     """
-    written_at = stored.written or stored.ts
+    written_at = stored.written or _filed_at(stored)
     replied_to = stored.re
 
     # Unless it was held, its place in the mailbox shows that it came later, whatever its host's clock says.
@@ -123,6 +123,11 @@ def is_answer(expected: Expectation, stored: StoredMessage, node: str, is_questi
     return not answers_other_question
 
 
+def _filed_at(stored: StoredMessage) -> str:
+    """Return a message's time stamp. A line without one counts as later than any question."""
+    return stored.ts or "~"
+
+
 def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Callable[[StoredMessage], bool]:
     """Return a function that checks whether a session has awaited a stored message. Both block on the store.
 
@@ -134,7 +139,7 @@ def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Call
         if stored.is_awaited or (stored.re and table.has(stored.re)):
             return True
         for expected, ended_at in asked:
-            if _is_from_recipient(expected, stored, node) and _was_open_at(stored.ts, expected, ended_at):
+            if _is_from_recipient(expected, stored, node) and _was_open_at(_filed_at(stored), expected, ended_at):
                 return True
         return False
 
