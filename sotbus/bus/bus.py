@@ -551,7 +551,7 @@ class Bus(Replier):
         topic = read_topic(topic)
         check_text(message.text, self._reading.settings.max_text_bytes)
         self._used.set()
-        return SendManyRequest(message.replace(sender=self._script).payload(), topic, node, colleagues)
+        return SendManyRequest(replace(message, sender=self._script).payload(), topic, node, colleagues)
 
     @takes_options(ReplyKeywords)
     async def reply(self, message: Message, text: str, **options: Unpack[ReplyKeywords]) -> Sent:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -138,7 +139,7 @@ def _run_as_caller(
         given.sender = default_name(client)
         note = f"this command is in no session, so it sends anonymously as '{given.sender}'"
         report.note(f"{note}; --from NAME sets the name")
-        run(request.replace(message=message.replace(sender=given.sender).payload()))
+        run(replace(request, message=replace(message, sender=given.sender).payload()))
     if not report.recipients:
         raise no_recipient(request, is_person=client.as_person)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.bus.feed.scope import is_agent
@@ -86,7 +87,7 @@ def _complete(node: NodeClient, request: JobsRequest, first: Answer[Jobs]) -> An
         while page.more:
             if not page.jobs or len(jobs) > MAX_LISTED:
                 raise SotbusError(f"{first.box.box} sent an endless list of jobs")
-            page = ask_box(node, first.box, request.replace(skip=len(jobs) + omitted))
+            page = ask_box(node, first.box, replace(request, skip=len(jobs) + omitted))
             jobs += page.jobs
             omitted += page.omitted
     except SotbusError as error:

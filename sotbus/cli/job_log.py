@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.scope import is_agent
@@ -29,7 +30,7 @@ def print_log(client: Client, ids: JobIds, given: Namespace) -> int:
         return _print_from_box(ids.build_ssh_line(box, ["jobs", "log", *_options(given), "--", job]))
     request = JobLogRequest(ids.find_number(job), given.task)
     if is_agent(client):
-        request = request.replace(is_agent=True, handle=own_handle(client))
+        request = replace(request, is_agent=True, handle=own_handle(client))
     log = JobLog(client, request, follows=given.follow)
     if log.found.cluster:
         watchdog.stop()  # ssh may prompt

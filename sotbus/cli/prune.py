@@ -14,6 +14,7 @@ import sys
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.values import parse_message
@@ -398,7 +399,7 @@ def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, a
                 output.err(f"note: {page.note}")
             if not page.next:
                 break
-            request = request.replace(after=page.next)
+            request = replace(request, after=page.next)
     finally:
         if as_json:
             report(json.dumps({"done": yes, "counts": counts, "mailboxes": mailboxes}))

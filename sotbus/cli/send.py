@@ -9,6 +9,7 @@ import json
 import os
 import sys
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from sotbus.bus.mailer import Mailer, may_be_plain
@@ -454,7 +455,7 @@ def send_request(
         if getattr(given, "action", given.subcommand) == "reply":
             from sotbus.cli.message_ids import whole_id
 
-            request = request.replace(to="", re=whole_id(client, to))
+            request = replace(request, to="", re=whole_id(client, to))
         sent = (mailer or Mailer(client)).send(request)
     except SotbusError as error:
         from sotbus.cli import hints

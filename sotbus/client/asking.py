@@ -8,6 +8,7 @@ learns it from the receipt, and sends again.
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from sotbus.client.questions import is_paused
@@ -104,7 +105,7 @@ class SentQuestion:
                 expires_s = int(self._expires_at - time.monotonic())
                 if expires_s < 1:
                     return answer
-            self._request = self._request.replace(wait_s=question_s(end - time.monotonic()), expires_s=expires_s)
+            self._request = replace(self._request, wait_s=question_s(end - time.monotonic()), expires_s=expires_s)
             await self._send_again(send)
 
     def block_for_answer(self, node: NodeClient, send: Callable[[SendRequest], SendResult]) -> Answer:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -152,7 +153,7 @@ async def gather_replies(
 
     async def send_again(copy: CopyResult, message: SendRequest) -> SendResult:
         results: list[CopyResult] = []
-        await send(request.replace(message=message.payload(), to=copy.to, retry_to=copy.retry_to), results.append)
+        await send(replace(request, message=message.payload(), to=copy.to, retry_to=copy.retry_to), results.append)
         [result] = results
         if result.sent is None:
             raise result.refusal()
@@ -162,7 +163,7 @@ async def gather_replies(
         if copy.sent is None:
             return Response(copy, error=copy.refusal())
         left_s = question_s(max(LAST_LOOK_S, asked_at + wait_s - time.monotonic()))
-        question = SentQuestion(options.replace(wait_s=left_s), copy.sent, asked_at, yields=yields, notify=notify)
+        question = SentQuestion(replace(options, wait_s=left_s), copy.sent, asked_at, yields=yields, notify=notify)
         try:
             answer = await question.wait_for_answer(replies.first, partial(send_again, copy))
         except SotbusError as error:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from sotbus.client.connection import (
@@ -282,7 +283,7 @@ class NodeClient:
         pages = [self.call(request)]
         while pages[-1].more:
             skip = sum(len(page.recipients) for page in pages)
-            pages.append(self.call(request.replace(skip=skip)))
+            pages.append(self.call(replace(request, skip=skip)))
         return Recipients.joined(pages)
 
     def overview(self) -> Overview:

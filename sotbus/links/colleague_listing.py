@@ -6,6 +6,7 @@ Each colleague gets one request, however many boxes they have, so that lists lea
 from __future__ import annotations
 
 from collections import defaultdict
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import trio
@@ -84,7 +85,7 @@ async def _fetch_pages(links: Links, request: PeerAllRecipients, deadline: float
         else:
             page = await links.call(links.hub or "", request, bound_s)
         pages.append(page)
-        request = request.replace(skip=request.skip + len(page.recipients))
+        request = replace(request, skip=request.skip + len(page.recipients))
         if request.skip > MAX_ROWS or (page.more and not page.recipients):
             raise Refused(f"it lists more than {MAX_ROWS} recipients", "too_large")
         if not page.more:

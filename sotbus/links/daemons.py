@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
@@ -182,7 +182,7 @@ class Daemons:
         if (daemon := self.known.get(name)) is None or daemon.link is None:
             raise NotSentError(f"no link to {name}; nothing was sent")
         daemon.asked.note()
-        payload = mail.replace(sender=for_sender(mail.sender)).payload()
+        payload = replace(mail, sender=for_sender(mail.sender)).payload()
         try:
             return read_response(await daemon.link.ask(mail.op, payload, bound_s), name)
         except FrameError as error:

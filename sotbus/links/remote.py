@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
+from dataclasses import replace
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -151,7 +152,7 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
         bound_s = min(links.offer_s, deadline - write_s - trio.current_time())
         others = tuple(host for other, host in hosts.items() if other != box and box in links.peers)
         try:
-            results[box] = Offered(box, await links.ask(box, request.replace(others=others), bound_s))
+            results[box] = Offered(box, await links.ask(box, replace(request, others=others), bound_s))
         except SotbusError as error:
             results[box] = Offered(box, error)
         if results[box].result == OfferResult.FILED:

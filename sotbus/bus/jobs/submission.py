@@ -10,6 +10,7 @@ import subprocess
 import threading
 import time
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from sotbus.bus.jobs import inputs, source
@@ -83,7 +84,7 @@ def submit(
         name = source.join(kind, _run(command, stdin, kind, scheduler, show))
     request = track_request(client, name, command.name, command.to, command.expect_s)
     try:
-        return node.call(request.replace(submitted=True, submitted_at=began))
+        return node.call(replace(request, submitted=True, submitted_at=began))
     except SotbusError as error:
         if error.code == "not_found":
             error.args = (f"a job was submitted as {name}, but cannot be followed: {error}",)

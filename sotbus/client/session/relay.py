@@ -7,6 +7,7 @@ The daemon is chosen before anything is sent, and its answer is final (sot-comm 
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.connection import NoDaemonError
@@ -151,7 +152,7 @@ def _file_by(daemon: NodeClient, request: FileRequest) -> None:
                 "file_failed",
                 hint=ONLY_PLAIN.format(request.to),
             )
-        request = request.replace(sender=handles.for_sender(request.sender), more={})
+        request = replace(request, sender=handles.for_sender(request.sender), more={})
     daemon.call(request)
 
 

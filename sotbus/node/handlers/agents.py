@@ -200,7 +200,7 @@ class AgentService:
         replied_to = None
         if request.re:
             re = await self._canonical(request.re, bound_s)
-            request = request.replace(re=re)
+            request = replace(request, re=re)
 
             async def find(recipient: Sender) -> Indexed:
                 got = partial(self._messages.got, recipient, re)
@@ -358,7 +358,7 @@ class AgentService:
         except SotbusError as error:
             if len(ids) > 1 and await self._moved.find_former(caller, error, deadline):  # they may be on several nodes
                 for message_id in ids:
-                    await self.ack(request.replace(ids=[message_id]), caller, deadline - trio.current_time())
+                    await self.ack(replace(request, ids=[message_id]), caller, deadline - trio.current_time())
             elif not await self._moved.ask_former_nodes(request, caller, error, deadline):
                 raise
             return results.Acknowledged(ids=ids)

@@ -7,6 +7,7 @@ import zlib
 from base64 import b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -80,7 +81,7 @@ def test_a_request_carries_the_fields_of_the_filing() -> None:
     plain = file_request(Filing("a", "b", "proj", "t")).payload()
     assert plain == {"from": "a", "to": "b", "text": "t", "broadcast": False}
     whole = Filing("a", "b", "proj", "t", True, "m1", "far")
-    assert file_request(whole).replace(forwarded=True).payload() == {
+    assert replace(file_request(whole), forwarded=True).payload() == {
         **plain,
         "broadcast": True,
         "forwarded": True,

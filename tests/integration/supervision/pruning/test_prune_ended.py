@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -100,7 +101,7 @@ class Past(AddressNode):
             named += [(one.key, one.unread, one.removed, one.problem) for one in page.mailboxes]
             if not page.next:
                 return counts, named
-            request = request.replace(after=page.next)
+            request = replace(request, after=page.next)
 
     def files(self) -> list[str]:
         return mail_files(self.folder)
