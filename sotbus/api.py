@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from sotbus.client.session.failure import TurnEvent as TurnEvent
+    from sotbus.comm import Folder as Folder
     from sotbus.config.key_file import KeyPair as KeyPair
     from sotbus.config.key_file import fingerprint as fingerprint
     from sotbus.config.key_file import load_key_pair as load_key_pair
@@ -24,10 +25,7 @@ if TYPE_CHECKING:
     from sotbus.errors import NoThread as NoThread
     from sotbus.errors import SotbusError as SotbusError
     from sotbus.errors import TooLarge as TooLarge
-    from sotbus.folder.folder import Folder as Folder
     from sotbus.folder.lock.flock import LockTimeoutError as LockTimeoutError
-    from sotbus.folder.lock.managers import FlockManager as FlockManager
-    from sotbus.folder.lock.managers import identity_of as identity_of
     from sotbus.folder.mailbox.inbox import Inbox as Inbox
     from sotbus.folder.registry.handles import is_handle as is_handle
     from sotbus.hookspecs import hookimpl as hookimpl
@@ -35,13 +33,10 @@ if TYPE_CHECKING:
     from sotbus.machine.files import read_lines_backwards as read_lines_backwards
     from sotbus.machine.files import read_tail as read_tail
     from sotbus.machine.files import read_whole as read_whole
-    from sotbus.machine.harnesses import harness_name as harness_name
     from sotbus.machine.installation import install_hint as install_hint
     from sotbus.machine.mounts import FileSystem as FileSystem
     from sotbus.machine.mounts import Mount as Mount
-    from sotbus.machine.mounts import stale_read_reason as stale_read_reason
     from sotbus.machine.output_limits import OutputLimits as OutputLimits
-    from sotbus.machine.processes import ancestry as ancestry
     from sotbus.machine.processes import arguments_of as arguments_of
     from sotbus.machine.processes import environ_at_start as environ_at_start
     from sotbus.machine.processes import executable_of as executable_of
@@ -57,6 +52,11 @@ if TYPE_CHECKING:
     from sotbus.machine.threads import run_in_thread as run_in_thread
     from sotbus.plugin.base_harness import BaseHarness as BaseHarness
     from sotbus.plugin.base_harness import claude_hook_output as claude_hook_output
+    from sotbus.plugin.default_locks import FlockManager as FlockManager
+    from sotbus.plugin.default_locks import identity_of as identity_of
+    from sotbus.plugin.defaults import ancestry as ancestry
+    from sotbus.plugin.defaults import harness_name as harness_name
+    from sotbus.plugin.defaults import stale_read_reason as stale_read_reason
     from sotbus.plugin.folder_delivery import FolderDelivery as FolderDelivery
     from sotbus.plugin.folder_delivery import StorageDelivery as StorageDelivery
     from sotbus.plugin.harnesses import harness_named as harness_named
@@ -118,10 +118,10 @@ _HOMES = {
     "NoThread": "sotbus.errors",
     "SotbusError": "sotbus.errors",
     "TooLarge": "sotbus.errors",
-    "Folder": "sotbus.folder.folder",
+    "Folder": "sotbus.comm",
     "LockTimeoutError": "sotbus.folder.lock.flock",
-    "FlockManager": "sotbus.folder.lock.managers",
-    "identity_of": "sotbus.folder.lock.managers",
+    "FlockManager": "sotbus.plugin.default_locks",
+    "identity_of": "sotbus.plugin.default_locks",
     "Inbox": "sotbus.folder.mailbox.inbox",
     "is_handle": "sotbus.folder.registry.handles",
     "hookimpl": "sotbus.hookspecs",
@@ -129,13 +129,13 @@ _HOMES = {
     "read_lines_backwards": "sotbus.machine.files",
     "read_tail": "sotbus.machine.files",
     "read_whole": "sotbus.machine.files",
-    "harness_name": "sotbus.machine.harnesses",
+    "harness_name": "sotbus.plugin.defaults",
     "install_hint": "sotbus.machine.installation",
     "FileSystem": "sotbus.machine.mounts",
     "Mount": "sotbus.machine.mounts",
-    "stale_read_reason": "sotbus.machine.mounts",
+    "stale_read_reason": "sotbus.plugin.defaults",
     "OutputLimits": "sotbus.machine.output_limits",
-    "ancestry": "sotbus.machine.processes",
+    "ancestry": "sotbus.plugin.defaults",
     "arguments_of": "sotbus.machine.processes",
     "environ_at_start": "sotbus.machine.processes",
     "executable_of": "sotbus.machine.processes",

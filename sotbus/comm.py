@@ -7,10 +7,10 @@ A :class:`Client` acts as one session in a folder: it calls :func:`join` and :fu
 from sotbus.client.session.client import Client
 from sotbus.client.session.join import join, leave
 from sotbus.client.session.outbox import Outbox
-from sotbus.folder.folder import Folder
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.reader import advance, look_at
 from sotbus.folder.settings import Settings, Topology
-from sotbus.machine.box import Box
+from sotbus.plugin.defaults import DefaultBox as Box
+from sotbus.plugin.defaults import DefaultFolder as Folder
 
 __all__ = ["Box", "Client", "Folder", "Inbox", "Outbox", "Settings", "Topology", "advance", "join", "leave", "look_at"]

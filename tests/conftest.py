@@ -20,6 +20,7 @@ from support.push_server import push_server
 from support.world import World
 
 from sotbus.machine import system
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.index import read_index
 
 __all__ = ["bench", "federation", "nodes", "one", "push_server", "two"]
@@ -88,7 +89,7 @@ def plugins_scanned():
 @pytest.fixture(autouse=True)
 def bundled_harnesses_only(monkeypatch):
     """The table of harnesses belongs to the process, and must not carry one test's plugins into the next."""
-    monkeypatch.setattr("sotbus.machine.harnesses._added", {})
+    monkeypatch.setattr(DEFAULTS.harnesses, "_added", {})
 
 
 @pytest.fixture

@@ -6,7 +6,6 @@ import time
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-import sotbus.package as package
 from sotbus.folder.settings import NO_TOPOLOGY
 
 if TYPE_CHECKING:
@@ -42,14 +41,15 @@ class Context:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.folder = folder
+        self.files = folder.files
         self.box = box
         self.environ = environ
         self.settings = settings
         self.notify = notify
         self.topology = topology
         self.clock = clock
-        self.plugins: Any = None
-        """The :class:`sotbus.plugin.catalog.Catalog` of the config's plugins, or None to use the default ones."""
+        self.plugins: Any = box.plugins
+        """The :class:`sotbus.plugin.catalog.Catalog` of the config's plugins; without a config, the default ones."""
 
     @cached_property
     def writer_gate(self) -> WriterGate:
@@ -68,7 +68,7 @@ class Context:
     @cached_property
     def delivery(self) -> Any:
         """The :class:`sotbus.plugin.own_delivery.OwnDelivery` by which this process files mail."""
-        return (self.plugins or package.default_plugins()).open_delivery(self)
+        return self.plugins.open_delivery(self)
 
     def close(self) -> None:
         """Close the files that appends and reads have left open, instead of leaving them to the garbage collector."""

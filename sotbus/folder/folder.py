@@ -10,8 +10,11 @@ import os
 import stat
 from typing import TYPE_CHECKING
 
+from sotbus import package
 from sotbus.errors import FolderError
 from sotbus.machine import files, mounts, system
+from sotbus.machine.box import DefaultPlugins
+from sotbus.machine.file_systems import FileSystemTable
 from sotbus.machine.files import error_reason, user_name
 from sotbus.machine.text import quoted
 
@@ -39,14 +42,76 @@ LEFT_S = 60.0
 """The age, in seconds, at which a temp file is assumed to be left over from a killed writer."""
 
 
+class SharedFiles:
+    """Opens and reads files that other machines may write too, each as the plugin for its file system prescribes."""
+
+    def __init__(self, file_systems: FileSystemTable) -> None:
+        self.opener = file_systems.open_file
+        """The replacement for open(2). Unlike :meth:`open`, it does not check that the file is a regular one."""
+
+    def open(self, path: str, flags: int = os.O_RDONLY, mode: int = PRIVATE_FILE, *, follow: bool = False) -> int:
+        """Return a descriptor of a regular file; see :func:`sotbus.machine.files.open_regular`. *Errors*: OSError."""
+        return files.open_regular(path, flags, mode, follow=follow, opener=self.opener)
+
+    def read(self, path: str, *, follow: bool = False) -> bytes:
+        """Return a regular file's contents; see :func:`sotbus.machine.files.read_regular`. *Errors*: OSError."""
+        return files.read_regular(path, follow=follow, opener=self.opener)
+
+    def read_start(self, path: str, *, follow: bool = False) -> bytes:
+        """Read the first 64 KiB of a small file. Retry once if another box replaced it during the read.
+
+        *Errors*: OSError.
+        """
+        try:
+            return self._read_start(path, follow)
+        except OSError as error:
+            if error.errno != errno.ESTALE:
+                raise
+        refresh_folder(os.path.dirname(path))
+        return self._read_start(path, follow)
+
+    def _read_start(self, path: str, follow: bool) -> bytes:
+        fd = self.open(path, follow=follow)
+        try:
+            return os.read(fd, 1 << 16)
+        finally:
+            os.close(fd)
+
+    def fresh_stat(self, path: str) -> os.stat_result | None:
+        """Return a file's current status, or None on any error.
+
+        The file is opened because that makes an NFS client ask its server, whereas stat(2) may use cached data.
+        """
+        refresh_folder(os.path.dirname(path))
+        try:
+            fd = self.open(path)
+            try:
+                return os.fstat(fd)
+            finally:
+                os.close(fd)
+        except OSError:  # ESTALE too, if another box has just replaced the file
+            return None
+
+
 class Folder:
     """The paths of one comm folder, whose absolute path is ``root``.
 
     :param trusted: the name or uid of another user who may own the folder, and whose symbolic links are followed.
     :param is_named: whether the caller chose the folder, instead of leaving the default.
+    :param plugins: the default plugins, which say how the folder's files are opened and appended to.
     """
 
-    def __init__(self, root: str, trusted: str | int | None = None, *, is_named: bool = False) -> None:
+    def __init__(
+        self,
+        root: str,
+        trusted: str | int | None = None,
+        *,
+        is_named: bool = False,
+        plugins: DefaultPlugins | None = None,
+    ) -> None:
+        plugins = plugins or package.default_plugins()
+        self.plugins = plugins
+        self.files = SharedFiles(plugins.file_systems)
         self.is_named = is_named
         self.root = root = os.path.abspath(root)
         self.trusted = trusted

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
+from sotbus import package
 from sotbus.machine import system
-from sotbus.machine.mounts import Mount, declare, find_mount
+from sotbus.machine.file_systems import FileSystemTable
+from sotbus.machine.harnesses import HarnessTable
+from sotbus.machine.mounts import FileSystem, Mount, find_mount
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -28,6 +31,22 @@ The names of a lock's temporary and marker files contain the host name and some 
 """
 
 
+class DefaultPlugins(Protocol):
+    """The default plugins, as the packages below :mod:`sotbus.plugin` use them. They apply whatever the config."""
+
+    file_systems: FileSystemTable
+    harnesses: HarnessTable
+
+    def specified_lock_manager(self, mount: Mount | None, machine_id: str | None) -> Any:
+        """Return the lock manager that sot-comm prescribes for a mount, or None if it prescribes the fallback."""
+
+    def find_appender(self, inbox: Any) -> Any:
+        """Return the delivery that appends to an ``Inbox``."""
+
+    def open_delivery(self, context: Any) -> Any:
+        """Return the means by which a process without a config files mail in the comm folder of a ``Context``."""
+
+
 class Box:
     """The identity and the mounts of one machine, as its own processes see them.
 
@@ -37,6 +56,7 @@ class Box:
     :param boot_id: the kernel's boot id, or None.
     :param mountinfo_path: the file that lists the mounts (proc_pid_mountinfo(5)).
     :param proc: the proc file system's mount point.
+    :param plugins: the default plugins. Their tables are the attributes ``file_systems`` and ``harnesses``.
 
     The attribute ``lock_managers`` lists the plugin functions that choose how files on a mount are locked. They are
     tried in order. If the attribute is None, the functions of the default plugins are used. ``shared_locks`` is the
@@ -46,9 +66,12 @@ class Box:
     __slots__ = (
         "boot_id",
         "declared_host",
+        "file_systems",
+        "harnesses",
         "lock_managers",
         "machine_id",
         "mountinfo_path",
+        "plugins",
         "proc",
         "raw_host",
         "shared_locks",
@@ -62,6 +85,8 @@ class Box:
         boot_id: str | None,
         mountinfo_path: str = "/proc/self/mountinfo",
         proc: str = "/proc",
+        *,
+        plugins: DefaultPlugins | None = None,
     ) -> None:
         self.declared_host = declared_host
         self.raw_host = raw_host
@@ -69,6 +94,10 @@ class Box:
         self.boot_id = boot_id
         self.mountinfo_path = mountinfo_path
         self.proc = proc
+        plugins = plugins or package.default_plugins()
+        self.plugins = plugins
+        self.file_systems = plugins.file_systems
+        self.harnesses = plugins.harnesses
         self.lock_managers: Sequence[Callable[[Mount | None, str | None], Any]] | None = None
         self.shared_locks: str | None = None
 
@@ -83,9 +112,7 @@ class Box:
         overrides ``declared_host``. ``$SOT_COMM_TEST_HOST``, which other programs' tests set, replaces the system's
         host name. On macOS that is the one that setup has kept, if any.
         """
-        node = environ.get("SOT_COMM_TEST_HOST") or system.kept_host_name() or os.uname().nodename
-        raw = node.split(".", 1)[0]
-        declared = environ.get("SOT_SELF_HOST") or raw.strip().lower()
+        declared, raw = read_host_names(environ)
         return cls(declared, raw, system.machine_id() or configured_machine_id, system.boot_id())
 
     def mountinfo(self) -> str | None:
@@ -99,11 +126,22 @@ class Box:
         """Apply ``[comm] shared_locks``: other machines share the named mount, and its locks work between them."""
         self.shared_locks = mount_name
         if mount_name:
-            declare(mount_name)
+            self.file_systems.declare(mount_name)
 
     def mount_of(self, path: str) -> Mount | None:
         """Return the mount that currently contains a path, or None if it is unknown."""
         return find_mount(os.path.realpath(path), self.mountinfo() or "")
+
+    def file_system_of(self, path: str) -> FileSystem:
+        """Return the description of the file system that currently contains a path."""
+        return self.file_systems.of_mount(self.mount_of(path))
+
+
+def read_host_names(environ: Mapping[str, str]) -> tuple[str, str]:
+    """Return the ``declared_host`` and the ``raw_host`` of this machine's :class:`Box`."""
+    node = environ.get("SOT_COMM_TEST_HOST") or system.kept_host_name() or os.uname().nodename
+    raw = node.split(".", 1)[0]
+    return environ.get("SOT_SELF_HOST") or raw.strip().lower(), raw
 
 
 def host_problem(host: str) -> str | None:

@@ -1,14 +1,13 @@
 """The table of known agent programs (harnesses), used to recognise them by their command lines.
 
-Plugins supply all entries; the core knows no agent program by name. A process has one table. The agent programs of the
-default plugins are in it even if the config omits those plugins. Otherwise their processes would no longer be
-recognised, and their sessions would change identity. :mod:`sotbus.plugin.catalog` fills the table from a cache, so
-most commands import no plugin.
+Plugins supply all entries; the core knows no agent program by name. Those of the default plugins are in the table even
+if the config omits the plugins. Otherwise their processes would no longer be recognised, and their sessions would
+change identity. The table is filled from a cache, so most commands import no plugin.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import sotbus.package as package
 from sotbus.machine.output_limits import OutputLimits
@@ -105,85 +104,113 @@ def make_harness_kind(harness: Any) -> HarnessKind:
     return HarnessKind(describe_harness(harness), lambda: harness)
 
 
-_defaults: list[HarnessKind] = []
-_added: dict[str, HarnessKind] = {}
+class HarnessTable:
+    """The agent programs of the default plugins, and those that are registered later. Any thread may use it.
+
+    :param find_defaults: returns those of the default plugins. It is called on first use.
+    """
+
+    def __init__(self, find_defaults: Callable[[], list[HarnessKind]]) -> None:
+        self._find_defaults = find_defaults
+        self._defaults: list[HarnessKind] = []
+        self._added: dict[str, HarnessKind] = {}
+
+    def defaults(self) -> list[HarnessKind]:
+        """Return the agent programs that the default plugins support."""
+        if not self._defaults:
+            self._defaults[:] = self._find_defaults()
+        return self._defaults
+
+    def register(self, kinds: Iterable[HarnessKind]) -> None:
+        """Add the agent programs of the configured plugins to the table, replacing default entries of the same name."""
+        self._added = {**self._added, **{kind.name: kind for kind in kinds}}  # another thread may be iterating
+
+    def known(self) -> list[HarnessKind]:
+        return (
+            list(({kind.name: kind for kind in self.defaults()} | self._added).values())
+            if self._added
+            else self.defaults()
+        )
+
+    def named(self, name: str) -> HarnessKind | None:
+        return self._added.get(name) or next((kind for kind in self.defaults() if kind.name == name), None)
+
+    def output_limits(self, name: str) -> OutputLimits:
+        """Return the limits of the named agent program, or the smallest ones for an unknown MCP client."""
+        kind = self.named(name)
+        return OutputLimits() if kind is None else kind.output_limits
+
+    def is_shared(self, name: str) -> bool:
+        """Return whether the named agent program runs several conversations in one process."""
+        kind = self.named(name)
+        return kind is not None and not kind.one_process_each
+
+    def is_server(self, name: str, argv: Sequence[str]) -> bool:
+        """Return whether a command line runs the named agent program as a private server.
+
+        Some agent programs start such a server as a child of their terminal interface.
+        """
+        kind = self.named(name)
+        return kind is not None and bool(kind.server_argument) and kind.server_argument in argv[1:]
+
+    def is_launcher(self, name: str, argv: Sequence[str]) -> bool:
+        """Check whether a command line runs the named agent as a daemon that spawns a process per conversation."""
+        kind = self.named(name)
+        return kind is not None and kind.one_process_each and list(argv[1:2]) == [kind.daemon_argument]
+
+    def shared_variables(self) -> list[str]:
+        """Return the names of the environment variables in which agent programs pass a conversation's ID.
+
+        Only programs that run several conversations in one process are included.
+        """
+        return [
+            name for kind in self.known() if not kind.one_process_each for name in kind.variables or [kind.variable]
+        ]
+
+    def parkable(self) -> frozenset[str]:
+        """Return the names of the agents that can resume a closed conversation, whose mail is therefore queued."""
+        return frozenset(kind.name for kind in self.known() if kind.parkable)
+
+    def recognise_harness(self, argv: Sequence[str]) -> str:
+        """Return the name of the agent program (harness) that a command line runs, or ``""``."""
+        program = Program(argv)
+        return next((kind.name for kind in self.known() if kind.runs(program)), "")
+
+    def harness_name(self, argv: Sequence[str]) -> str:
+        """Return the name of the agent program (harness) that a command line runs, or ``""``.
+
+        Unlike :meth:`recognise_harness`, this compares only program and package names, and never calls a plugin's
+        ``runs_in`` method.
+        """
+        kinds, program = (*self.defaults(), *self._added.values()), Program(argv)
+        return next((kind.name for kind in kinds if program.is_one_of(kind.programs, kind.packages)), "")
 
 
-def defaults() -> list[HarnessKind]:
-    """Return the agent programs that the default plugins support."""
-    if not _defaults:
-        _defaults[:] = package.default_plugins().harnesses()
-    return _defaults
-
-
-def register(kinds: Iterable[HarnessKind]) -> None:
-    """Add the agent programs of the configured plugins to the table, replacing default entries of the same name."""
-    global _added
-    _added = {**_added, **{kind.name: kind for kind in kinds}}  # another thread may be iterating
-
-
-def known() -> list[HarnessKind]:
-    return list(({kind.name: kind for kind in defaults()} | _added).values()) if _added else defaults()
-
-
-def named(name: str) -> HarnessKind | None:
-    return _added.get(name) or next((kind for kind in defaults() if kind.name == name), None)
+def _bridge() -> Any:
+    return package.default_plugins().harnesses
 
 
 def output_limits(name: str) -> OutputLimits:
-    """Return the limits of the named agent program, or the smallest ones for an unknown MCP client."""
-    kind = named(name)
-    return OutputLimits() if kind is None else kind.output_limits
+    return cast("OutputLimits", _bridge().output_limits(name))
 
 
-def is_shared(name: str) -> bool:
-    """Return whether the named agent program runs several conversations in one process."""
-    kind = named(name)
-    return kind is not None and not kind.one_process_each
-
-
-def is_server(name: str, argv: Sequence[str]) -> bool:
-    """Return whether a command line runs the named agent program as a private server.
-
-    Some agent programs start such a server as a child of their terminal interface.
-    """
-    kind = named(name)
-    return kind is not None and bool(kind.server_argument) and kind.server_argument in argv[1:]
-
-
-def is_launcher(name: str, argv: Sequence[str]) -> bool:
-    """Return whether a command line runs the named agent program as a daemon that spawns a process per conversation."""
-    kind = named(name)
-    return kind is not None and kind.one_process_each and list(argv[1:2]) == [kind.daemon_argument]
-
-
-def shared_variables() -> list[str]:
-    """Return the names of the environment variables in which agent programs pass a conversation's ID.
-
-    Only programs that run several conversations in one process are included.
-    """
-    return [name for kind in known() if not kind.one_process_each for name in kind.variables or [kind.variable]]
-
-
-def parkable() -> frozenset[str]:
-    """Return the names of the agent programs that can resume a closed conversation, whose mail is therefore queued."""
-    return frozenset(kind.name for kind in known() if kind.parkable)
-
-
-def recognise_harness(argv: Sequence[str]) -> str:
-    """Return the name of the agent program (harness) that a command line runs, or ``""``."""
-    program = Program(argv)
-    return next((kind.name for kind in known() if kind.runs(program)), "")
-
-
-def harness_name(argv: Sequence[str]) -> str:
-    """Return the name of the agent program (harness) that a command line runs, or ``""``.
-
-    Unlike :func:`recognise_harness`, this compares only program and package names, and never calls a plugin's
-    ``runs_in`` method.
-    """
-    kinds, program = (*defaults(), *_added.values()), Program(argv)
-    return next((kind.name for kind in kinds if program.is_one_of(kind.programs, kind.packages)), "")
+def __getattr__(name: str) -> Any:
+    if name in (
+        "defaults",
+        "register",
+        "known",
+        "named",
+        "output_limits",
+        "is_shared",
+        "is_server",
+        "is_launcher",
+        "shared_variables",
+        "parkable",
+        "recognise_harness",
+        "harness_name",
+    ):
+        return lambda *a, **k: getattr(_bridge(), name)(*a, **k)
+    raise AttributeError(name)
 
 
 def runs_program(argv: Sequence[str], programs: Sequence[str], packages: Sequence[str] = ()) -> bool:

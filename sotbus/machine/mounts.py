@@ -1,32 +1,20 @@
 """Lookup of the mount that holds a path (proc_pid_mountinfo(5)), and of the capabilities of its file system.
 
-The core knows no file system by name: plugins describe each kind with a :class:`FileSystem`. These descriptions are
-facts about the machine, so each process has a single table of them. A default plugin's descriptions apply even if the
-config omits the plugin. Omitting it disables the plugin's way of locking inboxes, but does not change how a file system
-such as NFS behaves.
+The core knows no file system by name: plugins describe each kind with a :class:`FileSystem`, and
+:mod:`sotbus.machine.file_systems` keeps those descriptions.
 """
 
 from __future__ import annotations
 
-import errno
 import os
-import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 import sotbus.package as package
 from sotbus.machine import system
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-
-MOUNTINFO = "/proc/self/mountinfo"
-
-RECENT_S, RECENT_FOLDERS = 1.0, 64
-"""The lifetime in seconds and the size of the cache that remembers which folders are on a network file system.
-
-The cache saves :func:`open_file` a stat(2) on the server.
-"""
+    from collections.abc import Callable, Sequence
 
 
 @dataclass(eq=False)
@@ -214,131 +202,38 @@ class DeclaredFileSystem(FileSystem):
 UNKNOWN = FileSystem()
 DECLARED = DeclaredFileSystem()
 
-_declared: set[str] = set()
-_added: dict[str, Sequence[FileSystem]] = {}
-_by_lock_name: dict[str, FileSystem] = {}
-_device_types: dict[int, str] = {}
 _last_found: tuple[tuple[str, str], Mount | None] = ("", ""), None
-_recent: dict[str, tuple[FileSystem, float]] = {}
 
 
-def register(plugin: str, kinds: Sequence[FileSystem]) -> None:
-    """Register the file system descriptions of a plugin that is no default one."""
-    global _added
-    _added = {**_added, plugin: kinds}  # another thread may be iterating
-
-
-def declare(name: str) -> None:
-    """Note that other machines share the mounts with this ``Mount.name``, whatever their type suggests."""
-    _declared.add(name)
-
-
-def defaults() -> Iterator[FileSystem]:
-    """Yield the descriptions of the default plugins. A plugin is loaded only when the search gets to it."""
-    found: Iterator[FileSystem] = package.default_plugins().file_systems()
-    return found
-
-
-def known() -> Iterable[FileSystem]:
-    """Return the descriptions of all known file systems, highest precedence first.
-
-    First come the default descriptions of file systems whose locking the sot-comm specification prescribes, so that no
-    plugin can override them. Then come those of the other plugins, and last the remaining default ones.
-    """
-    if not _added:
-        return defaults()
-    fixed, others = ([kind for kind in defaults() if bool(kind.lock_name) is has] for has in (True, False))
-    return [*fixed, *(kind for kinds in _added.values() for kind in kinds), *others]
-
-
-def of_type(fstype: str) -> FileSystem:
-    return next((kind for kind in known() if fstype in kind.types), UNKNOWN)
+def _bridge() -> Any:
+    return package.default_plugins().file_systems
 
 
 def of_mount(mount: Mount | None) -> FileSystem:
-    if mount is None:
-        return UNKNOWN
-    kind = of_type(mount.fstype)
-    return DECLARED if mount.name in _declared and not (kind.network or kind.own_disk) else kind
+    return cast("FileSystem", _bridge().of_mount(mount))
 
 
-def of_lock(identity: str | None) -> FileSystem:
-    """Return the file system that a locking service belongs to, or ``UNKNOWN``.
-
-    :param identity: the string that identifies the service that locks the inboxes. Its first word is compared with each
-        file system's ``lock_name``. The string may have been read from a file, or sent by another machine.
-    """
-    name, space, _ = (identity or "").partition(" ")
-    if not (name and space):
-        return UNKNOWN
-    if not _added and name in _by_lock_name:  # each append asks
-        return _by_lock_name[name]
-    for kind in known():
-        if kind.lock_name == name:
-            return kind if _added else _by_lock_name.setdefault(name, kind)
-    return DECLARED if name == DECLARED.lock_name else UNKNOWN
-
-
-def for_sharing() -> FileSystem:
-    """Return the file system to recommend for a folder that several boxes share."""
-    return next(kind for kind in known() if kind.shared_as)
-
-
-def stale_option(mount: Mount) -> str | None:
-    """Return the option of this mount that lets a read return outdated, cached data; None if it has no such option."""
-    return mount.first_option(of_mount(mount).stale_options)
-
-
-def stale_read_reason(mount: Mount | None) -> str | None:
-    """Return the reason that reads on a mount may be stale, or None if they are always fresh."""
-    kind = of_mount(mount)
-    if mount is None or not kind.fresh_reads or not (system.SHARES_FOLDERS or kind.own_disk):
-        return f"the comm home's filesystem ({mount.fstype if mount else 'unknown'}) does not prove a fresh read"
-    option = stale_option(mount)
-    return option and f"the comm home is mounted {option}, so no read of it is proved fresh"
+def of_type(fstype: str) -> FileSystem:
+    return cast("FileSystem", _bridge().of_type(fstype))
 
 
 def open_file(path: str, flags: int, mode: int = 0o777) -> int:
-    """Open a file with its file system's :meth:`FileSystem.open`. *Errors*: OSError, also for a bug in a plugin."""
-    kind = _of_folder(path[: path.rfind("/")])
-    try:
-        return kind.open(path, flags, mode)
-    except Exception as error:
-        if isinstance(error, OSError) or kind is UNKNOWN:
-            raise
-        raise OSError(errno.EIO, f"{type(kind).__module__}: open raised {error!r}") from error
+    return int(_bridge().open_file(path, flags, mode))
 
 
-def _of_folder(folder: str) -> FileSystem:
-    recent = _recent.get(folder)
-    if recent is not None and time.monotonic() < recent[1]:
-        return recent[0]
-    try:
-        device = os.stat(folder).st_dev
-    except OSError:
-        return UNKNOWN  # the open that follows reports the error
-    if os.major(device) and not _added:
-        return UNKNOWN  # a block device, for which no default plugin overrides open; this saves reading mountinfo
-    if device not in _device_types:
-        _read_devices()
-    kind = of_type(_device_types.setdefault(device, ""))
-    if kind.network:
-        if len(_recent) >= RECENT_FOLDERS:
-            _recent.clear()
-        _recent[folder] = kind, time.monotonic() + RECENT_S
-    return kind
-
-
-def _read_devices() -> None:
-    """Read the type of each mounted device (proc_pid_mountinfo(5))."""
-    try:
-        with open(MOUNTINFO, "rb") as file:
-            lines = file.read().split(b"\n")
-    except OSError:
-        return
-    for line in lines:
-        left, _, right = line.partition(b" - ")
-        fields = left.split(b" ")
-        major, _, minor = fields[2].partition(b":") if len(fields) > 2 else (b"", b"", b"")
-        if major.isdigit() and minor.isdigit():
-            _device_types[os.makedev(int(major), int(minor))] = os.fsdecode(right.partition(b" ")[0])
+def __getattr__(name: str) -> Any:
+    if name in (
+        "register",
+        "declare",
+        "defaults",
+        "known",
+        "of_type",
+        "of_mount",
+        "of_lock",
+        "for_sharing",
+        "stale_option",
+        "stale_read_reason",
+        "open_file",
+    ):
+        return lambda *a, **k: getattr(_bridge(), name)(*a, **k)
+    raise AttributeError(name)

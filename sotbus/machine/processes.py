@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from sotbus.machine import harnesses as harness_module
 from sotbus.machine import system
-from sotbus.machine.harnesses import is_interpreter, is_launcher, is_server, named, recognise_harness
+from sotbus.machine.harnesses import HarnessTable, is_interpreter
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+BRIDGE: Any = harness_module
 
 DEAD_STATES = ("Z", "X")
 """The states of a process that has exited: zombie and dead (proc_pid_stat(5), field 3)."""
@@ -116,12 +119,14 @@ def environ_at_start(pid: int, proc: str = "/proc") -> dict[str, str]:
         return {}
 
 
-def find_subagent(harness: str, environ: Mapping[str, str], shell_pid: int, proc: str = "/proc") -> str:
+def find_subagent(
+    harness: str, environ: Mapping[str, str], shell_pid: int, proc: str = "/proc", *, harnesses: HarnessTable = BRIDGE
+) -> str:
     """Return the ID of the subagent that runs a command, from its variables or its shell's comment, or ``""``.
 
     :param shell_pid: the process that the agent program started for the command.
     """
-    kind = named(harness)
+    kind = harnesses.named(harness)
     if kind is not None and kind.subagent_variable:
         return kind.subagent(environ)
     try:
@@ -204,7 +209,7 @@ def is_stopped(pid: int, proc: str = "/proc") -> bool:
         return False
 
 
-def read_process(pid: int, proc: str = "/proc") -> Process | None:
+def read_process(pid: int, proc: str = "/proc", *, harnesses: HarnessTable = BRIDGE) -> Process | None:
     """Read a process's current state. Return None if it has exited.
 
     :raises OSError: the process exists but cannot be read.
@@ -216,9 +221,9 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
         argv = arguments_of(pid, proc, 4096)
     except (FileNotFoundError, ProcessLookupError):
         return None
-    name = recognise_harness(argv)
-    wrapper, server = bool(name) and is_interpreter(argv), bool(name) and is_server(name, argv)
-    launcher = bool(name) and is_launcher(name, argv)
+    name = harnesses.recognise_harness(argv)
+    wrapper, server = bool(name) and is_interpreter(argv), bool(name) and harnesses.is_server(name, argv)
+    launcher = bool(name) and harnesses.is_launcher(name, argv)
     parent, session, terminal = int(fields[1]), int(fields[3]), int(fields[4])
     supervisor = is_interpreter(argv) and next((word for word in argv[1:] if word[0] != "-"), "").endswith(
         SUPERVISOR_SCRIPT
@@ -284,10 +289,10 @@ class Ancestry(NamedTuple):
         return above if above is not None and above.launcher and above.harness == agent.harness else None
 
 
-def ancestry(pid: int, proc: str = "/proc") -> Ancestry:
+def ancestry(pid: int, proc: str = "/proc", *, harnesses: HarnessTable = BRIDGE) -> Ancestry:
     """Collect a process's ancestors, from its parent to the root of the process tree or of its job. Never raises."""
     for _ in range(ANCESTRY_ATTEMPTS):
-        found = _all_ancestors(pid, proc)
+        found = _all_ancestors(pid, proc, harnesses)
         if found.readable:
             break
     chain = found.chain
@@ -308,7 +313,7 @@ def _job_marker(pid: int, proc: str) -> str:
     return (os.environ if pid == os.getpid() else environ_at_start(pid, proc)).get(JOB_VARIABLE, "")
 
 
-def _all_ancestors(pid: int, proc: str) -> Ancestry:
+def _all_ancestors(pid: int, proc: str, harnesses: HarnessTable) -> Ancestry:
     chain: list[Process] = []
     try:
         fields = stat_fields(pid, proc)
@@ -319,7 +324,7 @@ def _all_ancestors(pid: int, proc: str) -> Ancestry:
             if len(chain) >= MAX_ANCESTORS:
                 return Ancestry(chain, readable=False, complete=False)
             try:
-                process = read_process(parent, proc)
+                process = read_process(parent, proc, harnesses=harnesses)
             except PermissionError:
                 break
             if process is None:

@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from sotbus.client.session.client import Client
 from sotbus.config import loader as configuration
-from sotbus.folder.folder import Folder
 from sotbus.folder.settings import Settings, Topology
-from sotbus.machine import harnesses
 from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.defaults import DefaultFolder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
     from sotbus.errors import SotbusError
     from sotbus.machine.box import Box
 
-    AnyClient = TypeVar("AnyClient", bound=Client)
+AnyClient = TypeVar("AnyClient", bound=Client)
 
 
 def assemble(
@@ -48,9 +47,9 @@ def assemble(
     plugins = Catalog.of(config, environ, box.declared_host, report)
     plugins.report_missing()
     box.lock_managers = plugins.lock_managers()
-    harnesses.register(plugins.harnesses())
+    box.harnesses.register(plugins.harnesses())
     settings = _settings(box, environ, config)
-    folder = Folder.of(environ, config.comm_home, config.trust_owner)
+    folder = DefaultFolder.of(environ, config.comm_home, config.trust_owner)
     topology = Topology.of(environ, config.hub, config.own_folder).at(folder.root, box)
 
     def peers_path() -> str:

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 from sotbus.config import loader
 from sotbus.config.loader import DEFAULT_PLUGINS, STORAGE_PLUGINS
 from sotbus.errors import PluginError
-from sotbus.machine import mounts
-from sotbus.machine.box import Box
-from sotbus.machine.harnesses import HarnessKind
+from sotbus.machine.box import read_host_names
+from sotbus.machine.file_systems import FileSystemTable
+from sotbus.machine.harnesses import HarnessKind, HarnessTable
 from sotbus.plugin.entry_points import LOCK_GROUP, OWN_DISTRIBUTION, offers, skipped
 from sotbus.plugin.index import read_index
 
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from sotbus.plugin.manager import Plugins
     from sotbus.plugin.own_delivery import OwnDelivery
     from sotbus.protocols import LockManager
-
-_defaults: DefaultPlugins | None = None
 
 
 class Catalog:
@@ -53,9 +51,8 @@ class Catalog:
     @classmethod
     def of(cls, config: Config, environ: Mapping[str, str], host: str, report: Report) -> Catalog:
         """Find the plugins of a config, from the cache if that is current. Never raises."""
-        global _defaults
         index = read_index(config.plugins, loader.cache_folder(environ), host)
-        _defaults = _defaults or DefaultPlugins(index)
+        DEFAULTS.use_index(index)
         return cls(config.plugins, index, report, config)
 
     def having(self, hook: str) -> list[str]:
@@ -86,7 +83,7 @@ class Catalog:
         names = self.with_lock_module()
         for name in names:
             if self._declares_locks(name) and name not in DEFAULT_PLUGINS:
-                mounts.register(name, self.load_lock_module(name).file_systems())
+                DEFAULTS.file_systems.register(name, self.load_lock_module(name).file_systems())
             elif at_once:
                 self.load_lock_module(name)
         return tuple(map(self._lock_manager_factory, names))
@@ -126,7 +123,8 @@ class Catalog:
         """Return the means by which this process files mail in a comm folder itself."""
         from sotbus.plugin.own_delivery import OwnDelivery
 
-        return OwnDelivery(context, self.config, [partial(self.load, name) for name in self.having("sotbus_delivery")])
+        loaders = [partial(self.load, name) for name in self.having("sotbus_delivery")]
+        return OwnDelivery(context, self.config, self.index, loaders)
 
     def _is_installed(self, name: str) -> bool:
         return any(point.name == name for point in self.index.points)
@@ -135,7 +133,7 @@ class Catalog:
         return bool(offers(name, LOCK_GROUP, self.index.points))
 
     def _lock_manager_factory(self, name: str) -> Factory:
-        return lambda mount, machine_id: self.load_lock_module(name).lock_manager(mount, machine_id)
+        return lambda mount, machine_id: self.load_lock_module(name).lock_manager(mount, machine_id, DEFAULTS)
 
     def _harness_kind(self, name: str) -> HarnessKind:
         row = self.index.harnesses[name]
@@ -154,29 +152,41 @@ class Catalog:
         return Plugins(self.report)
 
 
-class DefaultPlugins(Catalog):
+class ProcessPlugins:
     """The default plugins, which a process has whatever its config says, or if it reads none.
 
     They say how file systems behave, which lock sot-comm prescribes for a mount, and which processes are agents. They
-    also append to the mailboxes for which no configured plugin does.
+    also append to the mailboxes for which no configured plugin does. Nothing is read or loaded before it is needed.
+
+    ``file_systems`` and ``harnesses`` are the process's tables, to which the configured plugins add.
     """
 
-    def __init__(self, index: Index) -> None:
-        super().__init__(DEFAULT_PLUGINS, index, lambda _: None)
-        self._file_systems: dict[str, list[FileSystem]] = {}
+    def __init__(self) -> None:
+        self.file_systems = FileSystemTable(self)
+        self.harnesses = HarnessTable(lambda: self._find_catalog().harnesses())
+        self._catalog: Catalog | None = None
+        self._descriptions: dict[str, list[FileSystem]] = {}
         self._appenders: Sequence[Appender] = ()
 
-    def file_systems(self) -> Iterator[FileSystem]:
+    def use_index(self, index: Index) -> None:
+        """Find the plugins in an index that was just read, unless they have been found already."""
+        self._catalog = self._catalog or _catalog_defaults(index)
+
+    def describe_file_systems(self) -> Iterator[FileSystem]:
         """Yield the descriptions of file systems. *Errors*: PluginError if the installation is damaged."""
         for name in STORAGE_PLUGINS:
-            if name not in self._file_systems:  # of two threads' results, the first stays
-                self._file_systems.setdefault(name, self.load_lock_module(name).file_systems())
-            yield from self._file_systems[name]
+            if name not in self._descriptions:  # of two threads' results, the first stays
+                self._descriptions.setdefault(name, self._find_catalog().load_lock_module(name).file_systems())
+            yield from self._descriptions[name]
+
+    def opens_plainly(self, fstype: str) -> bool:
+        """Check, without loading a plugin, that this type is described as local, and as needing only open(2)."""
+        return fstype in self._find_catalog().index.plain_types
 
     def specified_lock_manager(self, mount: Mount | None, machine_id: str | None) -> LockManager | None:
         """Return the lock manager that sot-comm prescribes for a mount, or None if it prescribes the fallback."""
         for name in STORAGE_PLUGINS:
-            for manager in self.load_lock_module(name).offered_lock_managers(mount, machine_id):
+            for manager in self._find_catalog().load_lock_module(name).offered_lock_managers(mount, machine_id):
                 return manager
         return None
 
@@ -185,18 +195,32 @@ class DefaultPlugins(Catalog):
         if not self._appenders:
             from sotbus.plugin.own_delivery import load_appenders
 
-            self._appenders = load_appenders(self.index, inbox.folder)
+            self._appenders = load_appenders(self._find_catalog().index, inbox.folder)
         return next(appender for appender in self._appenders if appender.suits(inbox))
+
+    def open_delivery(self, context: Context) -> OwnDelivery:
+        """Return the means by which a process without a config files mail in a comm folder."""
+        return self._find_catalog().open_delivery(context)
 
     def packages(self) -> Iterable[str]:
         """Return the top-level packages of the plugins that an upgrade of sotbus replaces."""
-        return {point.module.partition(".")[0] for point in self.index.points if point.distribution == OWN_DISTRIBUTION}
+        points = self._find_catalog().index.points
+        return {point.module.partition(".")[0] for point in points if point.distribution == OWN_DISTRIBUTION}
+
+    def _find_catalog(self) -> Catalog:
+        if self._catalog is None:
+            host, _ = read_host_names(os.environ)
+            self._catalog = _catalog_defaults(read_index((), loader.cache_folder(os.environ), host))
+        return self._catalog
 
 
-def default_plugins() -> DefaultPlugins:
-    """Return this process's default plugins. Lower packages reach them by :func:`sotbus.package.default_plugins`."""
-    global _defaults
-    if _defaults is None:
-        host = Box.here(os.environ).declared_host
-        _defaults = DefaultPlugins(read_index((), loader.cache_folder(os.environ), host))
-    return _defaults
+def _catalog_defaults(index: Index) -> Catalog:
+    return Catalog(DEFAULT_PLUGINS, index, lambda _: None)
+
+
+DEFAULTS = ProcessPlugins()
+"""This process's default plugins. Lower packages get them as an argument; see :mod:`sotbus.plugin.defaults`."""
+
+
+def default_plugins() -> ProcessPlugins:
+    return DEFAULTS

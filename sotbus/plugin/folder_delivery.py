@@ -18,11 +18,12 @@ from sotbus.errors import FILE_HINT, BadRequest, FilingFailed, NoThread
 from sotbus.folder.context import Context
 from sotbus.folder.folder import Folder
 from sotbus.folder.lock.gate import own_identity
-from sotbus.folder.mailbox.inbox import Inbox
+from sotbus.folder.mailbox.inbox import Appender, Inbox
 from sotbus.folder.registry import handles
 from sotbus.folder.settings import NO_TOPOLOGY, Settings, Topology
-from sotbus.machine.box import Box
 from sotbus.machine.text import seconds
+from sotbus.plugin.defaults import DefaultBox, DefaultFolder
+from sotbus.plugin.guards import has_plain_deliver as has_plain_deliver
 from sotbus.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt
 from sotbus.wire import message
 
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
 
     import trio
 
-    from sotbus.folder.mailbox.inbox import Work
     from sotbus.machine.mounts import FileSystem
 
     Write = Callable[[Filing, float, "FolderDelivery"], Awaitable[Receipt]]
@@ -152,6 +152,9 @@ class FolderDelivery:
         message.check_text(filing.text, self._max_text_bytes)
         return await self._file_in_thread(filing, deadline_s)
 
+    _plain_deliver = deliver
+    """This class's own :meth:`deliver`, by which callers see whether a subclass has replaced it."""
+
     def file(self, filing: Filing, deadline_s: float) -> Receipt:
         """Append a valid message in the calling thread, as a command does.
 
@@ -203,14 +206,11 @@ class FolderDelivery:
         await trio.lowlevel.checkpoint()
 
 
-class StorageDelivery(FolderDelivery):
+class StorageDelivery(FolderDelivery, Appender):
     """A folder delivery that itself opens, locks and appends, in the way that one kind of mount needs.
 
     :meth:`deliver` and :meth:`file` end in :meth:`append`, for one message or for a batch.
     """
-
-    is_for_comm_folder = True
-    """Whether the comm folder is on this delivery's kind of mount. If not, it gets no :meth:`deliver`."""
 
     @classmethod
     def for_mount(cls, facts: BoxFacts, kind: type[FileSystem]) -> Self:
@@ -227,23 +227,15 @@ class StorageDelivery(FolderDelivery):
     def appender(self) -> StorageDelivery:
         return self
 
-    def suits(self, inbox: Inbox) -> bool:
-        """Return whether :meth:`append` is safe with this inbox's lock manager, which a remount can change."""
-        raise NotImplementedError
-
-    def append(self, inbox: Inbox, work: bytes | Work, bound_s: float) -> None:
-        """Lock and open an inbox, and pass ``work`` to its file's ``append``. This blocks; see :meth:`Inbox.append`."""
-        raise NotImplementedError
-
 
 def _find_context(facts: BoxFacts, topology: Topology = NO_TOPOLOGY) -> Context:
     """Return the caller's context, or make one if a plugin asks for another folder or topology."""
-    folder = Folder(facts.comm_home)
+    folder = DefaultFolder(facts.comm_home)
     topology = facts.topology if topology is NO_TOPOLOGY else topology
     own = facts.context
     if own is not None and own.folder.root == folder.root and own.topology is topology:
         return own
-    box = Box.here(os.environ, facts.machine_id)
+    box = DefaultBox.here(os.environ, facts.machine_id)
     box.lock_managers = facts.lock_managers
     settings = Settings(inbox_lock_wait_s=math.inf)  # only the deadline of each call limits its wait
     return Context(folder, box, os.environ, settings, notify=lambda _note: None, topology=topology)
@@ -252,9 +244,3 @@ def _find_context(facts: BoxFacts, topology: Topology = NO_TOPOLOGY) -> Context:
 def _is_locked_as(context: Context, kind: str) -> bool:
     identity = own_identity(context.folder, context.box)
     return identity is not None and identity.startswith(kind)
-
-
-def has_plain_deliver(delivery: object) -> bool:
-    """Check whether a delivery's ``deliver`` is that of :class:`FolderDelivery`, which keeps its deadline itself."""
-    method = getattr(delivery, "deliver", None)
-    return getattr(method, "__func__", None) is FolderDelivery.deliver

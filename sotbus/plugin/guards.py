@@ -13,6 +13,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
+from types import MethodType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from sotbus.errors import BadRequest, ConfigError, PluginError, SotbusError
@@ -20,7 +21,6 @@ from sotbus.machine.text import seconds
 from sotbus.plugin import locations
 from sotbus.plugin.error_text import error_hint, flatten, one_line
 from sotbus.plugin.faults import UNKNOWN, Fault
-from sotbus.plugin.folder_delivery import has_plain_deliver
 from sotbus.plugin.guard import Guard, Misbehaved
 from sotbus.protocols import (
     BoxFacts,
@@ -151,6 +151,12 @@ def with_guarded_functions(plugin: str, value: Inner, report: Report, **errors: 
             guard = _GuardedFunction(plugin, function, report)
             object.__setattr__(value, name, partial(guard.call, f"{type(value).__name__}.{name}", own))
     return value
+
+
+def has_plain_deliver(delivery: object) -> bool:
+    """Check whether a delivery's ``deliver`` is that of ``FolderDelivery``, which keeps its deadline itself."""
+    method = getattr(delivery, "deliver", None)
+    return isinstance(method, MethodType) and method.__func__ is getattr(type(method.__self__), "_plain_deliver", None)
 
 
 class GuardedDelivery(_AsyncGuard[Delivery]):

@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from sotbus.config.loader import DEFAULT_PLUGINS
-from sotbus.machine import harnesses as table
+from sotbus.plugin.defaults import DefaultBox, harnesses
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -23,16 +23,15 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHar
 
     *Errors*: :class:`PluginError` if no loaded plugin has it, or a plugin cannot be loaded; :class:`ConfigError`.
     """
-    if (kind := table.named(name)) is not None:
+    if (kind := harnesses.named(name)) is not None:
         made: BaseHarness = kind.harness
         return made
     from sotbus.config import loader
     from sotbus.errors import PluginError
-    from sotbus.machine.box import Box
     from sotbus.machine.text import quoted
     from sotbus.plugin.manager import Plugins
 
-    config = loader.load_own(environ, Box.here(environ).declared_host, lenient=True)
+    config = loader.load_own(environ, DefaultBox.here(environ).declared_host, lenient=True)
     errors: list[SotbusError] = []
     for _, harness in Plugins.configured(config, errors.append, if_installed=True).harnesses():
         if harness.name == name:
@@ -47,7 +46,7 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHar
 
 def installers(environ: Mapping[str, str]) -> dict[str, Installer]:
     """Return the installer of each known agent program that has an installer, by the name of its harness."""
-    found = {kind.name: kind.harness.installer(environ) for kind in table.known()}
+    found = {kind.name: kind.harness.installer(environ) for kind in harnesses.known()}
     return {name: installer for name, installer in found.items() if installer is not None}
 
 
@@ -81,5 +80,5 @@ def is_configured(name: str, config: Config) -> bool:
 
     Only the harness of a default plugin is known without being enabled.
     """
-    kind = table.named(name)
+    kind = harnesses.named(name)
     return kind is None or kind.plugin in config.plugins or kind.plugin not in DEFAULT_PLUGINS

@@ -11,17 +11,18 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from sotbus.config.document_cache import DocumentCache
-from sotbus.config.loader import DEFAULT_PLUGINS
+from sotbus.config.loader import DEFAULT_PLUGINS, STORAGE_PLUGINS
 from sotbus.errors import PluginError
 from sotbus.machine import harnesses
+from sotbus.machine.mounts import FileSystem
 from sotbus.package import __version__
 from sotbus.plugin.entry_points import GROUP, EntryPoint, entry_points
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
-    Folders = dict[str, list[str]]
-    """For each entry of ``sys.path``, its version and then the names of its distributions' metadata folders."""
+Folders = dict[str, list[str]]
+"""For each entry of ``sys.path``, its version and then the names of its distributions' metadata folders."""
 
 _last: Index | None = None
 """The index that this process has last read. It is checked like a cache file."""
@@ -33,12 +34,14 @@ class Index:
     - ``points``: the entry points of all installed plugins.
     - ``hooks``: the names of the hooks of each plugin in use, unless it cannot be loaded.
     - ``harnesses``: the result of :func:`describe_harness` for each of those that has a harness.
+    - ``plain_types``: the local file systems of the default plugins whose files are opened with open(2) alone.
     """
 
     def __init__(self, document: Mapping[str, Any]) -> None:
         self.points = [EntryPoint(*map(str, fields)) for fields in document["points"]]
         self.hooks: dict[str, list[str]] = dict(document["hooks"])
         self.harnesses: dict[str, Mapping[str, Any]] = dict(document["harnesses"])
+        self.plain_types: list[str] = list(document["plain_types"])
         self._folders: Folders = dict(document["folders"])
         self._sources: dict[str, str] = dict(document["sources"])
         for row in self.harnesses.values():
@@ -76,7 +79,7 @@ def read_index(names: Iterable[str], cache_folder: str, host: str) -> Index:
     except (LookupError, TypeError, ValueError):
         pass
     document = _scan(names)
-    _last = index = Index(document)  # first, since writing a file needs the plugins' file systems
+    _last = index = Index(document)
     if cache_folder and index.is_current(names):
         cache.write(__file__, document)
     return index
@@ -90,15 +93,22 @@ def _scan(names: Iterable[str]) -> dict[str, Any]:
     folders = _list_folders({})
     sources = {path: _file_version(path) for path in _declaring_files(folders)}
     points = entry_points()
-    hooks, rows = {}, {}
+    hooks = {}
+    rows = {}
+    plain_types: list[str] = []
     modules = {harnesses.__name__}
     for name in names:
         errors: list[object] = []
         plugins = Plugins(errors.append)
         try:
             plugins.add_installed(name, points)
+            kinds = plugins.file_systems() if name in STORAGE_PLUGINS else []
         except PluginError:
             continue
+        for kind in kinds:
+            modules.add(type(kind).__module__)
+            if not kind.network and type(kind).open is FileSystem.open:
+                plain_types += sorted(kind.types)
         for _, harness in plugins.harnesses():
             rows[name] = {**harnesses.describe_harness(harness), "plugin": name}
             modules.update(base.__module__ for base in type(harness.inner).__mro__)
@@ -109,7 +119,14 @@ def _scan(names: Iterable[str]) -> dict[str, Any]:
         if path := getattr(sys.modules.get(module), "__file__", None):
             sources[path] = _file_version(path)
     fields = [[*vars(point).values()] for point in points]
-    return {"points": fields, "hooks": hooks, "harnesses": rows, "folders": folders, "sources": sources}
+    return {
+        "points": fields,
+        "hooks": hooks,
+        "harnesses": rows,
+        "plain_types": plain_types,
+        "folders": folders,
+        "sources": sources,
+    }
 
 
 def _cache_name(host: str) -> str:

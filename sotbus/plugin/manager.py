@@ -18,7 +18,7 @@ import pluggy
 
 from sotbus import hookspecs
 from sotbus.errors import ConfigError, PluginError, SotbusError
-from sotbus.machine import mounts
+from sotbus.machine.mounts import DECLARED
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, described, entry_points, find_entry_point, offers
 from sotbus.plugin.error_text import flatten, one_line
 from sotbus.plugin.faults import Fault, PluginFaults
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
     from sotbus.config.table import Problem
+    from sotbus.machine.box import DefaultPlugins
     from sotbus.machine.mounts import FileSystem, Mount
     from sotbus.plugin.entry_points import EntryPoint
     from sotbus.plugin.faults import Report
-    from sotbus.plugin.folder_delivery import StorageDelivery
     from sotbus.plugin.guard import GuardedLockManager
     from sotbus.plugin.guards import GuardedScheduler, GuardedWaker
     from sotbus.plugin.harness_guard import GuardedHarness
@@ -252,7 +252,9 @@ class Plugins:
                     raise PluginError(f"{plugin.described}: {FILE_SYSTEMS_HOOK}: {describe_cause(error)}") from error
         return found
 
-    def lock_manager(self, mount: Mount | None, machine_id: str | None) -> GuardedLockManager | None:
+    def lock_manager(
+        self, mount: Mount | None, machine_id: str | None, defaults: DefaultPlugins
+    ) -> GuardedLockManager | None:
         """Return the first acceptable lock manager (which locks inbox files) that a plugin has for the mount, or None.
 
         Each manager has an ``identity`` string that names its way of locking. If the sot-comm specification defines an
@@ -261,14 +263,16 @@ class Plugins:
         On any other mount, a manager may have the fallback identity ``none@...``, or one that its plugin invented. It
         may not have an identity that the specification defines for a different kind of mount.
         """
-        from sotbus.folder.lock.managers import identity_of, is_fallback
+        from sotbus.folder.lock.managers import choose, is_fallback
 
         for offered in self.offered_lock_managers(mount, machine_id):
-            identity, specified = offered.identity, identity_of(mount, machine_id)
+            identity = offered.identity
+            specified = choose(mount, machine_id, plugins=defaults).identity
             if identity == specified:
                 return offered
             if machine_id and is_fallback(specified):
-                is_reserved = is_fallback(identity) or mounts.of_lock(identity) in (*mounts.defaults(), mounts.DECLARED)
+                table = defaults.file_systems
+                is_reserved = is_fallback(identity) or table.of_lock(identity) in (*table.defaults(), DECLARED)
                 if not is_reserved:
                     return offered
                 problem = f"returned a lock manager that claims {identity!r}, but the mount's identity is {specified!r}"
@@ -412,23 +416,23 @@ class Plugins:
 
     def deliveries(self, box: BoxFacts) -> list[tuple[str, Delivery]]:
         """Return each plugin's name and :class:`Delivery`, wrapped to catch its errors, in the config's order."""
-        from sotbus.plugin.folder_delivery import StorageDelivery
+        from sotbus.folder.mailbox.inbox import Appender
         from sotbus.plugin.guards import GuardedDelivery
 
         found: list[tuple[str, Delivery]] = []
         for plugin, made in self._call_delivery_hooks(box):
             if link := as_link(made):
                 found.append((plugin.name, self._guard_link(plugin, link, box)))
-            elif not isinstance(made, StorageDelivery) or made.is_for_comm_folder:
+            elif not isinstance(made, Appender) or made.is_for_comm_folder:
                 found.append((plugin.name, GuardedDelivery(plugin.described, made, self.faults)))
         self.check_carriers(box, [name for name, _ in found])
         return found
 
-    def appenders(self, box: BoxFacts) -> list[StorageDelivery]:
-        """Return the deliveries that can append to a mailbox file, whichever mount the comm folder is on."""
-        from sotbus.plugin.folder_delivery import StorageDelivery
+    def appenders(self, box: BoxFacts) -> list[Any]:
+        """Return each ``StorageDelivery``, which appends to mailbox files, whichever mount the comm folder is on."""
+        from sotbus.folder.mailbox.inbox import Appender
 
-        return [made for _, made in self._call_delivery_hooks(box) if isinstance(made, StorageDelivery)]
+        return [made for _, made in self._call_delivery_hooks(box) if isinstance(made, Appender)]
 
     def _call_delivery_hooks(self, box: BoxFacts) -> Iterator[tuple[LoadedPlugin, Any]]:
         return self._call_each(DELIVERY_HOOK, lambda name: {"box": self.facts_for(box, name)})

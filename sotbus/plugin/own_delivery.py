@@ -10,8 +10,7 @@ from sotbus.config import loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError
 from sotbus.folder.context import Context
-from sotbus.folder.mailbox.inbox import Inbox
-from sotbus.plugin.folder_delivery import FolderDelivery
+from sotbus.folder.mailbox.inbox import Appender, Inbox
 from sotbus.plugin.guards import GuardedDelivery
 from sotbus.plugin.manager import Plugins
 from sotbus.protocols import BoxFacts, Destination, Filing
@@ -21,7 +20,6 @@ if TYPE_CHECKING:
 
     from sotbus.errors import SotbusError
     from sotbus.folder.folder import Folder
-    from sotbus.plugin.folder_delivery import StorageDelivery
     from sotbus.plugin.index import Index
 
 WRITE_S = 8.0
@@ -33,15 +31,17 @@ class OwnDelivery:
 
     :param context: the comm folder.
     :param config: has the plugins' tables; without it, their hooks get no settings.
+    :param index: has the default plugins, which file a message that no configured plugin takes.
     :param loaders: a function that loads it, for each plugin that may have a delivery, in the config's order.
     """
 
     def __init__(
-        self, context: Context, config: loader.Config | None, loaders: Sequence[Callable[[], Plugins]]
+        self, context: Context, config: loader.Config | None, index: Index, loaders: Sequence[Callable[[], Plugins]]
     ) -> None:
         self._context = context
         self._config = config
         self._facts = _describe_box(context, config or loader.Config())
+        self._index = index
         self._loaders = loaders
         self._deliveries: dict[object, GuardedDelivery | None] = {}
 
@@ -59,7 +59,7 @@ class OwnDelivery:
             if delivery is not None and delivery.reaches(Destination(filing.node, to)):
                 delivery.deliver_blocking(filing, deadline_s)
                 return
-        FolderDelivery.for_box(self._facts).file(filing, deadline_s)
+        _load_storage_plugins(self._index).appenders(self._facts)[0].file(filing, deadline_s)
 
     def inbox(self, handle: str) -> Inbox:
         """Return a handle's inbox, for lines that are no new mail. *Errors*: CannotAppend, FilingFailed."""
@@ -77,12 +77,16 @@ class OwnDelivery:
         return next((delivery for delivery in deliveries if isinstance(delivery, GuardedDelivery)), None)
 
 
-def load_appenders(index: Index, folder: Folder) -> list[StorageDelivery]:
+def load_appenders(index: Index, folder: Folder) -> list[Appender]:
     """Return the deliveries of the default plugins, which can append to any mailbox. *Errors*: PluginError."""
+    return _load_storage_plugins(index).appenders(BoxFacts(os.uname().nodename, "", None, folder.root))
+
+
+def _load_storage_plugins(index: Index) -> Plugins:
     plugins = Plugins(_raise)
     for name in loader.STORAGE_PLUGINS:
         plugins.add_installed(name, index.points)
-    return plugins.appenders(BoxFacts(os.uname().nodename, "", None, folder.root))
+    return plugins
 
 
 def _raise(error: SotbusError) -> None:

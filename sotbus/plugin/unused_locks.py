@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from sotbus.config.loader import STORAGE_PLUGINS
 from sotbus.errors import SotbusError
-from sotbus.folder.lock.managers import identity_of, is_fallback
+from sotbus.folder.lock.managers import is_fallback
 from sotbus.machine import system
 from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.default_locks import identity_of
 
 if TYPE_CHECKING:
     from sotbus.config.loader import Config
@@ -46,7 +47,7 @@ def find(config: Config, box: Box, inboxes: str) -> list[UnusedLockManager]:
             plugins = catalog.load_lock_module(name)
         except SotbusError:
             continue
-        is_accepted = plugins.lock_manager(mount, machine_id) is not None
+        is_accepted = plugins.lock_manager(mount, machine_id, box.plugins) is not None
         if is_accepted and system.SHARES_FOLDERS and not winner:
             winner = name
             continue

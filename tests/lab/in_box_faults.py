@@ -29,7 +29,7 @@ from sotbus.client.session.client import Client
 from sotbus.client.session.outbox import Outbox, touch
 from sotbus.config.loader import Config
 from sotbus.errors import FilingFailed, SotbusError
-from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.lock.managers import FileLockManager
 from sotbus.folder.mailbox.inbox import Batch, Inbox
 from sotbus.folder.mailbox.reader import look_at
 from sotbus.machine.box import Box
@@ -209,7 +209,7 @@ def is_inbox(fd: int) -> bool:
 
 def stop_append_at(places: Sequence[str]) -> None:
     """Stop this process's appends at each of the places, once."""
-    write, fdatasync, hold, fence = os.write, os.fdatasync, FlockManager.hold, FlockManager.fence
+    write, fdatasync, hold, fence = os.write, os.fdatasync, FileLockManager.hold, FileLockManager.fence
     left = list(places)
     wrote: list[bool] = []
 
@@ -220,12 +220,12 @@ def stop_append_at(places: Sequence[str]) -> None:
         reach(place)
         return True
 
-    def held(self: FlockManager, path: str, exclusive: bool, bound_s: float) -> object:
+    def held(self: FileLockManager, path: str, exclusive: bool, bound_s: float) -> object:
         lock = hold(self, path, exclusive, bound_s)
         at(LOCKED)
         return lock
 
-    def fenced(self: FlockManager, fd: int, bound_s: float) -> bool:
+    def fenced(self: FileLockManager, fd: int, bound_s: float) -> bool:
         leased = fence(self, fd, bound_s)
         at(FENCED)
         return leased
@@ -247,7 +247,7 @@ def stop_append_at(places: Sequence[str]) -> None:
         if wrote:  # the one before the write tells of what earlier writers lost
             at(SYNCED)
 
-    replace(FlockManager, hold=held, fence=fenced)
+    replace(FileLockManager, hold=held, fence=fenced)
     replace(os, write=written, fdatasync=synced)
 
 
@@ -277,7 +277,7 @@ def stop_registry_at(place: str) -> None:
 def mutate(mutant: str) -> None:
     """Have this process append as a mutant does."""
     if mutant == NO_FENCE:
-        replace(FlockManager, fence=lambda *_: False)
+        replace(FileLockManager, fence=lambda *_: False)
     elif mutant == CUT_BY_PATH:
         replace(os, ftruncate=lambda fd, length: os.truncate(os.readlink(f"/proc/self/fd/{fd}"), length))
     else:

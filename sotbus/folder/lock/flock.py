@@ -10,6 +10,7 @@ import errno
 import fcntl
 import os
 import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import close_quietly
@@ -88,9 +89,9 @@ def is_named(file: os.stat_result, path: str) -> bool:
     return named.st_ino == file.st_ino and named.st_dev == file.st_dev
 
 
-def open_file(path: str, *, polling: bool = False) -> FileLock:
+def open_file(path: str, *, polling: bool = False, opener: Callable[[str, int, int], int] = os.open) -> FileLock:
     """Open or create a lock file, without locking it. *Errors*: OSError."""
-    opener = mounts.open_file if polling else os.open
+    opener = mounts.open_file if polling else opener
     # It is opened for writing too, because NFS refuses an exclusive lock on a read-only descriptor.
     try:  # it nearly always exists; for an empty file, O_CREAT makes root look up the folder's owner
         return FileLock(*open_with_status(path, os.O_RDWR, opener))

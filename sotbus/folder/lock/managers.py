@@ -11,7 +11,8 @@ import fcntl
 import os
 import sys
 import time
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import sotbus.package as package
 from sotbus.folder.lock import flock
@@ -23,10 +24,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from sotbus.folder.protocols import LockManager
-    from sotbus.machine.box import Box
+    from sotbus.machine.box import Box, DefaultPlugins
+    from sotbus.machine.file_systems import FileSystemTable
     from sotbus.machine.mounts import Mount
 
     Factory = Callable[[Mount | None, str | None], LockManager | None]
+
+BRIDGE: Any = mounts
 
 NONE = "none"
 """The fallback lock manager name on a machine that has no machine id.
@@ -97,33 +101,29 @@ def is_fallback(identity: str) -> bool:
     return identity.partition("@")[0] == NONE
 
 
-def is_for_one_machine(identity: str) -> bool:
+def is_for_one_machine(identity: str, file_systems: FileSystemTable) -> bool:
     """Check whether all writers with the lock manager of this name are on one machine."""
-    return mounts.of_lock(identity).one_machine or is_fallback(identity)
+    return file_systems.of_lock(identity).one_machine or is_fallback(identity)
 
 
-class FlockManager:
-    """A lock manager that uses flock(2).
+class FileLockManager:
+    """A lock manager that uses flock(2). Its public form, :class:`sotbus.api.FlockManager`, describes it."""
 
-    :param fences_data: whether to lock the data file (the inbox) as well as the lock file, so that a writer that has
-        lost its lock cannot write. Pass false for a file system on which this does not work.
-
-    ``polling`` is true if a busy lock is retried instead of awaited in the kernel. ``leased`` is true if a lock can
-    expire. Both are copied from the :class:`FileSystem` whose ``lock_name`` is at the start of ``identity``. ``leased``
-    is also true if ``fences_data`` is, unless all writers are known to be on one machine.
-    """
-
-    def __init__(self, identity: str, *, proves_fresh_read: bool = True, fences_data: bool = True) -> None:
-        kind = mounts.of_lock(identity)
+    def __init__(
+        self, identity: str, file_systems: FileSystemTable, *, proves_fresh_read: bool = True, fences_data: bool = True
+    ) -> None:
+        kind = file_systems.of_lock(identity)
+        self._file_systems = file_systems
         self.identity = identity
         self.polling = kind.polling
-        self.leased = kind.leased or (fences_data and not is_for_one_machine(identity))
+        self.leased = kind.leased or (fences_data and not is_for_one_machine(identity, file_systems))
         self.proves_fresh_read = proves_fresh_read
         self.fences_data = fences_data
 
     def hold(self, path: str, exclusive: bool, bound_s: float) -> flock.FileLock:
         """Lock a lock file; see :func:`acquire`."""
-        return acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling)
+        opener = partial(flock.open_file, opener=self._file_systems.open_file) if self.polling else flock.open_file
+        return acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling, opener=opener)
 
     def fence(self, fd: int, bound_s: float) -> bool:
         """Lock the open data file too, so that writes through ``fd`` fail if the lock expires on the server.
@@ -137,7 +137,7 @@ class FlockManager:
         return self.leased
 
 
-class DeclaredManager(FlockManager):
+class DeclaredManager(FileLockManager):
     """The lock manager for a mount whose locks the config declares to work between machines.
 
     The sot-comm specification treats such a mount as ``none@<machine-id>``. The name ``shared <type> <source>`` matches
@@ -146,10 +146,10 @@ class DeclaredManager(FlockManager):
     It has no fence: nothing is known to stop a write after the server has given the lock to another machine.
     """
 
-    def __init__(self, mount: Mount) -> None:
-        fresh = mounts.stale_read_reason(mount) is None
-        super().__init__(declared_name(mount), proves_fresh_read=fresh, fences_data=False)
-        self._needs_fcntl = mounts.of_mount(mount).needs_fcntl
+    def __init__(self, mount: Mount, file_systems: FileSystemTable) -> None:
+        fresh = file_systems.stale_read_reason(mount) is None
+        super().__init__(declared_name(mount), file_systems, proves_fresh_read=fresh, fences_data=False)
+        self._needs_fcntl = file_systems.of_mount(mount).needs_fcntl
 
     def hold(self, path: str, exclusive: bool, bound_s: float) -> flock.FileLock:
         """Lock a lock file with flock(2), and also with fcntl(2) if only that reaches the other machines."""
@@ -181,9 +181,9 @@ def declared_name(mount: Mount) -> str:
     return f"{mounts.DECLARED.lock_name} {mount.name}"
 
 
-def declaration_obstacle(mount: Mount) -> str:
+def declaration_obstacle(mount: Mount, file_systems: FileSystemTable = BRIDGE) -> str:
     """Return why the locks of a mount cannot work between machines, or ``""`` if nothing says so."""
-    kind = mounts.of_mount(mount)
+    kind = file_systems.of_mount(mount)
     if not system.SHARES_FOLDERS:
         return "locks between machines are supported on Linux only"
     if kind.own_disk:
@@ -194,28 +194,42 @@ def declaration_obstacle(mount: Mount) -> str:
 
 def declared_manager(mount: Mount | None, box: Box) -> DeclaredManager | None:
     """Return the lock manager for a mount if this box declares that mount, and the declaration is not refused."""
-    if mount is None or mount.name != box.shared_locks or not box.machine_id or declaration_obstacle(mount):
+    if (
+        mount is None
+        or mount.name != box.shared_locks
+        or not box.machine_id
+        or declaration_obstacle(mount, box.file_systems)
+    ):
         return None
-    return DeclaredManager(mount)
+    return DeclaredManager(mount, box.file_systems)
 
 
-def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Factory] | None = None) -> LockManager:
+def choose(
+    mount: Mount | None,
+    machine_id: str | None,
+    factories: Sequence[Factory] | None = None,
+    *,
+    plugins: DefaultPlugins | None = None,
+) -> LockManager:
     """Return the lock manager from the first factory that handles the mount.
 
     The fallback is ``none@<machine-id>``, which only this machine can use.
 
-    :param factories: by default those of the default plugins.
+    :param factories: by default those of ``plugins``.
     """
+    plugins = plugins or package.default_plugins()
     if not system.SHARES_FOLDERS:
         factories = ()
     elif factories is None:
-        factories = [package.default_plugins().specified_lock_manager]
+        factories = [plugins.specified_lock_manager]
     for factory in factories:
         manager = factory(mount, machine_id)
         if manager is not None:
             return manager
-    fresh = mounts.stale_read_reason(mount) is None
-    return FlockManager(f"{NONE}@{machine_id}" if machine_id else NONE, proves_fresh_read=fresh)
+    fresh = plugins.file_systems.stale_read_reason(mount) is None
+    return FileLockManager(
+        f"{NONE}@{machine_id}" if machine_id else NONE, plugins.file_systems, proves_fresh_read=fresh
+    )
 
 
 def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
@@ -224,7 +238,7 @@ def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
     On macOS, sot-comm always uses the fallback manager, ``none@<machine-id>``.
     """
     if not system.SHARES_FOLDERS:
-        return choose(None, box.machine_id, ())
+        return choose(None, box.machine_id, (), plugins=box.plugins)
     try:
         path = os.path.realpath(inbox_folder, strict=True)
     except OSError:
@@ -233,10 +247,14 @@ def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
     if text is None:
         return None
     mount = find_mount(path, text)
-    manager = choose(mount, box.machine_id, box.lock_managers)
+    manager = choose(mount, box.machine_id, box.lock_managers, plugins=box.plugins)
     if box.shared_locks and is_fallback(manager.identity):
         return declared_manager(mount, box) or manager
     return manager
+
+
+def FlockManager(identity: str, **options: bool) -> FileLockManager:  # noqa: N802
+    return FileLockManager(identity, BRIDGE, **options)
 
 
 def identity_of(mount: Mount | None, machine_id: str | None) -> str:
@@ -246,4 +264,4 @@ def identity_of(mount: Mount | None, machine_id: str | None) -> str:
 
 def fresh_read_doubt(folder: str, box: Box) -> str | None:
     """Return the reason that reads of the comm folder may be stale, or None if they are always fresh."""
-    return mounts.stale_read_reason(box.mount_of(folder))
+    return box.file_systems.stale_read_reason(box.mount_of(folder))

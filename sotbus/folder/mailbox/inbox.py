@@ -11,13 +11,12 @@ import os
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-import sotbus.package as package
 from sotbus.errors import FilingFailed, InboxBusy, InboxLockHeld
 from sotbus.folder.folder import close_quietly, sync_folder, write_whole
 from sotbus.folder.lock import flock
 from sotbus.folder.lock.managers import is_for_one_machine
 from sotbus.folder.mailbox.blocks import end_of_last_line
-from sotbus.machine import files, mounts, system
+from sotbus.machine import files, system
 from sotbus.machine.files import error_reason
 from sotbus.machine.text import seconds
 
@@ -28,26 +27,35 @@ if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
     from sotbus.folder.protocols import LockManager
 
-    class Work(Protocol):
-        """An operation that :meth:`Inbox.append` runs under the lock instead of writing one line.
-
-        An OSError that the operation raises becomes a FilingFailed.
-        """
-
-        def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None: ...
-
-    class Appender(Protocol):
-        """The part of a :class:`sotbus.api.StorageDelivery` that an inbox uses."""
-
-        def suits(self, inbox: Inbox) -> bool: ...
-
-        def append(self, inbox: Inbox, work: bytes | Work, bound_s: float) -> None: ...
-
 
 APPEND_FLAGS = os.O_RDWR | os.O_APPEND | os.O_CREAT
 
 NO_ROOM_ERRNOS = frozenset([errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
 """The errors of a full disk. Any other write error under a leased lock may mean that the lock was lost."""
+
+
+class Work(Protocol):
+    """An operation that :meth:`Inbox.append` runs under the lock instead of writing one line.
+
+    An OSError that the operation raises becomes a FilingFailed.
+    """
+
+    def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None: ...
+
+
+class Appender:
+    """The part of a :class:`sotbus.api.StorageDelivery` that appends to an inbox."""
+
+    is_for_comm_folder = True
+    """Whether the comm folder is on this delivery's kind of mount. If not, it gets no ``deliver``."""
+
+    def suits(self, inbox: Inbox) -> bool:
+        """Return whether :meth:`append` is safe with this inbox's lock manager, which a remount can change."""
+        raise NotImplementedError
+
+    def append(self, inbox: Inbox, work: bytes | Work, bound_s: float) -> None:
+        """Lock and open an inbox, and pass ``work`` to its file's ``append``. This blocks; see :meth:`Inbox.append`."""
+        raise NotImplementedError
 
 
 class Inbox:
@@ -86,7 +94,7 @@ class Inbox:
         self.lock_path = folder.inbox_lock(handle)
         self.manager = manager
         self.on_cut = on_cut
-        self.is_on_own_disk = mounts.of_lock(manager.identity).own_disk
+        self.is_on_own_disk = folder.plugins.file_systems.of_lock(manager.identity).own_disk
         self._appender = appender
         self.cut_bytes = 0  # of the append in progress
         self.sync_s = 0.0  # the duration of the last sync
@@ -94,7 +102,7 @@ class Inbox:
     @property
     def is_for_one_machine(self) -> bool:
         """Whether the lock manager admits only writers on this machine."""
-        return is_for_one_machine(self.manager.identity)
+        return is_for_one_machine(self.manager.identity, self.folder.plugins.file_systems)
 
     def append(self, line: bytes | Work, bound_s: float) -> None:
         """Append one newline-terminated line, or run an operation such as a :class:`Batch` under the inbox lock.
@@ -108,7 +116,7 @@ class Inbox:
         """
         appender = self._appender
         if appender is None or not appender.suits(self):
-            appender = package.default_plugins().find_appender(self)
+            appender = self.folder.plugins.find_appender(self)
         appender.append(self, line, bound_s)
 
     def locked(self, bound_s: float) -> AbstractContextManager[None]:
@@ -125,7 +133,7 @@ class Inbox:
         Call this only inside :meth:`locked`, and close the file before leaving it. On NFS, an inbox that was opened
         before its lock was taken would have a stale size.
         """
-        opener = os.open if self.is_on_own_disk else mounts.open_file
+        opener = os.open if self.is_on_own_disk else self.folder.files.opener
         fd, status = files.open_with_status(self.path, APPEND_FLAGS, opener)
         owner = status.st_uid
         if owner != os.geteuid() and owner != os.stat(self.folder.inboxes).st_uid:

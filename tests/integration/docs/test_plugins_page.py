@@ -29,7 +29,8 @@ from sotbus.api import (
     Waker,
 )
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.machine import mounts
+from sotbus.plugin.catalog import DEFAULTS
+from sotbus.plugin.defaults import file_systems
 from sotbus.plugin.manager import Plugins
 from sotbus.testing import (
     FakeTransport,
@@ -205,16 +206,16 @@ def test_the_examples_of_an_identity_and_a_server_config_answer(tmp_path):
 def test_the_example_of_a_lock_manager_is_asked_for_its_kind_of_mount_alone(tmp_path: Path) -> None:
     plugins, box = asked("sotbus_lock_manager", tmp_path)
     ceph, fuse = (Mount("/", kind, "mon:/", ("rw",), ("rw",)) for kind in ("ceph", "fuse.sshfs"))
-    manager = plugins.lock_manager(ceph, box.machine_id)
+    manager = plugins.lock_manager(ceph, box.machine_id, DEFAULTS)
     assert manager is not None
     assert manager.identity == "ceph mon:/"
-    assert plugins.lock_manager(fuse, box.machine_id) is None
-    assert plugins.lock_manager(None, box.machine_id) is None
+    assert plugins.lock_manager(fuse, box.machine_id, DEFAULTS) is None
+    assert plugins.lock_manager(None, box.machine_id, DEFAULTS) is None
 
 
 def test_the_example_of_a_file_system_makes_the_example_lock_manager_poll(monkeypatch):
-    monkeypatch.setattr(mounts, "_added", {})
-    mounts.register("example", example("sotbus_file_systems").sotbus_file_systems())
+    monkeypatch.setattr(file_systems, "_added", {})
+    file_systems.register("example", example("sotbus_file_systems").sotbus_file_systems())
     assert example("sotbus_lock_manager").sotbus_lock_manager(Mount("/", "ceph", "mon:/", (), ())).polling
 
 

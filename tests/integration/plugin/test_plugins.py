@@ -25,6 +25,7 @@ from sotbus.api import BoxFacts, FlockManager, hookimpl
 from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import BadRequest, PluginError, SotbusError
 from sotbus.machine.mounts import Mount, find_mount
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.manager import Plugins
 from sotbus.testing import FakeDelivery, FakeHarness, FakeWaker
 
@@ -370,7 +371,7 @@ def test_a_lock_manager_hook_that_raises_is_reported_and_the_next_plugin_is_aske
     plugins = Plugins(reported.append)
     plugins.add("broken", Raising(RuntimeError("boom")), "broken-dist 2.0")
     plugins.add("sound", Sound(), "sound-dist 1.0")
-    manager = plugins.lock_manager(DISK, MACHINE)
+    manager = plugins.lock_manager(DISK, MACHINE, DEFAULTS)
     assert manager is not None
     assert manager.identity == f"local {MACHINE}"
     assert [str(error) for error in reported] == [

@@ -17,6 +17,7 @@ STRANGER = TESTS / "stranger"
 LOADED = """
 import json
 from sotbus.api import BoxFacts, Mount
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.manager import Plugins
 
 reports = []
@@ -30,8 +31,8 @@ mounts = {
     "ext4": Mount("/", "ext4", "/dev/vda2", ("rw",), ("rw",)),
     "nfs4": Mount("/", "nfs4", "filer:/home", ("rw",), ("rw", "vers=4.2", "local_lock=none")),
 }
-managers = {kind: plugins.lock_manager(mount, machine) for kind, mount in mounts.items()}
-managers["no machine id"] = plugins.lock_manager(mounts["tmpfs"], None)
+managers = {kind: plugins.lock_manager(mount, machine, DEFAULTS) for kind, mount in mounts.items()}
+managers["no machine id"] = plugins.lock_manager(mounts["tmpfs"], None, DEFAULTS)
 box = BoxFacts("vm", "user", machine, "/comm")
 print(json.dumps({
     "described": stranger.described,
@@ -59,6 +60,7 @@ except PluginError as error:
 
 BYSTANDER = """
 import sys
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.manager import Plugins
 Plugins.load(["filesystem"], print)
 print(any(name.startswith("sotbus_stranger") for name in sys.modules))

@@ -18,8 +18,8 @@ from sotbus.errors import FilingFailed
 from sotbus.folder.lock import declared, gate
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.settings import NO_TOPOLOGY, Topology
-from sotbus.machine import mounts
 from sotbus.machine.box import Box
+from sotbus.plugin.defaults import file_systems
 from sotbus.state.config import own_lock
 from sotbus.state.store.database import network_mount
 
@@ -36,7 +36,7 @@ PROBE = "sotbus doctor --probe --peer"
 
 @pytest.fixture(autouse=True)
 def _undeclared(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mounts, "_declared", set())
+    monkeypatch.setattr(file_systems, "_declared", set())
 
 
 def box_on(folder: Folder, mount: str, declares: str | None = None, machine: str | None = MACHINE) -> Box:
@@ -127,7 +127,7 @@ def test_on_gpfs_the_lock_is_also_an_fcntl_lock(folder: Folder, mount: str, wait
 @pytest.mark.parametrize("mount", [LUSTRE, GPFS, "wekafs default rw", "newfs default rw", OVERLAY])
 def test_a_declared_mount_counts_as_shared_everywhere(folder: Folder, mount: str) -> None:
     box = box_on(folder, mount, name(mount))
-    kind = mounts.of_mount(box.mount_of(folder.folder.root))
+    kind = file_systems.of_mount(box.mount_of(folder.folder.root))
     assert (kind.one_machine, kind.coherent, kind.own_disk) == (False, False, False)
     assert network_mount(folder.folder.root, box.mountinfo()) is not None
     assert own_lock(folder.folder, box) is None

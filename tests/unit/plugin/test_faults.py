@@ -19,6 +19,7 @@ from sotbus.api import (
     hookimpl,
 )
 from sotbus.errors import PluginError
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.faults import KEPT_S, OTHERS_S, PluginFaults
 from sotbus.plugin.guards import SERVING_S
 from sotbus.plugin.manager import Plugins
@@ -188,7 +189,7 @@ HOOKS = {
     "sotbus_wake": lambda plugins: plugins.wakers(BOX),
     "sotbus_scheduler": lambda plugins: plugins.schedulers(),
     "sotbus_harness": lambda plugins: plugins.harnesses(),
-    "sotbus_lock_manager": lambda plugins: plugins.lock_manager(None, "0" * 32),
+    "sotbus_lock_manager": lambda plugins: plugins.lock_manager(None, "0" * 32, DEFAULTS),
     "sotbus_addresses": lambda plugins: plugins.addresses("vm"),
     "sotbus_pairing": lambda plugins: plugins.link_methods(),
     "sotbus_environment": lambda plugins: plugins.variables(),

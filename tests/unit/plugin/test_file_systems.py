@@ -17,7 +17,8 @@ from sotbus.api import FilingFailed, Mount, stale_read_reason
 from sotbus.comm import Inbox, Outbox, join
 from sotbus.errors import PluginError
 from sotbus.folder.lock.managers import choose
-from sotbus.machine import mounts, system
+from sotbus.machine import system
+from sotbus.plugin.defaults import file_systems
 from sotbus.plugin.manager import Plugins
 
 GROUPS = ("sotbus", "sotbus.lock_managers")
@@ -57,8 +58,8 @@ def sotbus_lock_manager(mount):
 def mount(world, monkeypatch):
     """Pretends that the test's folder is on another file system."""
     for table in ("_added", "_device_types", "_recent"):
-        monkeypatch.setattr(mounts, table, {})
-    monkeypatch.setattr(mounts, "MOUNTINFO", str(world.mountinfo))
+        monkeypatch.setattr(file_systems, table, {})
+    monkeypatch.setattr("sotbus.machine.file_systems.MOUNTINFO", str(world.mountinfo))
     device = world.base.stat().st_dev
     return lambda text: world.mountinfo.write_text(f"21 1 {os.major(device)}:{os.minor(device)} / / rw - {text}\n")
 
@@ -96,7 +97,7 @@ def test_a_bug_in_a_plugins_open_fails_only_that_append(client):
 
 
 def test_a_plugin_cannot_replace_a_specified_file_system(client):
-    assert mounts.of_type("ext4").own_disk
+    assert file_systems.of_type("ext4").own_disk
 
 
 @pytest.mark.parametrize("result", ["[Lustre]", "Lustre()", "1 / 0"])
@@ -116,7 +117,7 @@ def test_a_description_that_commands_would_miss_is_refused(install):
 def test_opening_a_file_on_sshfs_refreshes_its_size(tmp_path, monkeypatch):
     refreshed = []
     monkeypatch.setattr(system, "refresh_status", refreshed.append)
-    fd = mounts.of_type("fuse.sshfs").open(str(tmp_path / "inbox"), os.O_RDONLY | os.O_CREAT, 0o600)
+    fd = file_systems.of_type("fuse.sshfs").open(str(tmp_path / "inbox"), os.O_RDONLY | os.O_CREAT, 0o600)
     os.close(fd)
     assert refreshed == [fd]
 
@@ -124,13 +125,13 @@ def test_opening_a_file_on_sshfs_refreshes_its_size(tmp_path, monkeypatch):
 def test_omitting_a_bundled_plugin_removes_only_its_lock_manager():
     nfs = Mount("/", "nfs4", "filer:/", (), ("vers=4.2", "local_lock=none"))
     assert choose(nfs, MACHINE, resolve(["filesystem"], pytest.fail)).identity == f"none@{MACHINE}"
-    assert mounts.of_mount(nfs).network
+    assert file_systems.of_mount(nfs).network
     assert stale_read_reason(nfs) is None
 
 
 @pytest.mark.medium
 def test_the_core_names_no_file_system_identity_prefix_or_mount_option():
-    names = {name for kind in mounts.defaults() for name in kind.types}
+    names = {name for kind in file_systems.defaults() for name in kind.types}
     pattern = re.compile(r"^local $|^\.nfs|nfs4|nocto|local_lock|vers=|/nfs/")
     package, found = Path(sotbus.__file__).parent, set()
     for path in package.rglob("*.py"):

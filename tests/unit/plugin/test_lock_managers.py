@@ -7,7 +7,7 @@ import json
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +21,7 @@ from sotbus.api import hookimpl
 from sotbus.errors import PluginError, SotbusError
 from sotbus.folder.lock.managers import choose
 from sotbus.machine.mounts import Mount, find_mount
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.manager import Plugins
 
 pytestmark = pytest.mark.never_rerun
@@ -77,7 +78,7 @@ def facade(names: tuple[str, ...]) -> Plugins:
 def test_the_cold_path_and_the_facade_choose_the_same(case: dict[str, Any], names: tuple[str, ...]) -> None:
     cold = resolve(names, fail)
     assert len(cold) == len(names)
-    assert chosen(case, cold) == chosen(case, [facade(names).lock_manager])
+    assert chosen(case, cold) == chosen(case, [partial(facade(names).lock_manager, defaults=DEFAULTS)])
 
 
 @each_case
@@ -164,7 +165,7 @@ def test_a_third_party_lock_manager_applies_only_where_sot_comm_specifies_none(
         plugins.add(name, module)
     if not first:
         plugins.add("spool", Stranger())
-    identity, _, _ = chosen(case, [plugins.lock_manager])
+    identity, _, _ = chosen(case, [partial(plugins.lock_manager, defaults=DEFAULTS)])
     assert identity == (STRANGER if case["identity"].startswith("none@") else case["identity"])
 
 
@@ -233,7 +234,7 @@ def test_commands_and_the_node_use_a_lock_manager_without_the_second_entry_point
     (tmp_path / "spool_lock-1.0.dist-info/entry_points.txt").write_text("[sotbus]\nspool = spool_lock_hooks\n")
     names = ["filesystem", spool]
     assert choose(SHARE, MACHINE, resolve(names, fail)).identity == STRANGER
-    assert Plugins.load(names, fail).lock_manager(SHARE, MACHINE).identity == STRANGER
+    assert Plugins.load(names, fail).lock_manager(SHARE, MACHINE, DEFAULTS).identity == STRANGER
 
 
 def test_a_broken_plugin_that_declares_no_lock_manager_is_reported_once_and_skipped(tmp_path, monkeypatch):
@@ -261,7 +262,7 @@ def test_a_lock_manager_without_a_one_line_identity_is_reported_and_the_next_is_
     plugins = Plugins(reported.append)
     plugins.add("odd", Stranger(bad), "odd-dist 1.0")
     plugins.add("good", Stranger(right), "good-dist 1.0")
-    manager = plugins.lock_manager(mount, MACHINE)
+    manager = plugins.lock_manager(mount, MACHINE, DEFAULTS)
     assert manager is not None
     assert manager.identity == right
     (error,) = reported
