@@ -229,11 +229,6 @@ def make_message(stored: StoredMessage, *, unread: bool = False) -> Message:
     return Message(sender, parts.to, parts.repo, parts.text, parts.ts, unread, stored.raw)
 
 
-def stored_sender(value: Mapping[str, Any]) -> str:
-    """Return a stored message's ``from``. Unlike a sender's name, it is a handle only if ``@handle`` can answer."""
-    return StoredMessage(value).format_parts().sender
-
-
 def _name_session(origin: Origin) -> str:
     """Return the name of the session in an origin, or ``""``. It has no ``@``, so it cannot pass for an address."""
     if origin.kind != "instance":
