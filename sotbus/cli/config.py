@@ -6,6 +6,7 @@ import json
 import os
 import re
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import layout, output
@@ -49,21 +50,27 @@ VARIABLES = {
 EXTRAS = {"apprise": "notify"}
 """The extra that a bundled plugin needs, if it is not named after the plugin."""
 
-FILE, ENVIRONMENT, MACHINE, DEFAULT = "file", "environment", "machine", "default"
+
+class SettingSource(StrEnum):
+    """The origin of a setting's value."""
+
+    FILE = "file"
+    ENVIRONMENT = "environment"
+    MACHINE = "machine"  # the system itself
+    DEFAULT = "default"
 
 
 @dataclass
 class SettingRow:
     """One setting as ``config show`` prints it.
 
-    :param source: ``file``, ``environment``, ``machine`` (the system itself) or ``default``.
     :param where: the file's path, the variable's name, the system's source (such as /etc/machine-id), or ``""``.
     :param note: an extra remark, such as which source was overridden, or ``""``.
     """
 
     setting: str
     value: object
-    source: str
+    source: SettingSource
     where: str = ""
     line: int | None = None
     note: str = ""
@@ -74,19 +81,19 @@ class SettingRow:
             "setting": self.setting,
             "value": self.value,
             "source": self.source,
-            "file": self.where if self.source == FILE else None,
+            "file": self.where if self.source == SettingSource.FILE else None,
             "line": self.line,
-            "variable": self.where if self.source == ENVIRONMENT else None,
+            "variable": self.where if self.source == SettingSource.ENVIRONMENT else None,
             "note": self.note or None,
         }
 
     def origin(self) -> str:
         """Describe where the value comes from."""
-        if self.source == FILE:
+        if self.source == SettingSource.FILE:
             return self.where if self.line is None else f"{self.where}:{self.line}"
-        if self.source == ENVIRONMENT:
+        if self.source == SettingSource.ENVIRONMENT:
             return f"environment variable {self.where}"
-        return self.where if self.source == MACHINE else DEFAULT
+        return self.where if self.source == SettingSource.MACHINE else SettingSource.DEFAULT
 
 
 def declare_config(parser: Parser) -> None:
@@ -279,7 +286,7 @@ def _file_rows(config: Config, here: Box) -> Iterator[SettingRow]:
     """Yield a row for each config key, then for each key in the plugins' tables."""
     for key in configuration.KEYS:
         path: tuple[str, ...] = (key.table, key.name) if key.table else (key.name,)
-        row = SettingRow(key.path, getattr(config, key.attribute), DEFAULT)
+        row = SettingRow(key.path, getattr(config, key.attribute), SettingSource.DEFAULT)
         if not config.source(path):
             path = FORMER_NAMES.get(key.path, path)
         if config.source(path):
@@ -292,7 +299,9 @@ def _file_rows(config: Config, here: Box) -> Iterator[SettingRow]:
 def _row_from_file(config: Config, setting: str, value: object, path: tuple[str, ...]) -> SettingRow:
     """Return the row of a key that a file sets, with a note on any other file that sets it."""
     first, *others = (
-        SettingRow(setting, value, FILE, *file.locate(path)) for file in config.files if file.get(path) is not None
+        SettingRow(setting, value, SettingSource.FILE, *file.locate(path))
+        for file in config.files
+        if file.get(path) is not None
     )
     if others:
         verb = "adds to" if path == ("extra_plugins",) else "overrides"
@@ -302,8 +311,8 @@ def _row_from_file(config: Config, setting: str, value: object, path: tuple[str,
 
 def _overridden(row: SettingRow, value: object, variable: str) -> SettingRow:
     """Return the row with its value overridden by an environment variable."""
-    note = f"overrides {row.origin()}" if row.source == FILE else ""
-    return SettingRow(row.setting, value, ENVIRONMENT, variable, note=note)
+    note = f"overrides {row.origin()}" if row.source == SettingSource.FILE else ""
+    return SettingRow(row.setting, value, SettingSource.ENVIRONMENT, variable, note=note)
 
 
 def _with_effective_value(row: SettingRow, config: Config, here: Box) -> SettingRow:
@@ -316,8 +325,8 @@ def _with_effective_value(row: SettingRow, config: Config, here: Box) -> Setting
         case "topology.folder":
             row.value = OWN if config.own_folder else None
         case "box.machine_id" if here.machine_id is not None:
-            note = f"{row.origin()} is used only if the machine has no ID" if row.source == FILE else ""
-            return SettingRow(row.setting, here.machine_id, MACHINE, system.MACHINE_ID_SOURCE, note=note)
+            note = f"{row.origin()} is used only if the machine has no ID" if row.source == SettingSource.FILE else ""
+            return SettingRow(row.setting, here.machine_id, SettingSource.MACHINE, system.MACHINE_ID_SOURCE, note=note)
         case "box.machine_id" if config.machine_id is None:
             row.note = "this machine has no ID, so it cannot file mail; run 'sotbus init'"
         case "comm.home":
@@ -387,16 +396,16 @@ def _redacted(key: str, value: Any) -> object:
 def _environment_rows(here: Box) -> Iterator[SettingRow]:
     """Yield the settings that come only from the environment or the machine."""
     if os.environ.get("SOT_SELF_HOST"):
-        yield SettingRow("box.host", here.declared_host, ENVIRONMENT, "SOT_SELF_HOST")
+        yield SettingRow("box.host", here.declared_host, SettingSource.ENVIRONMENT, "SOT_SELF_HOST")
     else:
-        yield SettingRow("box.host", here.declared_host, MACHINE, "the host name")
+        yield SettingRow("box.host", here.declared_host, SettingSource.MACHINE, "the host name")
     named = (name for kind in harnesses.known() for name in kind.variables if os.environ.get(name))
     for setting, variable in {**VARIABLES, "session.id": next(named, "")}.items():
         text = os.environ.get(variable)
         yield (
-            SettingRow(setting, _redacted("", text), ENVIRONMENT, variable)
+            SettingRow(setting, _redacted("", text), SettingSource.ENVIRONMENT, variable)
             if text
-            else SettingRow(setting, None, DEFAULT)
+            else SettingRow(setting, None, SettingSource.DEFAULT)
         )
 
 

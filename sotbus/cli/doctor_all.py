@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from sotbus.admin.doctor.boxes import ABSENT, THROUGH_HUB, UNCHECKED, WARNING, BoxVerdict, judge
-from sotbus.admin.doctor.check import FAULT, OK, NotChecked
+from sotbus.admin.doctor.boxes import BoxStatus, BoxVerdict, FilingWay, judge
+from sotbus.admin.doctor.check import NotChecked
 from sotbus.cli import layout, output
 from sotbus.client.session.autostart import start_hint
 from sotbus.config.loader import setup_record
@@ -24,7 +24,13 @@ if TYPE_CHECKING:
 
 TITLES = ("BOX", "STATUS", "VERSION", "ROLE", "TRANSPORT", "FILES MAIL", "REPLIES", "LOCK MANAGER")
 
-COLOURS = {OK: output.GREEN, WARNING: output.YELLOW, FAULT: output.RED, ABSENT: output.DIM, UNCHECKED: output.DIM}
+COLOURS = {
+    BoxStatus.OK: output.GREEN,
+    BoxStatus.WARNING: output.YELLOW,
+    BoxStatus.FAULT: output.RED,
+    BoxStatus.ABSENT: output.DIM,
+    BoxStatus.UNCHECKED: output.DIM,
+}
 
 SEE_DOCTOR = "run 'sotbus doctor' for details"
 
@@ -36,7 +42,7 @@ def report_all(place: Place, *, as_json: bool) -> int:
         output.out(json.dumps([{"status": verdict.status} | asdict(verdict) for verdict in verdicts]))
     else:
         _print(verdicts)
-    return EX_FAILED if any(verdict.status == FAULT for verdict in verdicts) else 0
+    return EX_FAILED if any(verdict.status == BoxStatus.FAULT for verdict in verdicts) else 0
 
 
 def _verdicts(place: Place) -> list[BoxVerdict]:
@@ -56,7 +62,7 @@ def _verdicts(place: Place) -> list[BoxVerdict]:
         text, remedy = str(place.config_problem or reason), SEE_DOCTOR
     except SotbusError as error:
         text, remedy = str(error), error.hint or SEE_DOCTOR
-    here.add(FAULT, f"this box cannot ask the others: {text}", remedy)
+    here.add(BoxStatus.FAULT, f"this box cannot ask the others: {text}", remedy)
     return [here]
 
 
@@ -80,16 +86,21 @@ def _print(verdicts: Sequence[BoxVerdict]) -> None:
             output.out(output.fitted(output.shown(f"{verdict.node}: {finding.text}"), 1))
             output.out(output.fitted(output.shown(f"  -> {finding.remedy}"), 1))
     counts = Counter(verdict.status for verdict in verdicts)
-    summary = f"{'faults in ' + str(counts[FAULT]) + ' of' if counts[FAULT] else 'no faults in'} "
+    faults = counts[BoxStatus.FAULT]
+    summary = f"faults in {faults} of " if faults else "no faults in "
     summary += counted(len(verdicts), "box", "boxes")
-    remarks = {WARNING: "with a warning", ABSENT: "absent (roaming or in a pool)", UNCHECKED: "not checked"}
+    remarks = {
+        BoxStatus.WARNING: "with a warning",
+        BoxStatus.ABSENT: "absent (roaming or in a pool)",
+        BoxStatus.UNCHECKED: "not checked",
+    }
     summary += "".join(f", {counts[status]} {remark}" for status, remark in remarks.items() if counts[status])
-    output.out(output.colour(summary, output.RED if counts[FAULT] else output.GREEN))
+    output.out(output.colour(summary, output.RED if faults else output.GREEN))
 
 
 def _cells(verdict: BoxVerdict) -> list[str | None]:
-    status = "down" if verdict.state == "down" and verdict.status == FAULT else verdict.status
-    files = "through hub" if verdict.files == THROUGH_HUB else verdict.files
+    status = "down" if verdict.state == "down" and verdict.status == BoxStatus.FAULT else verdict.status
+    files = "through hub" if verdict.files == FilingWay.THROUGH_HUB else verdict.files
     replies = None if verdict.replies is None else "yes" if verdict.replies else "no"
     return [
         verdict.node,

@@ -9,7 +9,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from sotbus.bus.feed.naming import format_route, format_time, mark_sender
-from sotbus.bus.feed.runs import PAUSE_S, Folded, Run, Runs
+from sotbus.bus.feed.runs import PAUSE_S, Folded, RequestRun, Runs
 from sotbus.cli import layout, output
 from sotbus.cli.messages import CONTINUATION, as_json
 from sotbus.machine.text import counted
@@ -50,12 +50,12 @@ class FeedPrinter:
         self._follows = follows
         self._width = 0
         self._runs = Runs()
-        self._growing: dict[Run, float] = {}  # each with the monotonic time of its last row
+        self._growing: dict[RequestRun, float] = {}  # each with the monotonic time of its last row
         self._drawn: list[str] = []
 
-    def choose_lines(self, rows: Merger, most: int | None) -> tuple[Iterator[PastMessage | Run], int]:
+    def choose_lines(self, rows: Merger, most: int | None) -> tuple[Iterator[PastMessage | RequestRun], int]:
         """Return the last ``most`` lines of the past mail, or all, and the number of lines that it has."""
-        lines: Iterable[PastMessage | Run]
+        lines: Iterable[PastMessage | RequestRun]
         if self._folds:
             lines = Folded(rows, self._runs)
             length = len(lines)
@@ -68,7 +68,7 @@ class FeedPrinter:
         """Print the mail that has arrived, and the runs that have ended."""
         self._print(self._fold_new(rows))
 
-    def _fold_new(self, rows: Iterable[FeedRow]) -> Iterator[PastMessage | Run]:
+    def _fold_new(self, rows: Iterable[FeedRow]) -> Iterator[PastMessage | RequestRun]:
         rest = iter(rows)
         while batch := list(islice(rest, MEASURED)):
             runs = [self._runs.add(row) for row in batch]  # first, so that the beginning of a fast run is folded too
@@ -83,18 +83,18 @@ class FeedPrinter:
                 del self._growing[run]
                 yield run
 
-    def print_past(self, lines: Iterable[PastMessage | Run]) -> None:
+    def print_past(self, lines: Iterable[PastMessage | RequestRun]) -> None:
         """Print the result of :meth:`choose_lines`."""
         self._print(self._keep_growing(lines) if self._follows else lines)
 
-    def _keep_growing(self, lines: Iterable[PastMessage | Run]) -> Iterator[PastMessage | Run]:
+    def _keep_growing(self, lines: Iterable[PastMessage | RequestRun]) -> Iterator[PastMessage | RequestRun]:
         for line in lines:
-            if isinstance(line, Run) and not line.is_over(time.time()):
+            if isinstance(line, RequestRun) and not line.is_over(time.time()):
                 self._growing[line] = time.monotonic()
             else:
                 yield line
 
-    def _print(self, lines: Iterable[PastMessage | Run]) -> None:
+    def _print(self, lines: Iterable[PastMessage | RequestRun]) -> None:
         """Print lines, and then redraw the runs that may still grow."""
         self._print_now(lines)
         live = [_clip(self._format(run, is_bold=False)) for run in list(self._growing)[-MAX_LIVE:]]
@@ -116,7 +116,7 @@ class FeedPrinter:
             output.out_lines(ERASE_LINE_ABOVE * len(self._drawn))
             self._drawn = []
 
-    def _print_now(self, lines: Iterable[PastMessage | Run]) -> None:
+    def _print_now(self, lines: Iterable[PastMessage | RequestRun]) -> None:
         rest = iter(lines)
         first = list(islice(rest, MEASURED))
         for line in first:
@@ -129,10 +129,10 @@ class FeedPrinter:
         if layout.cells(route) <= WIDEST_ROUTE:
             self._width = max(self._width, layout.cells(route))
 
-    def _format(self, line: PastMessage | Run, *, is_bold: bool = True) -> str:
+    def _format(self, line: PastMessage | RequestRun, *, is_bold: bool = True) -> str:
         route = _format_route(line)
         self._measure(route)
-        if isinstance(line, Run):
+        if isinstance(line, RequestRun):
             at = line.ended
             ending = "-"
             text = _summarise(line)
@@ -144,13 +144,13 @@ class FeedPrinter:
         return f"{output.colour(heading, output.BOLD) if is_bold else heading}  {text}"
 
 
-def _format_route(line: PastMessage | Run) -> str:
-    if not isinstance(line, Run):
+def _format_route(line: PastMessage | RequestRun) -> str:
+    if not isinstance(line, RequestRun):
         return format_route(line)
     return message.shown(f"{mark_sender(line.asker, is_verified=line.is_verified)} -> {line.responder}")
 
 
-def _summarise(run: Run) -> str:
+def _summarise(run: RequestRun) -> str:
     counts = [f"{counted(run.requests, 'request')} since {format_time(run.began)}"]
     counts += (f"{number} {message.shown(trouble)}" for trouble, number in run.troubles.items())
     if run.last_error is None:

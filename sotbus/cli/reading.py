@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from sotbus.bus.feed.entry import FeedEntry
     from sotbus.bus.feed.filters import MailFilter
-    from sotbus.bus.feed.naming import Naming
+    from sotbus.bus.feed.naming import FeedNaming
     from sotbus.bus.feed.reader import MailReader
     from sotbus.bus.feed.selection import NameMatcher
     from sotbus.client.session.client import Client
@@ -162,11 +162,11 @@ class MailView:
         return bearers.sessions if bearers else []
 
     @cached_property
-    def naming(self) -> Naming:
-        from sotbus.bus.feed.naming import Naming  # slow to import
+    def naming(self) -> FeedNaming:
+        from sotbus.bus.feed.naming import FeedNaming  # slow to import
         from sotbus.plugin.own_node import own_node_name
 
-        return Naming(own_node_name(self.client), self._find_name, self.nicknames.of)
+        return FeedNaming(own_node_name(self.client), self._find_name, self.nicknames.of)
 
     @cached_property
     def shows_names(self) -> bool:

@@ -6,9 +6,9 @@ The faults of a link between the hub and a spoke are the spoke's, so that every 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from sotbus.admin.doctor.check import FAULT, OK
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, RIGHTS, SEND
 from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
 from sotbus.wire.boxes import ContactOutcome
@@ -18,11 +18,24 @@ if TYPE_CHECKING:
 
     from sotbus.wire.boxes import BoxContact, Boxes, BoxReport
 
-WARNING, ABSENT, UNCHECKED = "warning", "absent", "unchecked"
-"""The statuses of a box besides ``OK`` and ``FAULT``. None of them is a fault."""
 
-ITSELF, THROUGH_HUB, NOT_AT_ALL = "itself", "hub", "no"
-"""The ways in which a box files mail for handles."""
+class BoxStatus(StrEnum):
+    """The verdict on a box, in a word. Only ``FAULT`` makes the command fail."""
+
+    OK = "ok"
+    WARNING = "warning"
+    FAULT = "fault"
+    ABSENT = "absent"
+    UNCHECKED = "unchecked"
+
+
+class FilingWay(StrEnum):
+    """The way in which a box files mail for handles."""
+
+    ITSELF = "itself"
+    THROUGH_HUB = "hub"
+    NOT_AT_ALL = "no"
+
 
 SINGLE = "single"
 """The role of a box that is linked with no other box of its user."""
@@ -40,10 +53,10 @@ NEEDED_FOR = {
 
 
 @dataclass
-class Finding:
+class BoxFinding:
     """A fault of a box, or a warning."""
 
-    status: str
+    status: BoxStatus
     text: str
     remedy: str
 
@@ -58,20 +71,20 @@ class BoxVerdict:
     version: str | None = None
     transport: str | None = None
     lock_manager: str | None = None
-    files: str | None = None
+    files: FilingWay | None = None
     replies: bool | None = None
-    findings: list[Finding] = field(default_factory=list)
+    findings: list[BoxFinding] = field(default_factory=list)
 
     @property
-    def status(self) -> str:
-        """The worst status of its findings; without any, ``OK`` if it is up."""
+    def status(self) -> BoxStatus:
+        """The worst status of its findings; without any, ``BoxStatus.OK`` if it is up."""
         found = {finding.status for finding in self.findings}
         if found:
-            return FAULT if FAULT in found else WARNING
-        return {"up": OK, "down": ABSENT}.get(self.state, UNCHECKED)
+            return BoxStatus.FAULT if BoxStatus.FAULT in found else BoxStatus.WARNING
+        return {"up": BoxStatus.OK, "down": BoxStatus.ABSENT}.get(self.state, BoxStatus.UNCHECKED)
 
-    def add(self, status: str, text: str, remedy: str) -> None:
-        self.findings.append(Finding(status, text, remedy))
+    def add(self, status: BoxStatus, text: str, remedy: str) -> None:
+        self.findings.append(BoxFinding(status, text, remedy))
 
 
 @dataclass(frozen=True)
@@ -120,9 +133,9 @@ def _check_as_spoke(here: BoxVerdict, boxes: Boxes, hub: BoxContact, has_several
     if hub.outcome == ContactOutcome.DOWN:
         here.replies = False
         lost = "file mail for handles or reach other boxes" if own.relies_on_hub else "reach other boxes"
-        here.add(WARNING, f"it cannot {lost} while its hub is down", f"see {hub.node}")
+        here.add(BoxStatus.WARNING, f"it cannot {lost} while its hub is down", f"see {hub.node}")
         if own.relies_on_hub:
-            here.files = NOT_AT_ALL
+            here.files = FilingWay.NOT_AT_ALL
             return
     else:
         _check_rights(here, LinkEnd(own.node, hub.allow), LinkEnd(hub.node, hub.granted), own, has_several)
@@ -141,7 +154,7 @@ def _own_hub(boxes: Boxes, hub: BoxContact, spokes: Sequence[BoxVerdict]) -> Box
         _check_filing(verdict, hub.report, None)
         if boxes.unlisted:
             remedy = _trust(hub.node, boxes.own.node, [*(hub.granted or ()), LIST, FORWARD])
-            verdict.add(WARNING, f"its other spokes are not checked: {boxes.unlisted}", remedy)
+            verdict.add(BoxStatus.WARNING, f"its other spokes are not checked: {boxes.unlisted}", remedy)
     return verdict
 
 
@@ -169,14 +182,16 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
             remedy = f"start {node}, and run 'sotbus doctor' there"
             if contact.role != HUB:
                 remedy += f"; if it is often switched off, {roaming_remedy([node], asker)}"
-            verdict.add(FAULT, f"it is down: {contact.detail or 'no link'}", contact.hint or remedy)
+            verdict.add(BoxStatus.FAULT, f"it is down: {contact.detail or 'no link'}", contact.hint or remedy)
     elif (
         contact.outcome == ContactOutcome.WITHHELD and contact.granted is not None
     ):  # otherwise its rights get a finding
         remedy = _trust(node, asker, [*contact.granted, LIST])
-        verdict.add(WARNING, f"it does not report: {contact.detail}", remedy)
+        verdict.add(BoxStatus.WARNING, f"it does not report: {contact.detail}", remedy)
     if contact.clash:
-        verdict.add(FAULT, f"on {asker}, {contact.clash}", "run 'sotbus unlink' for these two, and link them again")
+        verdict.add(
+            BoxStatus.FAULT, f"on {asker}, {contact.clash}", "run 'sotbus unlink' for these two, and link them again"
+        )
     return _reported(verdict, contact.report) if contact.report is not None else verdict
 
 
@@ -194,30 +209,32 @@ def _reported(verdict: BoxVerdict, report: BoxReport) -> BoxVerdict:
 def _check_filing(verdict: BoxVerdict, report: BoxReport, hub: BoxReport | None) -> None:
     """Judge how a box files mail for handles. ``hub`` is the report of its hub, or None if that is unknown."""
     if not report.obstacle:
-        verdict.files = ITSELF
+        verdict.files = FilingWay.ITSELF
     elif not report.relies_on_hub:
-        verdict.files = NOT_AT_ALL
-        verdict.add(FAULT, f"it cannot file mail: {report.obstacle}", _filing_remedy(report))
+        verdict.files = FilingWay.NOT_AT_ALL
+        verdict.add(BoxStatus.FAULT, f"it cannot file mail: {report.obstacle}", _filing_remedy(report))
     elif hub is not None:
         finding = hand_over_fault(report, verdict.role or "", hub)
-        verdict.files = THROUGH_HUB if finding is None else NOT_AT_ALL
+        verdict.files = FilingWay.THROUGH_HUB if finding is None else FilingWay.NOT_AT_ALL
         verdict.findings += [finding] if finding else []
 
 
-def hand_over_fault(guest: BoxReport, role: str, hub: BoxReport) -> Finding | None:
+def hand_over_fault(guest: BoxReport, role: str, hub: BoxReport) -> BoxFinding | None:
     """Return why a hub would not file the mail of a guest that cannot append, or None if it would.
 
     :param role: the role that the hub gives the guest.
     """
     if hub.obstacle:
         text = f"its mail is filed by {hub.node}, which cannot file mail: {hub.obstacle}"
-        return Finding(FAULT, text, _filing_remedy(hub))
+        return BoxFinding(BoxStatus.FAULT, text, _filing_remedy(hub))
     if guest.record != hub.record:
         text = f"it cannot append to its comm folder, which is not that of its hub {hub.node}"
-        return Finding(FAULT, text, f"run 'sotbus doctor' on {guest.node}, and see shared-folders.md in the manual")
+        return BoxFinding(
+            BoxStatus.FAULT, text, f"run 'sotbus doctor' on {guest.node}, and see shared-folders.md in the manual"
+        )
     if role != GUEST:
         text = f"it cannot append, and {hub.node} files mail by address only for a guest"
-        return Finding(FAULT, text, f"on {hub.node}, run 'sotbus keys trust {guest.node} --role guest'")
+        return BoxFinding(BoxStatus.FAULT, text, f"on {hub.node}, run 'sotbus keys trust {guest.node} --role guest'")
     return None
 
 
@@ -244,12 +261,14 @@ def _check_rights(
             more = "" if end.grants is not None else SAME_USER + " --default-route" * (has_several and end is spoke)
             remedy = _trust(end.node, other.node, granted, more)
             verdict.add(
-                FAULT if stops_replies else WARNING, f"{end.node} does not grant {other.node} {effects}", remedy
+                BoxStatus.FAULT if stops_replies else BoxStatus.WARNING,
+                f"{end.node} does not grant {other.node} {effects}",
+                remedy,
             )
     if has_several and report is not None and spoke.grants is not None and report.default_route != hub.node:
         verdict.replies = False
         verdict.add(
-            FAULT,
+            BoxStatus.FAULT,
             f"{hub.node} is not its default route, so it cannot address the other spokes or reply to all their mail",
             f"on {spoke.node}, run 'sotbus keys trust {hub.node} --default-route'",
         )

@@ -21,7 +21,7 @@ from sotbus.admin.link import (
 )
 from sotbus.admin.link.facts import write_peers
 from sotbus.admin.link.invitation import ListedNode
-from sotbus.admin.link.local import UNIT, LocalBox
+from sotbus.admin.link.local import LocalBox, NodeStarter
 from sotbus.admin.link.pairing import OTHERS_S, Confirm
 from sotbus.admin.link.planning import Options
 from sotbus.admin.link.side import Side
@@ -163,7 +163,7 @@ class Inviting:
         here.do("await_others", OTHERS_S)
         if failure := self.local.node.listen_failure():
             notes.append(f"Others cannot connect to this box: {failure}")
-        if (offer.listen or here.facts.listen) and self.local.starts_by() != UNIT:
+        if (offer.listen or here.facts.listen) and self.local.starts_by() != NodeStarter.UNIT:
             notes.append(report.reboot_warning(here.facts.host))
         return notes
 

@@ -9,6 +9,7 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import asdict
+from enum import StrEnum
 from functools import cached_property, partial
 
 from sotbus.admin.link import addresses, endpoints, folder_owner, grants, inbox_state, pool_stamp, probes, transports
@@ -48,7 +49,12 @@ LOCK_WAIT_S = 60.0
 
 POLL_S = 0.1
 
-UNIT, AUTOSTART = "unit", "autostart"
+
+class NodeStarter(StrEnum):
+    """The means by which a box's node starts after a reboot."""
+
+    UNIT = "unit"
+    AUTOSTART = "autostart"
 
 
 class LocalBox:
@@ -206,9 +212,11 @@ class LocalBox:
         return transports.load(via, self.node.config, self.node.box.declared_host)
 
     def starts_by(self) -> str:
-        """Return what starts this box's node after a reboot: ``UNIT``, ``AUTOSTART`` or ``""``."""
+        """Return the value of this box's :class:`NodeStarter`, or ``""`` if nothing starts its node."""
         self.node.reload()
-        return UNIT if self.node.record.unit else AUTOSTART if self.node.config.node_autostart else ""
+        if self.node.record.unit:
+            return NodeStarter.UNIT.value
+        return NodeStarter.AUTOSTART.value if self.node.config.node_autostart else ""
 
     def open_port(self, listen: str, token: str) -> bool:
         """Listen on an address so that the other box can test its connection; send ``token`` to whoever connects.

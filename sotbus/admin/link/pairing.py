@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from sotbus.admin.link import endpoints, grants, inbox_rights, planning, probes, report, selection, ssh, survey
 from sotbus.admin.link.facts import Change, LinkFacts, may_reach
-from sotbus.admin.link.local import AUTOSTART, UNIT, LocalBox
+from sotbus.admin.link.local import LocalBox, NodeStarter
 from sotbus.admin.link.planning import DialRoute, Options
 from sotbus.admin.link.remote_command import SshRoute
 from sotbus.admin.link.side import Side
@@ -466,7 +466,9 @@ def _if_gone(hub: Peer, *spokes: LinkFacts) -> str:
 def _restart_warnings(halves: Sequence[tuple[Side, Change]], transport: LinkTransport | None) -> Iterator[str]:
     """Warn if nothing will start the hub's node after a reboot."""
     for (hub, _), (_, of_spoke) in (halves, halves[::-1]):
-        if of_spoke.entry.role != HUB or (starts_by := hub.starts_by()) == UNIT:
+        if of_spoke.entry.role != HUB or (starts_by := hub.starts_by()) == NodeStarter.UNIT:
             continue
-        if not (starts_by == AUTOSTART and transport and transport.method.starts_node and of_spoke.entry.address):
+        if not (
+            starts_by == NodeStarter.AUTOSTART and transport and transport.method.starts_node and of_spoke.entry.address
+        ):
             yield f"- {report.reboot_warning(hub.facts.host)}"

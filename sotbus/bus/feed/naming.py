@@ -47,7 +47,7 @@ class Party(NamedTuple):
     is_placed: bool = True
 
 
-class Naming:
+class FeedNaming:
     """The source of the names in the feed of the node ``here``.
 
     :param look_up: returns the name for the ID of one of its sessions, or ``""``.

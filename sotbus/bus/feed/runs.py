@@ -55,7 +55,7 @@ def find_part(stored: StoredMessage) -> str:
     return REQUEST if is_request and not stored.is_from_person else ""
 
 
-class Run:
+class RequestRun:
     """The requests of one asker to one recipient without a long pause, and their responses.
 
     ``last`` is the latest request, or else response. ``troubles`` counts the error replies as ``FAILED``, and the
@@ -118,10 +118,10 @@ class Runs:
     """The assignment of the feed's rows, oldest first, to their runs."""
 
     def __init__(self) -> None:
-        self._by_names: dict[tuple[str, str], Run] = {}
-        self._by_request: dict[str, Run] = {}
+        self._by_names: dict[tuple[str, str], RequestRun] = {}
+        self._by_request: dict[str, RequestRun] = {}
 
-    def add(self, row: FeedRow) -> Run | None:
+    def add(self, row: FeedRow) -> RequestRun | None:
         """Count a row in its run, and return that. Return None for a row that has no part in any."""
         if not row.part:
             return None
@@ -133,7 +133,7 @@ class Runs:
         if run is not None and run.is_over(_read_time(data.at)):
             run.is_closed = True
         if run is None or run.is_closed:
-            run = Run(*names, row)
+            run = RequestRun(*names, row)
             self._by_names[names] = run
         run.add(row)
         if row.part == REQUEST and data.id:
@@ -152,7 +152,7 @@ class Folded:
 
     def __init__(self, rows: Iterable[FeedRow], runs: Runs) -> None:
         self._rows = rows
-        self._runs: dict[str, Run] = {}  # the folded ones, by the key of the first row
+        self._runs: dict[str, RequestRun] = {}  # the folded ones, by the key of the first row
         self._length = 0
         for row in rows:
             self._length += 1
@@ -164,7 +164,7 @@ class Folded:
     def __len__(self) -> int:
         return self._length
 
-    def __iter__(self) -> Iterator[PastMessage | Run]:
+    def __iter__(self) -> Iterator[PastMessage | RequestRun]:
         replay = Runs()
         for row in self._rows:
             so_far = replay.add(row)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.feed.entry import STORE
 from sotbus.bus.feed.filters import build_filter, sift_ending
-from sotbus.bus.feed.naming import Naming, cut_text
+from sotbus.bus.feed.naming import FeedNaming, cut_text
 from sotbus.bus.feed.runs import find_part, is_from_program, is_program_id
 from sotbus.bus.feed.selection import NameMatcher, split_name
 from sotbus.errors import RegistryUnreadable
@@ -79,7 +79,7 @@ class BoxSearch:
         self._find_bearers = find_bearers
         self._budget = budget
         self._numbers = count()
-        self._naming = Naming(here, find_name, self._find_nickname, reader=query.reader, locate=self._locate)
+        self._naming = FeedNaming(here, find_name, self._find_nickname, reader=query.reader, locate=self._locate)
         self._filter = build_filter(
             since="",  # the reader applies it, to the past mail only
             grep=None if query.grep is None else re.compile(query.grep),

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from sotbus.bus.feed.entry import FeedEntry
-    from sotbus.bus.feed.naming import Naming, Party
+    from sotbus.bus.feed.naming import FeedNaming, Party
     from sotbus.wire.history import Bearer
 
 _NO_STRING = r"none|true|false|-?inf|[-+.e\d]+|[\[{].*"
@@ -36,7 +36,7 @@ class NameMatcher:
     :param bearers: this node's sessions that have or had the name.
     """
 
-    def __init__(self, naming: Naming, typed: str, bearers: Sequence[Bearer]) -> None:
+    def __init__(self, naming: FeedNaming, typed: str, bearers: Sequence[Bearer]) -> None:
         self._naming = naming
         self._typed = typed
         self._may_be_pasted = any(mark in typed for mark in "@:/")

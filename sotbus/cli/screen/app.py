@@ -8,6 +8,7 @@ import sys
 import time
 from collections import deque
 from contextlib import suppress
+from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -17,7 +18,7 @@ from textual.binding import Binding
 from sotbus.cli import caller
 from sotbus.cli.screen import needs, pages, tables
 from sotbus.cli.screen.driver import Driver
-from sotbus.cli.screen.pages import Entry, error_lines
+from sotbus.cli.screen.pages import ListEntry, error_lines
 from sotbus.cli.screen.prompt import LineEditor
 from sotbus.cli.screen.tables import StyledLine, display_name
 from sotbus.cli.screen.widgets import MARGIN, Items, Lines, wrapped
@@ -42,20 +43,29 @@ if TYPE_CHECKING:
     from sotbus.cli.screen.sender import UserSender
     from sotbus.wire.results import Need, Overview, SendResult
 
-SESSIONS, THREADS, FEED, FAILURES, NEEDS = "sessions", "threads", "feed", "failures", "needs"
+
+class ScreenPage(StrEnum):
+    """The pages between which the screen switches."""
+
+    SESSIONS = "sessions"
+    THREADS = "threads"
+    FEED = "feed"
+    FAILURES = "failures"
+    NEEDS = "needs"
+
 
 KEYS = {
-    SESSIONS: "↑↓ select  / filter  enter threads  s send  r reply  f failures  q quit",
-    THREADS: "↑↓ select  s send  r reply  esc back  q quit",
-    FEED: "↑↓ select  end follow  enter threads  esc back  q quit",
-    FAILURES: "↑↓ scroll  esc back  q quit",
-    NEEDS: "↑↓ select  d dismiss  esc back  q quit",
+    ScreenPage.SESSIONS: "↑↓ select  / filter  enter threads  s send  r reply  f failures  q quit",
+    ScreenPage.THREADS: "↑↓ select  s send  r reply  esc back  q quit",
+    ScreenPage.FEED: "↑↓ select  end follow  enter threads  esc back  q quit",
+    ScreenPage.FAILURES: "↑↓ scroll  esc back  q quit",
+    ScreenPage.NEEDS: "↑↓ select  d dismiss  esc back  q quit",
 }
 
 MORE_KEYS = "m feed  p pause  u resume  P pause all  U resume all  n needs you  d dismiss"
 """The other line of keys below the list of sessions."""
 
-PAGE_KEYS = {"m": FEED, "f": FAILURES, "n": NEEDS}
+PAGE_KEYS = {"m": ScreenPage.FEED, "f": ScreenPage.FAILURES, "n": ScreenPage.NEEDS}
 
 PAUSE_KEYS = {"p": "pause", "P": "pause", "u": "resume", "U": "resume"}
 
@@ -112,7 +122,7 @@ class Top(App[int]):
         self._trouble: SotbusError | None = None
         self._rates: deque[float] = deque(maxlen=RATES_KEPT)
         self._counted = 0, 0, 0.0  # the node's pid, its counter, and when that was read
-        self._page = SESSIONS
+        self._page = ScreenPage.SESSIONS
         self._wanted = ""
         self._left_at: Hashable = None  # the selection to return to
         self._opened: Session | None = None  # the session whose threads are shown
@@ -206,13 +216,13 @@ class Top(App[int]):
         overview = self._overview
         assert overview is not None
         version = overview.pid, overview.messages, len(overview.sessions), time.monotonic() // FEED_KEPT_S
-        has_room = self._page == SESSIONS and len(self._items.items) < self.size.height
-        if version == self._feed_version or not (has_room or self._page == FEED):
+        has_room = self._page == ScreenPage.SESSIONS and len(self._items.items) < self.size.height
+        if version == self._feed_version or not (has_room or self._page == ScreenPage.FEED):
             return
         try:
             self._feed, self._feed_version = await self._monitor.feed(), version
         except SotbusError as error:
-            if self._page == FEED:  # a failure of the feed need not disturb the list of sessions
+            if self._page == ScreenPage.FEED:  # a failure of the feed need not disturb the list of sessions
                 self._status = error_lines(error)
 
     def _is_me(self, session: Session) -> bool:
@@ -238,16 +248,16 @@ class Top(App[int]):
             ]
         if overview is not None:
             draw = {
-                SESSIONS: self._sessions,
-                THREADS: self._threads,
-                FEED: self._whole_feed,
-                FAILURES: self._failures,
-                NEEDS: self._needs,
+                ScreenPage.SESSIONS: self._sessions,
+                ScreenPage.THREADS: self._threads,
+                ScreenPage.FEED: self._whole_feed,
+                ScreenPage.FAILURES: self._failures,
+                ScreenPage.NEEDS: self._needs,
             }
             heading, foot = draw[self._page](overview)
             head += [pages.rule(width), StyledLine(" " * MARGIN + heading.text, heading.style)]
         foot += wrapped(self._status, width)[:4]
-        keys = [MORE_KEYS, KEYS[SESSIONS]] if self._page == SESSIONS else [KEYS[self._page]]
+        keys = [MORE_KEYS, KEYS[ScreenPage.SESSIONS]] if self._page == ScreenPage.SESSIONS else [KEYS[self._page]]
         if (prompt := self._prompt) is not None:
             foot += [
                 StyledLine(prompt.question, "bold"),
@@ -255,7 +265,7 @@ class Top(App[int]):
             ]
             keys = ["enter send  esc cancel" if prompt.deliver else "enter keep the filter  esc clear it"]
         foot += (StyledLine(line, "reverse") for line in keys)
-        if overview is not None and self._page == SESSIONS:
+        if overview is not None and self._page == ScreenPage.SESSIONS:
             head[:0] = needs.summary(overview, self.size.height - len(head) - len(foot) - MIN_LIST_LINES)
             room = self.size.height - len(head) - len(foot) - self._items.virtual_size.height
             foot[:0] = self._feed_end(room)
@@ -337,10 +347,10 @@ class Top(App[int]):
     def _needs(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
         listed = overview.needs
         formatted = enumerate(zip(listed, needs.entries(listed, self._items.text_width), strict=True))
-        self._show_entries(Entry(need.dismiss or index, lines, need=need) for index, (need, lines) in formatted)
+        self._show_entries(ListEntry(need.dismiss or index, lines, need=need) for index, (need, lines) in formatted)
         return StyledLine(needs.title(overview), "bold"), []
 
-    def _show_entries(self, entries: Iterable[Entry]) -> None:
+    def _show_entries(self, entries: Iterable[ListEntry]) -> None:
         fitted = [entry._replace(lines=wrapped(entry.lines, self._items.text_width)) for entry in entries]
         self._items.show(
             fitted, (len(entry.lines) for entry in fitted), lambda entry: entry.lines, lambda entry: entry.key
@@ -387,17 +397,17 @@ class Top(App[int]):
             self._status = [StyledLine("A message is still being sent. Press Ctrl-C to quit anyway.")]
         elif key == "q":
             self.exit(0)
-        elif key == "slash" and self._page == SESSIONS:
+        elif key == "slash" and self._page == ScreenPage.SESSIONS:
             self._prompt = LineEditor("Filter by name, box, harness, state, summary or 'unread':", before=self._wanted)
         elif key == "enter" and isinstance(selected, Session):
             self._open(selected)
-        elif key == "enter" and self._page == FEED and isinstance(selected, Entry) and selected.message:
+        elif key == "enter" and self._page == ScreenPage.FEED and isinstance(selected, ListEntry) and selected.message:
             self._open_party(selected.message)
-        elif key in PAUSE_KEYS and self._page == SESSIONS:
+        elif key in PAUSE_KEYS and self._page == ScreenPage.SESSIONS:
             self._pause(PAUSE_KEYS[key], selected, everyone=key.isupper())
         elif key == "d" and isinstance(selected, Session):
             self._dismiss_session(selected)
-        elif key == "d" and isinstance(selected, Entry) and selected.need:
+        elif key == "d" and isinstance(selected, ListEntry) and selected.need:
             self._dismiss_need(selected.need)
         elif key in PAGE_KEYS:
             self._turn_to(PAGE_KEYS[key])
@@ -407,9 +417,9 @@ class Top(App[int]):
             self._items.move(0)
             self._write_to(to.address, tables.names_by_address([to])[to.address], "Send to")
         elif key == "r":
-            self._reply(selected.message if isinstance(selected, Entry) else None)
-        elif key == "escape" and self._page != SESSIONS:
-            self._turn_to(SESSIONS)
+            self._reply(selected.message if isinstance(selected, ListEntry) else None)
+        elif key == "escape" and self._page != ScreenPage.SESSIONS:
+            self._turn_to(ScreenPage.SESSIONS)
         elif key == "escape" and self._wanted:
             self._wanted = ""
             self._items.move(0)
@@ -418,7 +428,7 @@ class Top(App[int]):
     def _open(self, session: Session) -> None:
         if session.local:
             self._items.move(0)
-            self._turn_to(THREADS, session)
+            self._turn_to(ScreenPage.THREADS, session)
         else:
             how = pages.how_to_run(session, "top")
             where = f"The mail of {display_name(session)} is on {shown(session.box)}; {how} to read it."
@@ -431,7 +441,7 @@ class Top(App[int]):
         for address in (message.to, message.sender):
             for session in overview.sessions:
                 if session.local and address in pages.addresses(session, overview):
-                    self._turn_to(THREADS, session)
+                    self._turn_to(ScreenPage.THREADS, session)
                     return
         self._status = [StyledLine("Neither its sender nor its recipient is running on this box.")]
 
@@ -500,7 +510,7 @@ class Top(App[int]):
             if (me := self._me()) is None:
                 self._status = [StyledLine("You have no mail. Press s to write to the selected session.")]
             else:
-                self._turn_to(THREADS, me)
+                self._turn_to(ScreenPage.THREADS, me)
         elif message is None or message.to:
             self._status = [
                 StyledLine("Select a message that this session received, or press s to write to the session.")
@@ -541,13 +551,13 @@ class Top(App[int]):
         self._draw()
         self._due.set()
 
-    def _turn_to(self, page: str, opened: Session | None = None) -> None:
-        if self._page == SESSIONS:
+    def _turn_to(self, page: ScreenPage, opened: Session | None = None) -> None:
+        if self._page == ScreenPage.SESSIONS:
             self._left_at = self._items.chosen
         self._page, self._opened, self._messages = page, opened, None
         self._seen.clear()
         self._items.clear()
-        if page == SESSIONS and self._left_at is not None:
+        if page == ScreenPage.SESSIONS and self._left_at is not None:
             self._items.chosen = self._left_at
             self.call_after_refresh(self._reveal)
         self._due.set()

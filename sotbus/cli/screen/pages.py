@@ -29,7 +29,7 @@ PREVIEW_LINES = 4
 """Number of lines below the feed for the text of the selected message."""
 
 
-class Entry(NamedTuple):
+class ListEntry(NamedTuple):
     """An item of a scrolling list in ``sotbus top``.
 
     In a session's threads and in the feed, it is a message. On the page of failures, it is a failure or the state of a
@@ -83,7 +83,7 @@ def latest_failures(events: Sequence[Event], width: int) -> list[StyledLine]:
     return [rule(width, f"Recent failures ({len(events)})"), *lines[:EVENT_LINES]] if lines else []
 
 
-def thread_entries(messages: Sequence[PastMessage], names: Mapping[str, str]) -> Iterator[Entry]:
+def thread_entries(messages: Sequence[PastMessage], names: Mapping[str, str]) -> Iterator[ListEntry]:
     """Yield a list item, with a unique key, for each message on the page that shows a session's threads.
 
     A message that was sent to a handle has no ID, so two such messages can be identical. To tell them apart, the key
@@ -92,14 +92,14 @@ def thread_entries(messages: Sequence[PastMessage], names: Mapping[str, str]) ->
     return _entries(messages, lambda message: tables.message_lines(message, names))
 
 
-def _entries(messages: Sequence[PastMessage], lines: Callable[[PastMessage], list[StyledLine]]) -> Iterator[Entry]:
+def _entries(messages: Sequence[PastMessage], lines: Callable[[PastMessage], list[StyledLine]]) -> Iterator[ListEntry]:
     copies: Counter[Hashable] = Counter()
     for message in messages:
         copies[key := (message.id, message.at, message.from_, message.to, message.text)] += 1
-        yield Entry((key, copies[key]), lines(message), message)
+        yield ListEntry((key, copies[key]), lines(message), message)
 
 
-def feed_entries(messages: Sequence[PastMessage]) -> list[Entry]:
+def feed_entries(messages: Sequence[PastMessage]) -> list[ListEntry]:
     """Return one line for each message of the feed: its local time, its sender and recipient, and its text."""
 
     def line(message: PastMessage) -> list[StyledLine]:
@@ -129,7 +129,7 @@ def _local_time(stamp: str) -> str:
     return time.strftime("%H:%M:%S" if then[:3] == time.localtime(now_s)[:3] else "%b %d  ", then)
 
 
-def failure_entries(overview: Overview) -> list[Entry]:
+def failure_entries(overview: Overview) -> list[ListEntry]:
     entries = [tables.event_lines(event, time.time()) for event in overview.events]
     entries += ([StyledLine(tables.links_line([link]))] for link in overview.links)
-    return [Entry(number, lines) for number, lines in enumerate(entries)]
+    return [ListEntry(number, lines) for number, lines in enumerate(entries)]

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from sotbus.bus.feed.naming import Naming
+from sotbus.bus.feed.naming import FeedNaming
 from sotbus.bus.feed.reader import BoxReader
 from sotbus.bus.feed.search import BoxSearch, TooLongError, encode_event
 from sotbus.errors import BadRequest, SotbusError
@@ -117,9 +117,9 @@ class FeedService:
                     raise TooLongError
         return FeedPage(text=text)
 
-    def make_naming(self) -> Naming:
+    def make_naming(self) -> FeedNaming:
         """Return a source of names for one request, since it caches them."""
-        return Naming(self._receipts.node, self._names.of, self._nickname)
+        return FeedNaming(self._receipts.node, self._names.of, self._nickname)
 
     def _nickname(self, node: str) -> str:
         peer = self._links.peers.get(node)

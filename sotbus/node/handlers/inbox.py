@@ -22,7 +22,7 @@ from sotbus.wire.results import InboxMessage, InboxPage
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from sotbus.bus.feed.naming import Naming
+    from sotbus.bus.feed.naming import FeedNaming
     from sotbus.client.session.client import Client
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.passing_on import PassingOn
@@ -51,7 +51,7 @@ class InboxService:
         auth: Authenticator,
         person: PersonInbox,
         client: Client,
-        make_naming: Callable[[], Naming],
+        make_naming: Callable[[], FeedNaming],
         passing_on: PassingOn,
     ) -> None:
         self._passing_on = passing_on

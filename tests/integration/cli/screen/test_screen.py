@@ -15,7 +15,7 @@ from support.world import WAIT_S
 from textual import events
 
 from sotbus.admin.doctor.checks.jobs import judge
-from sotbus.cli.screen.app import KEYS, SESSIONS, Top
+from sotbus.cli.screen.app import KEYS, ScreenPage, Top
 from sotbus.cli.screen.client import TopClient
 from sotbus.cli.screen.inbox import InboxSender
 from sotbus.cli.screen.sender import UserSender
@@ -96,7 +96,7 @@ async def test_everything_fits_one_screen_and_is_said_in_words(boxes):
         api.send("web")
         assert "█" in (await screen.shows("Traffic", without=["peak 0.0"])).splitlines()[1]
         api.send("3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90")
-        texts = "api -> 3f2b8c1e…: ", "└ not woken", "Recent failures (1)", "hint: ", KEYS[SESSIONS]
+        texts = "api -> 3f2b8c1e…: ", "└ not woken", "Recent failures (1)", "hint: ", KEYS[ScreenPage.SESSIONS]
         lines = (await screen.shows(*texts)).splitlines()
     assert len(lines) == 24
     assert lines[0] == "sotbus top  3 sessions: 0 working, 1 blocked, 1 with unread mail"
@@ -108,7 +108,7 @@ async def test_everything_fits_one_screen_and_is_said_in_words(boxes):
         ["@train", "gpu", "pi", "idle", "0"],
         ["└", "it", "cannot", "be", "woken"],
     ]
-    assert lines[-1] == KEYS[SESSIONS]
+    assert lines[-1] == KEYS[ScreenPage.SESSIONS]
     assert "top-vm" not in here.registry()["agents"], "watching joins nothing"
 
 
@@ -120,7 +120,7 @@ async def test_needs_come_first_and_leave_room_for_the_sessions(boxes):
         for _ in range(4):
             agent.ok("run", "--name", HOSTILE, "--", "false")
     async with top() as screen:
-        lines = (await screen.shows("Needs you: 8 (n: ", " more)", "@at-vm", KEYS[SESSIONS])).splitlines()
+        lines = (await screen.shows("Needs you: 8 (n: ", " more)", "@at-vm", KEYS[ScreenPage.SESSIONS])).splitlines()
         assert (lines[0][:9], lines[1][:3], lines[2][:-1]) == ("Needs you", "gpu", "    sotbus jobs log gpu:")
         assert ESCAPED[:40] in lines[1]
         await screen.press("n", "end")
@@ -309,7 +309,7 @@ async def test_any_terminal_size_can_be_drawn(boxes):
             await screen.press(key)
             for size in ((1, 1), (10, 4), (200, 60), (80, 24)):
                 await screen.pilot.resize_terminal(*size)
-        await screen.shows("@api", KEYS[SESSIONS])
+        await screen.shows("@api", KEYS[ScreenPage.SESSIONS])
         screen.pilot.app._resize_timer = screen.pilot.app.set_timer(3600)  # as if Textual had skipped it
         await screen.pilot.resize_terminal(100, 24)
         await screen.shows("─" * 100)

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from sotbus.bus.feed.merger import Merger
-from sotbus.bus.feed.runs import PAUSE_S, PROGRAM_REQUESTS, SESSION_REQUESTS, Folded, Run, Runs
+from sotbus.bus.feed.runs import PAUSE_S, PROGRAM_REQUESTS, SESSION_REQUESTS, Folded, RequestRun, Runs
 from sotbus.wire.feed import FeedRow, RunPart
 from sotbus.wire.message import stamp
 
@@ -31,7 +31,7 @@ def make_scan(count, at_s=0, *, from_program=True, to_program=True):
 def fold(rows):
     """Each line's text, or its number of requests."""
     folded = Folded(rows, Runs())
-    lines = [line.requests if isinstance(line, Run) else line.text for line in folded]
+    lines = [line.requests if isinstance(line, RequestRun) else line.text for line in folded]
     assert len(lines) == len(folded)
     return lines
 

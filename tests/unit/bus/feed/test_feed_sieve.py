@@ -12,7 +12,7 @@ import pytest
 from sotbus.bus.feed import mailbox_files, reader
 from sotbus.bus.feed.entry import parse_filed
 from sotbus.bus.feed.filters import build_filter, sift_ending
-from sotbus.bus.feed.naming import Naming
+from sotbus.bus.feed.naming import FeedNaming
 from sotbus.bus.feed.pattern_words import find_clue
 from sotbus.bus.feed.reader import BoxReader, SessionReader
 from sotbus.bus.feed.scope import Scope
@@ -106,7 +106,7 @@ def choose_filter(chance):
             typed = form.format(chance.choice([*NAMES, *IDS[:2], IDS[2][:8].upper()]))
             known = chance.sample(IDS, chance.choice([0, 1, 5]))
             bearers = [Bearer(id=each, handle=chance.choice(["", "api"]), since=0, until=NO_END) for each in known]
-            given[kind] = NameMatcher(Naming("u.vm", lambda _: "", str), typed, bearers)
+            given[kind] = NameMatcher(FeedNaming("u.vm", lambda _: "", str), typed, bearers)
     return build_filter(**given)
 
 
