@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
     from sotbus.client.session.mail import Mailboxes
-    from sotbus.folder.mailbox.prune import Plan, Progress
+    from sotbus.folder.mailbox.prune import Plan, ReportProgress
     from sotbus.wire.results import Pruned, PrunedMailbox
 
 
@@ -451,7 +451,7 @@ def _mailbox_label(box: PrunedMailbox) -> str:
 
 
 def prune_message(
-    client: Client, message_id: str, progress: Progress, *, yes: bool
+    client: Client, message_id: str, progress: ReportProgress, *, yes: bool
 ) -> tuple[list[Plan], SotbusError | None]:
     """Find every copy of a message, and remove the copies if ``yes`` is true.
 

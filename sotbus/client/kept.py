@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import weakref
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -25,15 +26,15 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.wire.operations import MUTUAL_ASK
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from sotbus.client.connection import NodeConnection
     from sotbus.client.node import NodeClient
     from sotbus.client.waiting import Awaited
     from sotbus.wire.fields import R, Request
     from sotbus.wire.results import Receipt
 
-    InThread = Callable[[Callable[[], Any]], Awaitable[Any]]
+
+InThread = Callable[[Callable[[], Any]], Awaitable[Any]]
+
 
 CONNECT_S = 1.0
 """How long a node may take to accept a connection, in seconds. A healthy node accepts at once."""

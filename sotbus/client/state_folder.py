@@ -7,6 +7,7 @@ in one folder.
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Protocol
 
 from sotbus.errors import FolderError
@@ -16,19 +17,18 @@ from sotbus.machine import mounts
 from sotbus.machine.files import error_reason
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from sotbus.folder.protocols import LockManager
     from sotbus.folder.settings import Settings
     from sotbus.machine.box import Box
 
-    class Located(Protocol):
-        """The part of a client that determines its state folder."""
 
-        folder: Folder
-        box: Box
-        environ: Mapping[str, str]
-        settings: Settings
+class Located(Protocol):
+    """The part of a client that determines its state folder."""
+
+    folder: Folder
+    box: Box
+    environ: Mapping[str, str]
+    settings: Settings
 
 
 FOLDERS = {"instance": "instance", "service": "service", "subagent": "turn"}

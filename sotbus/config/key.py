@@ -7,13 +7,12 @@ this module, so it avoids slow imports.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable
+from typing import Any, TypeVar
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+Value = TypeVar("Value")
+Default = TypeVar("Default")
 
-    Value = TypeVar("Value")
-    Default = TypeVar("Default")
 
 MAX_WAIT_S = 86400
 

@@ -7,13 +7,11 @@ the text, so nothing is validated here.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping
+Path = tuple[str, ...]
+"""The sequence of keys from the top level to a value."""
 
-    Path = tuple[str, ...]
-    """The sequence of keys from the top level to a value."""
 
 _PART = r"""[A-Za-z0-9_-]+|"(?:[^"\\\n]|\\.)*"|'[^'\n]*'"""
 _KEY = re.compile(_PART)

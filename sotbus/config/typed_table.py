@@ -1,7 +1,4 @@
-"""Conversion of a plugin's table, ``[plugin.NAME]``, to an instance of the plugin's settings type.
-
-This module is imported only if a plugin has settings, because dataclasses and typing are slow to import.
-"""
+"""Conversion of a plugin's table, ``[plugin.NAME]``, to an instance of the plugin's settings type."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""The interface of a lock manager, which locks inboxes on one kind of file system.
-
-This module needs ``typing``, which is slow to import. Code that must start quickly (send, poll and the hooks) therefore
-imports this module only for type checking.
-"""
+"""The interface of a lock manager, which locks inboxes on one kind of file system."""
 
 from __future__ import annotations
 

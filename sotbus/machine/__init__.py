@@ -1,6 +1,8 @@
-"""Facts about this machine: its name and ID, its mounts, its processes.
+"""Asks the operating system about this machine, and runs processes, threads and terminals on it.
 
-Everything that differs between operating systems is behind ``system``; see :mod:`sotbus.machine.interface`.
+Begin with :mod:`~sotbus.machine.box` for the machine's identity and mounts, and :mod:`~sotbus.machine.processes` for
+how an agent is recognised among a command's ancestors. Everything that differs between Linux and macOS is behind
+``system``, whose functions :mod:`~sotbus.machine.interface` lists.
 """
 
 from __future__ import annotations

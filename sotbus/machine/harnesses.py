@@ -7,6 +7,7 @@ change identity. The table is filled from a cache, so most commands import no pl
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, cast
 
 import sotbus.package as package
@@ -28,37 +29,51 @@ SUBCOMMANDS = ("run", "x")
 """Subcommands of bun that precede the script."""
 
 
+@dataclass(eq=False)
 class HarnessKind:
-    """The data needed to recognise one agent program (harness) and its sessions, without importing its plugin.
+    """The data needed to recognise one agent program (harness) and its sessions, without importing its plugin."""
 
-    :param row: the harness's attributes, as returned by :func:`describe_harness`, and the ``plugin``'s name.
-    :param load: imports the plugin and returns its harness object. It is called only when ``row`` is not enough.
-    """
+    name: str
+    plugin: str
+    programs: Sequence[str]
+    packages: Sequence[str]
+    variables: Sequence[str]
+    identity_variables: Sequence[str]
+    subagent_variable: str
+    one_process_each: bool
+    parkable: bool
+    daemon_argument: str
+    server_argument: str
+    output_limits: OutputLimits
+    has_own_test: bool
+    load: Callable[[], Any]
+    """Imports the plugin and returns its harness object. It is called only when the other fields are not enough."""
+    _harness: Any = field(default=None, init=False, repr=False)
 
-    def __init__(self, row: Mapping[str, Any], load: Callable[[], Any]) -> None:
-        self.name: str = row["name"]
-        self.plugin: str = row.get("plugin", "")
-        self.programs: Sequence[str] = row["programs"]
-        self.packages: Sequence[str] = row["packages"]
-        self.variables: Sequence[str] = row["variables"]
-        self.identity_variables: Sequence[str] = row["identity_variables"]
-        self.subagent_variable: str = row["subagent_variable"]
-        self.one_process_each: bool = row["one_process_each"]
-        self.parkable: bool = row["parkable"]
-        self.daemon_argument: str = row["daemon_argument"]
-        self.server_argument: str = row["server_argument"]
-        self.output_limits = OutputLimits(**row["output_limits"])
-        self._has_own_test: bool = row["has_own_test"]
-        self._load = load
-        self._harness: Any = None
-
-    def __repr__(self) -> str:
-        return f"<HarnessKind {self.name}>"
+    @classmethod
+    def from_row(cls, row: Mapping[str, Any], load: Callable[[], Any]) -> HarnessKind:
+        """Build it from the result of :func:`describe_harness`, which may also have the ``plugin``'s name."""
+        return cls(
+            name=row["name"],
+            plugin=row.get("plugin", ""),
+            programs=row["programs"],
+            packages=row["packages"],
+            variables=row["variables"],
+            identity_variables=row["identity_variables"],
+            subagent_variable=row["subagent_variable"],
+            one_process_each=row["one_process_each"],
+            parkable=row["parkable"],
+            daemon_argument=row["daemon_argument"],
+            server_argument=row["server_argument"],
+            output_limits=OutputLimits(**row["output_limits"]),
+            has_own_test=row["has_own_test"],
+            load=load,
+        )
 
     @property
     def harness(self) -> Any:
         if self._harness is None:
-            self._harness = self._load()
+            self._harness = self.load()
         return self._harness
 
     @property
@@ -72,7 +87,7 @@ class HarnessKind:
     def runs(self, program: Program) -> bool:
         if self.programs and not program.is_one_of(self.programs, self.packages):
             return False
-        return bool(self.harness.runs_in(program.argv) if self._has_own_test else self.programs)
+        return bool(self.harness.runs_in(program.argv) if self.has_own_test else self.programs)
 
     def conversation(self, environ: Mapping[str, str]) -> str:
         """Return the agent's conversation ID from a process's environment variables, or ``""`` if they have none."""
@@ -101,7 +116,7 @@ def describe_harness(harness: Any) -> dict[str, Any]:
 
 def make_harness_kind(harness: Any) -> HarnessKind:
     """Build the :class:`HarnessKind` for a plugin's harness object that is already loaded."""
-    return HarnessKind(describe_harness(harness), lambda: harness)
+    return HarnessKind.from_row(describe_harness(harness), lambda: harness)
 
 
 class HarnessTable:

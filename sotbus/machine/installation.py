@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import sys
 from typing import TYPE_CHECKING
@@ -130,7 +131,6 @@ def _uv_additions() -> list[str]:
 
     These are the packages in uv's receipt, and any plugin that was installed into the environment directly.
     """
-    import re
     import tomllib
     from importlib.metadata import entry_points
 
@@ -154,7 +154,6 @@ def _uv_additions() -> list[str]:
 
 def missing_packages(extra: str) -> list[str]:
     """Return the packages of a sotbus extra that are not installed. An unknown extra has none."""
-    import re
     from importlib.metadata import distributions
 
     wanted = re.compile(rf"^Requires-Dist: ([\w.-]+)[^;\n]*; extra == ['\"]{re.escape(extra)}['\"]$", re.MULTILINE)

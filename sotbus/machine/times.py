@@ -7,6 +7,7 @@ JSON, files and the wire have UTC.
 from __future__ import annotations
 
 import math
+import re
 import time
 from typing import TYPE_CHECKING
 
@@ -92,8 +93,6 @@ def with_plain_units(text: str) -> str:
     lower = text.lower()
     if len(text) > MAX_LENGTH or (lower == text and ":" not in text):
         return text
-    import re
-
     if clock := re.fullmatch(_CLOCK, text.strip()):
         return "".join(f"{int(n)}{unit}" for n, unit in zip(clock.groups("0"), "dhms", strict=True) if int(n))
     if short := re.fullmatch(r"(\d+):(\d\d)", text.strip()):
@@ -110,8 +109,6 @@ def _parts(text: str) -> list[tuple[str, str]]:
         return []
     if text[:-1].isdecimal():  # the usual form, without the slow import
         return [(text[:-1], text[-1])]
-    import re
-
     return re.findall(_PART, text) if re.fullmatch(f"(?:{_PART})+", text.strip()) else []
 
 
@@ -129,8 +126,6 @@ def time_s(text: str, now_s: float) -> float:
     Accepts a day, a time of day or both (local unless there is an offset), ``@SECONDS`` since the epoch, and a duration
     before ``now_s``. That covers every form in which a command prints a time.
     """
-    import re
-
     word = " ".join(text[: MAX_LENGTH + 1].split()).strip("[](),")
     if re.fullmatch(r"@\d{1,11}(\.\d+)?", word):
         found_s = float(word[1:])
@@ -157,7 +152,6 @@ def _moment_s(word: str, now_s: float) -> float | None:
 
     A text that fits several days, such as ``23:00`` or ``monday``, means the last such time up to ``now_s``.
     """
-    import re
     from datetime import datetime
 
     lower = word.lower().replace(", ", " ").replace("noon", "12:00").replace("midnight", "00:00")

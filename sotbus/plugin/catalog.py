@@ -144,7 +144,7 @@ class Catalog:
             found = self.load(name).harnesses()
             return found[0][1] if found else UnknownHarness(row["name"])
 
-        return HarnessKind(row, load)
+        return HarnessKind.from_row(row, load)
 
     def _empty(self) -> Plugins:
         from sotbus.plugin.manager import Plugins  # a send through the node needs no pluggy

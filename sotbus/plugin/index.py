@@ -45,7 +45,7 @@ class Index:
         self._folders: Folders = dict(document["folders"])
         self._sources: dict[str, str] = dict(document["sources"])
         for row in self.harnesses.values():
-            harnesses.HarnessKind(row, object)  # validates it
+            harnesses.HarnessKind.from_row(row, object)  # validates it
 
     def is_current(self, names: Collection[str]) -> bool:
         """Check that this has the named plugins, and that no distribution or file that it came from has changed."""

@@ -14,7 +14,9 @@ import errno
 import fcntl
 import json
 import os
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager, ExitStack, suppress
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
@@ -41,13 +43,12 @@ from sotbus.wire import message, plain_lines
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-    from contextlib import AbstractContextManager
-
     from sotbus.folder.context import Context
 
-    Progress = Callable[[str, int, int], object]
-    """A callback that receives a handle, the bytes of its inbox processed so far, and the total bytes."""
+
+ReportProgress = Callable[[str, int, int], object]
+"""A callback that receives a handle, the bytes of its inbox processed so far, and the total bytes."""
+
 
 KEPT_S = 86_400
 """Minimum age of a pruned line, in seconds.
@@ -68,6 +69,7 @@ class ChangedError(Exception):
     """The inbox or its cursor changed while the pruned copy was being prepared, so the prune must start again."""
 
 
+@dataclass
 class Plan:
     """The plan for pruning one inbox, and its result. Sizes are in bytes.
 
@@ -79,17 +81,23 @@ class Plan:
     is true if the last read line is removed too.
     """
 
-    def __init__(self, handle: str) -> None:
-        self.handle = handle
-        self.lines = self.shown = self.pruned = self.recent = self.undated = 0
-        self.size = self.freed = 0
-        self.skipped = ""
-        self.done = self.blanks_last = False
-        self.found: set[str] = set()
-        self.last_start = 0
-        self.pieces: list[tuple[int, int, int]] = []
-        """The new inbox as ``(blanks, start, end)``: a number of blank lines, then a byte range of the old inbox."""
-        self._blanks = self._position = 0
+    handle: str
+    lines: int = 0
+    shown: int = 0
+    pruned: int = 0
+    recent: int = 0
+    undated: int = 0
+    size: int = 0
+    freed: int = 0
+    skipped: str = ""
+    done: bool = False
+    blanks_last: bool = False
+    found: set[str] = field(default_factory=set)
+    last_start: int = 0
+    pieces: list[tuple[int, int, int]] = field(default_factory=list)
+    """The new inbox as ``(blanks, start, end)``: a number of blank lines, then a byte range of the old inbox."""
+    _blanks: int = field(default=0, init=False)
+    _position: int = field(default=0, init=False)
 
     def blank(self, size: int, lines: int = 1) -> None:
         """Plan to replace the inbox's next ``lines`` lines with blank lines.
@@ -112,7 +120,7 @@ class Plan:
         self._blanks, self._position = 0, end
 
 
-def make_plan(context: Context, history: History, progress: Progress | None, ids: Collection[str] = ()) -> Plan:
+def make_plan(context: Context, history: History, progress: ReportProgress | None, ids: Collection[str] = ()) -> Plan:
     """Decide which read lines of an open inbox to remove.
 
     :param ids: remove only these messages, whatever their age. By default, remove all that are old enough.
@@ -252,7 +260,7 @@ def check_manager(context: Context) -> None:
         raise FolderError(f"FAILED: {why}; nothing was pruned")
 
 
-def survey(context: Context, handle: str, progress: Progress | None = None, ids: Collection[str] = ()) -> Plan:
+def survey(context: Context, handle: str, progress: ReportProgress | None = None, ids: Collection[str] = ()) -> Plan:
     """Return the plan for pruning an inbox, without changing anything.
 
     :param ids: see :func:`make_plan`.
@@ -272,7 +280,12 @@ def survey(context: Context, handle: str, progress: Progress | None = None, ids:
 
 
 def prune(
-    context: Context, handle: str, progress: Progress | None = None, ids: Collection[str] = (), *, sweep: bool = True
+    context: Context,
+    handle: str,
+    progress: ReportProgress | None = None,
+    ids: Collection[str] = (),
+    *,
+    sweep: bool = True,
 ) -> Plan:
     """Prune an inbox, and return the plan with its result.
 
@@ -307,7 +320,7 @@ def prune(
     )
 
 
-def _carry_out(context: Context, plan: Plan, history: History, progress: Progress | None) -> None:
+def _carry_out(context: Context, plan: Plan, history: History, progress: ReportProgress | None) -> None:
     """Write the pruned inbox to a temp file and sync it, then take the inbox lock and rename it over the old inbox.
 
     *Errors*: ChangedError, InboxBusy, FolderError. The temp file is removed after any error.
@@ -332,7 +345,7 @@ def _carry_out(context: Context, plan: Plan, history: History, progress: Progres
         ) from error
 
 
-def _write(fd: int, plan: Plan, history: History, progress: Progress | None) -> None:
+def _write(fd: int, plan: Plan, history: History, progress: ReportProgress | None) -> None:
     """Write the pruned inbox to ``fd``: blank lines for removed messages, and copies of the rest. *Errors*: OSError."""
     buffer = bytearray()
     unsynced = 0

@@ -7,6 +7,7 @@ A poll takes a :class:`Snapshot` of the unread lines with :func:`look_at`, shows
 from __future__ import annotations
 
 import os
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import FolderError, SotbusError
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from sotbus.folder.protocols import LockManager
 
 
+@dataclass
 class Position:
     """A line boundary in an inbox: byte offset ``at``, which follows ``count`` lines.
 
@@ -40,13 +42,10 @@ class Position:
     cursor.
     """
 
-    __slots__ = ("at", "count", "cut_back", "last")
-
-    def __init__(self, count: int, at: int, last: bytes = b"", cut_back: bool = False) -> None:
-        self.count = count
-        self.at = at
-        self.last = last
-        self.cut_back = cut_back
+    count: int
+    at: int
+    last: bytes = b""
+    cut_back: bool = False
 
 
 def locate_cursor(fd: int, cursor: Cursor, hint: Hint | None = None) -> Position:

@@ -16,7 +16,7 @@ from __future__ import annotations
 import json
 import os
 import zlib
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import close_quietly, open_regular, remove_quietly
@@ -45,16 +45,13 @@ MARKS_AT_ONCE = 20_000
 """Maximum number of marks in memory when there is no valid summary, as after a prune."""
 
 
-class LineSpan:
+class LineSpan(NamedTuple):
     """Adjacent lines of a mailbox: bytes ``start`` to ``end``, and the lines after number ``before`` up to ``last``."""
 
-    __slots__ = ("before", "end", "last", "start")
-
-    def __init__(self, start: int, end: int, before: int, last: int) -> None:
-        self.start = start
-        self.end = end
-        self.before = before
-        self.last = last
+    start: int
+    end: int
+    before: int
+    last: int
 
 
 def covers(spans: Sequence[LineSpan], offset: int) -> bool:

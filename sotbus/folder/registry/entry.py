@@ -7,33 +7,32 @@ a rewrite (sot-comm v1, registry.json).
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Iterator, Mapping
+from typing import Any, Protocol
 
 from sotbus.machine.processes import ProcessId
 from sotbus.wire.message import is_stamp, shown, stamp
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
 
-    class Observer(Protocol):
-        """An object that can tell whether a local process is running.
+class Observer(Protocol):
+    """An object that can tell whether a local process is running.
 
-        Commands use a ``Session`` object for this, and the node uses a ``Processes`` object.
-        """
+    Commands use a ``Session`` object for this, and the node uses a ``Processes`` object.
+    """
 
-        @property
-        def host(self) -> str:
-            """The host name that this box writes into the registry."""
+    @property
+    def host(self) -> str:
+        """The host name that this box writes into the registry."""
 
-        @property
-        def pidns(self) -> str:
-            """The observer's PID namespace; ``""`` if it is unknown."""
+    @property
+    def pidns(self) -> str:
+        """The observer's PID namespace; ``""`` if it is unknown."""
 
-        def is_alive(self, pid: int, start: int, /) -> bool:
-            """Check whether a process with this PID and start time (in clock ticks) runs in this PID namespace."""
+    def is_alive(self, pid: int, start: int, /) -> bool:
+        """Check whether a process with this PID and start time (in clock ticks) runs in this PID namespace."""
 
-        def is_alive_elsewhere(self, process: ProcessId, /) -> bool | None:
-            """Check whether a process of this host runs in another PID namespace. Return None if that is unknown."""
+    def is_alive_elsewhere(self, process: ProcessId, /) -> bool | None:
+        """Check whether a process of this host runs in another PID namespace. Return None if that is unknown."""
 
 
 LIVE_S = 600

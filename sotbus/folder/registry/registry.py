@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import time
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
@@ -34,13 +35,12 @@ from sotbus.machine.files import error_reason, is_there
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
     from sotbus.folder.context import Context
     from sotbus.folder.folder import Folder
     from sotbus.machine.box import Box
 
-    Signature = tuple[int, int, int, int, int] | None
+
+Signature = tuple[int, int, int, int, int] | None
 
 
 READ_PAUSES_S = (0.0, 0.1, 0.1)
