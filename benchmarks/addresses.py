@@ -36,8 +36,8 @@ from benchmarks.harness import (
 from benchmarks.node_place import SETUP_WAKE, NodePlace, filing, must, sending
 from benchmarks.recipient import recipient
 from sotbus.client.state_folder import StateMail
+from sotbus.comm import Box
 from sotbus.folder.mailbox.reader import advance, look_at
-from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
 from sotbus.state.sessions.directory import LocalRecipients

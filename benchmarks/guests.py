@@ -20,7 +20,7 @@ GUEST_COMMAND = """\
 import sys
 from sotbus.cli.entry import run
 from sotbus.machine import system
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 
 system.machine_id = lambda: {machine_id!r}
 Box.__init__.__defaults__ = ({mountinfo!r}, "/proc")

@@ -125,8 +125,8 @@ class NodePlace:
         """A client in this process, for a session pinned to the project ``name``."""
         from sotbus.client.session.client import Client
         from sotbus.client.session.session import find_project
+        from sotbus.comm import Box
         from sotbus.config.loader import find, load
-        from sotbus.machine.box import Box
         from sotbus.plugin.assembly import assemble
 
         project = self.base / name

@@ -16,7 +16,8 @@ from typing import Any, NamedTuple
 
 from benchmarks.node_place import NodePlace
 from sotbus.client.state_folder import StateMail
-from sotbus.folder.folder import Folder, replace_file
+from sotbus.comm import Folder
+from sotbus.folder.folder import replace_file
 from sotbus.folder.mailbox import cursor
 from sotbus.state.messages.lines import new_ulid
 from sotbus.wire import message

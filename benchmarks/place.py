@@ -8,10 +8,9 @@ from pathlib import Path
 
 from sotbus.client.session.client import Client
 from sotbus.client.session.session import find_project
-from sotbus.folder.folder import Folder
+from sotbus.comm import Box, Folder
 from sotbus.folder.registry.json_text import dump
 from sotbus.folder.settings import Settings
-from sotbus.machine.box import Box
 from sotbus.wire import message
 
 MACHINE = "0" * 32

@@ -21,9 +21,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from sotbus.comm import Box
 from sotbus.folder.lock.managers import fresh_read_doubt
 from sotbus.machine import system
-from sotbus.machine.box import Box
 
 END = "__demo_end__"
 
@@ -34,8 +34,8 @@ ID_VARIABLES = {"claude": "CLAUDE_CODE_SESSION_ID", "codex": "CODEX_SESSION_ID",
 
 HOLD = """\
 import os, sys, time
-from sotbus.machine.box import Box
-from sotbus.folder.folder import Folder
+from sotbus.comm import Box
+from sotbus.comm import Folder
 from sotbus.folder.registry.lock import RegistryLock
 with RegistryLock(Folder.of(os.environ), Box.here(os.environ)).hold(5):
     print("held", flush=True)

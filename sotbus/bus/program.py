@@ -27,6 +27,7 @@ from sotbus.folder.registry import handles
 from sotbus.machine.box import Box, host_problem
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin.assembly import assemble
+from sotbus.plugin.defaults import DefaultBox, DefaultFolder
 from sotbus.plugin.entry_points import PluginSkipped
 from sotbus.wire.address import PROGRAM_MARK
 
@@ -141,7 +142,7 @@ def client_maker(
             notify(str(error))
 
     def make() -> Client:
-        box = Box.here(environ)
+        box = DefaultBox.here(environ)
         problem = host_problem(box.declared_host)
         if problem:
             raise FolderError(
@@ -171,7 +172,7 @@ def not_joined(client: Client) -> NotJoined:
 def _is_selected(folder: Folder, environ: Mapping[str, str], config: configuration.Config) -> bool:
     """Check whether the environment and the config select this comm folder by themselves."""
     try:
-        return is_same_folder(folder.root, Folder.of(environ, config.comm_home).root)
+        return is_same_folder(folder.root, DefaultFolder.of(environ, config.comm_home).root)
     except FolderError:
         return False
 

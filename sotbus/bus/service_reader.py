@@ -12,11 +12,12 @@ from sotbus.bus.service_progress import Stretch
 from sotbus.bus.service_reply import OutgoingReply
 from sotbus.bus.values import Message
 from sotbus.errors import NotJoined
-from sotbus.folder.folder import open_regular, refresh_folder
+from sotbus.folder.folder import refresh_folder
 from sotbus.folder.mailbox import served
 from sotbus.folder.mailbox.blocks import blocks_between, line_before, read_signature
 from sotbus.folder.mailbox.reader import Position, Snapshot, UnlockedMailbox, locked_for_reading
 from sotbus.folder.mailbox.results import ResultFolder
+from sotbus.plugin.defaults import shared_files
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -69,7 +70,10 @@ class ServiceReader(MailboxReader):
             return []
         with locked_for_reading(self.client, self.key, self.client.notify):
             refresh_folder(folder.cursors)
-            with UnlockedMailbox(folder, self.key) as mailbox, open(open_regular(self._mailbox.path), "rb") as file:
+            with (
+                UnlockedMailbox(folder, self.key) as mailbox,
+                open(shared_files.open(self._mailbox.path), "rb") as file,
+            ):
                 fd = file.fileno()
                 place = mailbox.locate(fd)
                 located = served.locate(steps, fd, place.at, place.count)

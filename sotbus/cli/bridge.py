@@ -14,10 +14,10 @@ from sotbus.client.served_folder import OtherFolderError
 from sotbus.client.session import autostart
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED, Refused, SotbusError, UsageError
-from sotbus.folder.folder import Folder
 from sotbus.machine.box import Box
 from sotbus.machine.ssh_command import OTHER_HOST
 from sotbus.machine.terminals import wait_until
+from sotbus.plugin.defaults import DefaultFolder
 
 LOOK_S = 1.0
 """Timeout in seconds of the test connection with which ``--print`` finds the node's socket."""
@@ -108,7 +108,7 @@ def _start_and_connect(plugin: str | None) -> NodeConnection:
 def own_node(box: Box) -> NodeClient:
     """Return a client for this box's node. *Errors*: ConfigError, FolderError."""
     config = configuration.load_own(os.environ, box.declared_host)
-    folder = Folder.of(os.environ, config.comm_home)
+    folder = DefaultFolder.of(os.environ, config.comm_home)
     return NodeClient(
         os.environ,
         box.declared_host,

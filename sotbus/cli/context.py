@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.cli.watchdog import watchdog
 from sotbus.machine.box import Box
+from sotbus.plugin.defaults import DefaultBox
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -34,7 +35,7 @@ umask = 0o077
 
 
 def this_box(environ: Mapping[str, str] = os.environ) -> Box:
-    return box or Box.here(environ)
+    return box or DefaultBox.here(environ)
 
 
 def _not_joined(client: Client) -> NotJoined:

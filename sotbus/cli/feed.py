@@ -18,8 +18,8 @@ from sotbus.client.own_boxes import Answer, list_boxes
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED
 from sotbus.machine import system
-from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import bounded
+from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.id_endings import choose_id
 from sotbus.wire.oversight import OwnBox, OwnBoxesRequest
 

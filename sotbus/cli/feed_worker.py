@@ -18,7 +18,7 @@ from sotbus.bus.feed.search import LOOK_S, encode_event
 from sotbus.cli.context import load_client
 from sotbus.cli.reading import MailView
 from sotbus.errors import SotbusError
-from sotbus.machine.pinned_code import pin_code
+from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.feed import EX_COSTLY_PATTERN, FeedEvent, FeedQuery
 
 MARK_S = 10.0

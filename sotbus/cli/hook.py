@@ -16,9 +16,9 @@ from sotbus.agents.hook.events import handle
 from sotbus.cli.context import open_client, this_box
 from sotbus.config import loader
 from sotbus.errors import PluginError
-from sotbus.machine import harnesses
 from sotbus.plugin.base_harness import UnknownHarness
 from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.defaults import harnesses
 from sotbus.plugin.harnesses import harness_named
 from sotbus.wire.hook_events import BOUNDS_S
 

@@ -17,14 +17,7 @@ from sotbus.client.session.client import Client
 from sotbus.config import editing
 from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
-from sotbus.folder.folder import (
-    create_file,
-    make_folder,
-    make_folders,
-    read_start,
-    remove_quietly,
-    write_whole,
-)
+from sotbus.folder.folder import create_file, make_folder, make_folders, remove_quietly, write_whole
 from sotbus.folder.lock import declared, gate
 from sotbus.folder.settings import GUEST, HUB
 from sotbus.machine import installation, system
@@ -33,6 +26,7 @@ from sotbus.machine.files import first_line, is_there
 from sotbus.machine.text import quoted
 from sotbus.package import FOLDER, __version__
 from sotbus.plugin.assembly import assemble
+from sotbus.plugin.defaults import shared_files
 from sotbus.plugin.entry_points import require_installed
 
 WRAPPED = ("join", "leave", "send", "poll", "unread", "list")
@@ -327,7 +321,7 @@ def find_scripts(client: Client) -> list[str]:
 def _is_ours(path: str) -> bool:
     """Return whether ``sotbus init`` wrote a script, judging by the marker comment near its start."""
     try:
-        return MARK.encode() in read_start(path)[:4096]
+        return MARK.encode() in shared_files.read_start(path)[:4096]
     except OSError:
         return False
 

@@ -27,11 +27,11 @@ from sotbus.config.loader import key_path
 from sotbus.config.peers import ADD, OVERSEE, Peer
 from sotbus.config.pool_cards import require_removable
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
-from sotbus.folder.folder import Folder
-from sotbus.folder.lock.managers import identity_of
 from sotbus.folder.settings import GUEST, HUB, LINKED, PEER, Topology
 from sotbus.machine.mounts import find_mount
 from sotbus.machine.text import suggest
+from sotbus.plugin.default_locks import identity_of
+from sotbus.plugin.defaults import DefaultFolder
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
 
@@ -143,7 +143,7 @@ class NodeKeyContext:
         if topology.names(self.host):
             return HUB
         try:
-            inboxes = os.path.realpath(Folder.of(os.environ, config.comm_home).inboxes)
+            inboxes = os.path.realpath(DefaultFolder.of(os.environ, config.comm_home).inboxes)
         except FolderError:
             return None
         mounts = box.mountinfo()
@@ -216,7 +216,7 @@ def run_keys(given: Namespace) -> int:
     for note in skipped_among(here.config.plugins):
         output.report(note)
     if run is not _show:  # refuse root in another user's home: that user could not open root's files
-        Folder.of(os.environ, here.config.comm_home, here.config.trust_owner).check_owner()
+        DefaultFolder.of(os.environ, here.config.comm_home, here.config.trust_owner).check_owner()
     return run(given, here)
 
 

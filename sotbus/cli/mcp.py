@@ -15,8 +15,8 @@ from sotbus.cli.parser import Parser
 from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import SotbusError
 from sotbus.machine.installation import install_hint
-from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import RELAY_OPTIONS
+from sotbus.plugin.pinned_code import pin_code
 
 
 def declare_mcp(parser: Parser) -> None:

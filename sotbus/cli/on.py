@@ -19,7 +19,8 @@ from sotbus.cli.piped_input import check_no_input
 from sotbus.cli.watchdog import watchdog
 from sotbus.config.loader import load_own, setup_record
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.machine import harnesses, standard_input
+from sotbus.machine import standard_input
+from sotbus.plugin.defaults import harnesses
 from sotbus.plugin.own_node import own_node_name
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli.message_text import FORMS, NOTES, AmbiguousText
 from sotbus.errors import EX_FAILED, EX_USAGE
 from sotbus.machine import standard_input
+from sotbus.plugin.defaults import read_process
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -33,7 +34,6 @@ def check_no_input(given: Namespace) -> None:
 
 def _is_hook_event() -> bool:
     """Return whether the input is piped by an agent program itself, which gives each of its hooks the event as JSON."""
-    from sotbus.machine.processes import read_process
 
     try:
         parent = read_process(os.getppid())

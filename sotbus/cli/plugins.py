@@ -10,8 +10,8 @@ from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
-from sotbus.folder.folder import Folder
 from sotbus.plugin import unused_locks
+from sotbus.plugin.defaults import DefaultFolder
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, entry_points, offers
 from sotbus.plugin.manager import LOCK_MANAGER_HOOK, Plugins
 
@@ -82,7 +82,7 @@ def run_plugins(given: Namespace) -> int:
 
 def _unused_locks(config: configuration.Config, here: Box) -> list[unused_locks.UnusedLockManager]:
     try:
-        folder = Folder.of(os.environ, config.comm_home, config.trust_owner)
+        folder = DefaultFolder.of(os.environ, config.comm_home, config.trust_owner)
     except FolderError:  # every command that uses the folder reports it
         return []
     return unused_locks.find(config, here, folder.inboxes)

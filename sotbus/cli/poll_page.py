@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli import messages
 from sotbus.client.nicknames import Nicknames
 from sotbus.client.session.mail import merged
-from sotbus.machine import harnesses
+from sotbus.plugin.defaults import harnesses
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:

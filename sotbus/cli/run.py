@@ -18,9 +18,9 @@ from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.job_identity import job_environment
 from sotbus.errors import EX_USAGE, SotbusError, UsageError
 from sotbus.machine.installation import without_launcher
-from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import environ_at_start
 from sotbus.machine.text import duration
+from sotbus.plugin.pinned_code import pin_code
 
 if TYPE_CHECKING:
     from argparse import Namespace

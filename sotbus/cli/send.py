@@ -587,7 +587,7 @@ def _read_part(fd: int, name: str, slow_at: float) -> bytes:
     try:
         left_s = slow_at - time.monotonic()
         if left_s <= 0 or not select([fd], [], [], left_s)[0]:
-            from sotbus.machine.pinned_code import pin_code
+            from sotbus.plugin.pinned_code import pin_code
 
             pin_code()
         watchdog.pause()

@@ -14,6 +14,7 @@ from sotbus.machine import NO_NODE, system
 from sotbus.machine.user_manager import FINAL_STATUS, FINAL_VARIABLE
 from sotbus.node.preflight import Severity
 from sotbus.node.sockets.node_lock import NodeRunsError
+from sotbus.plugin.defaults import DefaultBox
 from sotbus.state.log.log import Sink
 from sotbus.state.process import Notifier
 
@@ -90,9 +91,8 @@ def run_serve(given: Namespace) -> int:
 
 def _record_path() -> str:
     from sotbus.config.loader import setup_record
-    from sotbus.machine.box import Box
 
-    return setup_record(os.environ, Box.here(os.environ).declared_host)
+    return setup_record(os.environ, DefaultBox.here(os.environ).declared_host)
 
 
 def _prepare_start(warnings: list[SotbusError]) -> None:
@@ -117,9 +117,8 @@ def _final(status: int) -> int:
 def _prepare_pool(warnings: list[SotbusError]) -> None:
     from sotbus.config.loader import config_folder
     from sotbus.config.pool import card_path
-    from sotbus.machine.box import Box
 
-    box = Box.here(os.environ)
+    box = DefaultBox.here(os.environ)
     if os.path.lexists(card_path(config_folder(os.environ), box.declared_host)):
         from sotbus.admin.link.pool import prepare_start
 
@@ -134,8 +133,8 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
 
     import trio
 
-    from sotbus.machine.pinned_code import pin_code
     from sotbus.node.node import Node
+    from sotbus.plugin.pinned_code import pin_code
     from sotbus.state.log.formatter import RepeatLimiter
     from sotbus.state.log.log import EventLog, causes
     from sotbus.state.process import limit_arenas

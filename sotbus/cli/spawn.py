@@ -19,8 +19,9 @@ from sotbus.client.session.resume import Resumable
 from sotbus.client.session.session import find_project
 from sotbus.client.session.spawn import Spawn, Spawned
 from sotbus.errors import EX_USAGE, SotbusError, UsageError
-from sotbus.machine import harnesses, terminals
+from sotbus.machine import terminals
 from sotbus.machine.installation import without_launcher
+from sotbus.plugin.defaults import harnesses
 from sotbus.wire.operations import StatusRequest
 
 START_S = 1.0

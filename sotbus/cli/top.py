@@ -19,7 +19,7 @@ from sotbus.client.show import overview_with_words
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.folder.registry import handles
 from sotbus.machine.installation import install_hint
-from sotbus.machine.pinned_code import pin_code
+from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.message import as_written
 
 if TYPE_CHECKING:

@@ -24,8 +24,8 @@ from sotbus.client.session.mail import Mailbox
 from sotbus.client.watch import MailWatch
 from sotbus.errors import GateRefused, NotJoined
 from sotbus.folder.mailbox.reader import Snapshot
-from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.threads import DISK_S, Worker, mount_limiter
+from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:

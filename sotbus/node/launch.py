@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from sotbus.config.loader import Config
-from sotbus.machine import harnesses, installation
+from sotbus.machine import installation
 from sotbus.machine.files import read_whole
+from sotbus.plugin.defaults import harnesses
 from sotbus.plugin.entry_points import entry_points
 
 INHERITED = (

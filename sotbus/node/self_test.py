@@ -32,6 +32,7 @@ from sotbus.machine.box import Box
 from sotbus.machine.files import has_no_reader
 from sotbus.machine.terminals import wait_until
 from sotbus.package import __version__
+from sotbus.plugin.defaults import ancestry, read_process
 from sotbus.state.store.database import open_database
 
 WAIT_S = 20.0
@@ -230,7 +231,7 @@ class _Trial:
     def process(self) -> None:
         child = self._child
         pid, own = child.process.pid, child.own["stat"]
-        found = processes.read_process(pid)
+        found = read_process(pid)
         if found is None:
             raise CheckFailed("a running process is not found")
         _expect((found.parent, found.session) == (os.getpid(), pid), "the parent or the session is wrong")
@@ -239,7 +240,7 @@ class _Trial:
         _expect(processes.arguments_of(pid)[-1:] == [system.SOURCE], "the command line is wrong")
         _expect(processes.environ_at_start(pid).get(MARK), "the environment cannot be read")
         _expect(pid in processes.own_pids(), "the list of processes is incomplete")
-        _expect(processes.ancestry(pid).readable, "the ancestors cannot be read")
+        _expect(ancestry(pid).readable, "the ancestors cannot be read")
         os.kill(pid, signal.SIGSTOP)
         _expect(wait_until(lambda: processes.is_stopped(pid), WAIT_S), "a stopped process seems to run")
         os.kill(pid, signal.SIGCONT)

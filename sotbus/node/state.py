@@ -16,7 +16,7 @@ from sotbus.core.wake.attempts import Attempts
 from sotbus.core.wake.history import WakeHistory
 from sotbus.errors import SotbusError
 from sotbus.folder.settings import Settings
-from sotbus.machine.harnesses import make_harness_kind, register
+from sotbus.machine.harnesses import make_harness_kind
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.times import DAY_S
 from sotbus.plugin.harnesses import sessions_in_all_profiles
@@ -139,7 +139,7 @@ def build_sessions(setup: Setup, store: Store) -> Sessions:
     services = ServiceTable(processes, store, time.time, os.path.dirname(setup.store))
     children = Children(instances, store, time.time)
     harnesses = [harness for _, harness in setup.plugins.harnesses()]
-    register(map(make_harness_kind, harnesses))
+    setup.box.harnesses.register(map(make_harness_kind, harnesses))
     recipients = LocalRecipients(
         setup.own.user,
         setup.own.host,

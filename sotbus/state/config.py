@@ -16,10 +16,10 @@ from sotbus.config.pool import card_path
 from sotbus.errors import ConfigError, FolderError
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.holder import name_in_record
-from sotbus.machine import mounts
 from sotbus.machine.box import Box, host_problem
 from sotbus.machine.runtime_folder import NODE_LOCK, runtime_folder
 from sotbus.plugin.assembly import assemble
+from sotbus.plugin.defaults import DefaultBox
 from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
@@ -136,7 +136,7 @@ def read(
     *Errors*: ConfigError, PluginError, FolderError: the node cannot start.
     """
     step("box")
-    box = Box.here(environ)
+    box = DefaultBox.here(environ)
     problem = host_problem(box.declared_host)
     if problem:
         raise FolderError(
@@ -195,7 +195,7 @@ def listening_path(environ: Mapping[str, str], config: Config, host: str) -> str
 
 
 def _client(environ: Mapping[str, str], config: Config, faults: PluginFaults) -> Client:
-    return assemble(Box.here(environ), environ, config, lambda _: None, Client, faults)
+    return assemble(DefaultBox.here(environ), environ, config, lambda _: None, Client, faults)
 
 
 def own_lock(folder: Folder, box: Box) -> str | None:
@@ -205,7 +205,7 @@ def own_lock(folder: Folder, box: Box) -> str | None:
     node. The file name has the host name as well as the machine ID. Containers that share a folder each run a node, and
     often have no machine ID to tell them apart.
     """
-    if not mounts.of_mount(box.mount_of(folder.root)).one_machine:
+    if not box.file_system_of(folder.root).one_machine:
         return None
     return f"{folder.state}/{NODE_LOCK}{name_in_record(box.declared_host)}.{box.machine_id or ''}.lock"
 

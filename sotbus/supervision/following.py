@@ -21,7 +21,6 @@ import trio
 
 from sotbus.core.wake.loop import LOOK_S
 from sotbus.errors import BadRequest, FilingFailed, SotbusError
-from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox import reader, shown_replies
 from sotbus.folder.mailbox.blocks import end_of_last_line, whole_lines_between
 from sotbus.folder.registry.entry import age_s
@@ -29,6 +28,7 @@ from sotbus.links import folder_nodes
 from sotbus.machine.files import error_reason, file_version
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import next_tick
+from sotbus.plugin.defaults import shared_files
 from sotbus.protocols import Filing
 from sotbus.state.messages.passed import make_token
 from sotbus.state.sessions.successors import is_same_conversation
@@ -265,7 +265,7 @@ class Forwarder:
     def _has_token(self, session: str, token: str) -> bool:
         mark, path = f'"{PASSED}":"{token}"'.encode(), self._client.folder.inbox(session)
         try:
-            with suppress(FileNotFoundError), open(open_regular(path), "rb", buffering=0) as file:
+            with suppress(FileNotFoundError), open(shared_files.open(path), "rb", buffering=0) as file:
                 end = end_of_last_line(file.fileno(), os.fstat(file.fileno()).st_size)
                 return any(mark in block for block in whole_lines_between(file.fileno(), 0, end))
         except OSError as error:

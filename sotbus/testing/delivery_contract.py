@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import Folder
+from sotbus.plugin.defaults import DefaultFolder
 from sotbus.protocols import BoxFacts, Delivery, Destination, Filing, Receipt
 from sotbus.testing.blocking import REMEDY, watch_blocking
 from sotbus.testing.failures import in_time, trio_test
@@ -125,7 +125,7 @@ class DeliveryContract:
             return  # the node files its own mail
         filing = replace(_filing(mailbox, "for poll"), node=own.node, via="contract.peer", more=MORE)
         await _deliver(delivery, filing)
-        inbox = Path(Folder(box.comm_home).inbox(own.mailbox))
+        inbox = Path(DefaultFolder(box.comm_home).inbox(own.mailbox))
         lines = _lines_in(inbox)
         assert [line["msg"] for line in lines] == ["for poll"], (
             f"mail for this node, {box.name}, must reach {inbox}, where 'sotbus poll' reads it; "

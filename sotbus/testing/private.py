@@ -22,7 +22,8 @@ from sotbus.config.loader import STORAGE_PLUGINS
 from sotbus.errors import ConfigError, NeedsNode
 from sotbus.folder.settings import COMMON_LEAF
 from sotbus.machine import system
-from sotbus.machine.box import Box, host_problem
+from sotbus.machine.box import host_problem
+from sotbus.plugin.defaults import DefaultBox
 from sotbus.testing.fork_servers import ForkServers
 
 START_S = 60.0
@@ -85,7 +86,7 @@ def private_bus(*, host: str | None = None, settings: str = "") -> Generator[Pri
     *Errors*: ConfigError for an invalid argument; NeedsNode if the node does not start; OSError.
     """
     if host is None:
-        host = Box.here(os.environ).declared_host
+        host = DefaultBox.here(os.environ).declared_host
     if problem := host_problem(host):
         raise ConfigError(problem)
     with ExitStack() as undo:

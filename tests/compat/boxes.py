@@ -17,7 +17,7 @@ from sotbus.config.peers import Peer
 
 MOUNTED = """
 import os
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 Box.__init__.__defaults__ = (os.environ["TEST_MOUNTINFO"], "/proc")
 """
 

@@ -17,7 +17,7 @@ import importlib, os, sys
 os.environ |= {described!r} | os.environ  # a node that setup starts does not inherit these
 runtime_folder = importlib.import_module("{machine}.runtime_folder")
 runtime_folder.RUN_USER, runtime_folder.TMP = os.environ["TEST_RUN_USER"], os.environ["TEST_TMP"]
-Box = importlib.import_module("{machine}.box").Box
+Box = getattr(importlib.import_module("sotbus.comm"), "Box", None) or importlib.import_module("{machine}.box").Box
 def here(*arguments, read=Box.here):
     box = read(*arguments)
     box.mountinfo_path, box.machine_id = os.environ["TEST_MOUNTINFO"], os.environ["TEST_MACHINE_ID"]

@@ -28,6 +28,7 @@ from faults.aftermath import world as world
 from faults.killpoints import KillPoint, answer, kill_at_each_call
 from support.world import LOCAL, MACHINE, World
 
+from sotbus.api import FlockManager, ancestry
 from sotbus.cli.main import main
 from sotbus.client.session import join
 from sotbus.client.session.client import Client
@@ -36,7 +37,6 @@ from sotbus.client.session.session import Session
 from sotbus.errors import NotJoined
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.holder import HolderState, check_holder, link_record, own_record, parse
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox import cursor, reader
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.reader import take_snapshot
@@ -44,7 +44,7 @@ from sotbus.folder.registry import json_text
 from sotbus.folder.registry.lock import RegistryLock
 from sotbus.folder.registry.registry import Registry
 from sotbus.folder.settings import Topology
-from sotbus.machine.processes import ancestry, start_ticks
+from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
 
 # One worker runs the whole module, because the last test prints the table of all the others.

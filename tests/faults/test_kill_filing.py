@@ -21,8 +21,8 @@ from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.world import MACHINE, World
 
+from sotbus.api import FlockManager
 from sotbus.folder.lock.gate import WriterGate
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.settings import NO_TOPOLOGY, Settings
 from sotbus.protocols import Filing
 from sotbus.state.filing.batch import WriteTarget, body_hash, line_of

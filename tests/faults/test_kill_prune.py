@@ -18,10 +18,10 @@ from support import tools
 from support.paths import SUPPORT
 from support.world import LOCAL, MACHINE, World
 
+from sotbus.api import FlockManager
 from sotbus.client.session.client import Client
 from sotbus.errors import FolderError
 from sotbus.folder.lock.gate import WriterGate
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox import cursor, prune, reader
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.reader import Snapshot

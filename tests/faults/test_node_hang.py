@@ -14,8 +14,8 @@ from support.node_hub import ask_to_file, make_hub
 from support.node_world import NodeWorld
 from support.zmq_ends import Node, reserved, serving, until_up
 
+from sotbus.comm import Folder
 from sotbus.config.peers import Peer
-from sotbus.folder.folder import Folder
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 

@@ -27,12 +27,12 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.client.session import join as membership
 from sotbus.client.session.client import Client
 from sotbus.client.session.outbox import Outbox, touch
+from sotbus.comm import Box
 from sotbus.config.loader import Config
 from sotbus.errors import FilingFailed, SotbusError
 from sotbus.folder.lock.managers import FileLockManager
 from sotbus.folder.mailbox.inbox import Batch, Inbox
 from sotbus.folder.mailbox.reader import look_at
-from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
 from sotbus.wire.message import encode, parse, stamp
 

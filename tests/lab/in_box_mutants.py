@@ -14,7 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 from sotbus.folder.lock import holder
-from sotbus.folder.lock.managers import FlockManager
+from sotbus.folder.lock.managers import FileLockManager
 from sotbus.folder.mailbox import inbox
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.registry import reclaim, registry
@@ -38,13 +38,13 @@ def _append_with_an_early_open(self: Inbox, line: bytes, bound_s: float) -> None
 def open_before_lock() -> None:
     """The inbox is opened before its lock is taken, and not fenced: the fence alone would make the descriptor fresh."""
     patch.object(Inbox, "append", _append_with_an_early_open).start()
-    patch.object(FlockManager, "fence", lambda *_: False).start()
+    patch.object(FileLockManager, "fence", lambda *_: False).start()
 
 
 def no_inbox_lock() -> None:
     """Neither the lock file's lock nor the fence."""
-    patch.object(FlockManager, "hold", lambda *_: nullcontext()).start()
-    patch.object(FlockManager, "fence", lambda *_: False).start()
+    patch.object(FileLockManager, "hold", lambda *_: nullcontext()).start()
+    patch.object(FileLockManager, "fence", lambda *_: False).start()
 
 
 def no_registry_lock() -> None:

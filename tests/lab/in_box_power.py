@@ -22,10 +22,10 @@ from support.world import World
 from sotbus.client.session.client import Client
 from sotbus.client.session.join import join, leave
 from sotbus.client.session.outbox import Outbox
+from sotbus.comm import Box
 from sotbus.errors import InboxBusy, InboxLockHeld, SotbusError
 from sotbus.folder.lock import gate
 from sotbus.folder.mailbox import cursor, reader
-from sotbus.machine.box import Box
 from sotbus.wire import message
 from sotbus.wire.stored_message import StoredMessage
 

@@ -16,7 +16,7 @@ from lab import in_box_node_power
 from lab.driver import note
 from lab.in_box_node_power import BASE, ENVIRON
 
-from sotbus.folder.folder import Folder
+from sotbus.comm import Folder
 from sotbus.folder.mailbox import cursor
 from sotbus.sync import Message, open_bus
 

@@ -27,6 +27,7 @@ from lab.server import EXPORT
 from sotbus.client.session.client import Client
 from sotbus.client.session.join import join
 from sotbus.client.session.outbox import Outbox
+from sotbus.comm import Box
 from sotbus.config.loader import Config
 from sotbus.errors import InboxBusy, InboxLockHeld, SotbusError
 from sotbus.folder import folder
@@ -34,7 +35,6 @@ from sotbus.folder.folder import replace_file
 from sotbus.folder.lock import gate, holder
 from sotbus.folder.mailbox import cursor, inbox, reader
 from sotbus.folder.mailbox.reader import open_history
-from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
 from sotbus.wire import message
 from sotbus.wire.stored_message import StoredMessage

@@ -32,7 +32,7 @@ UNDECIDED = ("inconclusive", "the test did not finish", "timed out after", "not 
 """Of these one is in the text of a check that a busy box left open."""
 
 FACTS = """
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 from sotbus.folder.lock.holder import own_record
 from sotbus.folder.lock.managers import fresh_read_doubt
 from sotbus.folder.lock.managers import inbox_lock_manager

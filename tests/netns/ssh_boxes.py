@@ -87,7 +87,7 @@ All but ``disk`` are the same folders. ``server`` sees them on its own disk, and
 """
 
 SIMULATE_NFS = """
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 Box.__init__.__defaults__ = ("/run/box/mountinfo", "/proc")
 """
 

@@ -23,7 +23,7 @@ print(*sys.modules)
 
 KILLED_SETUP = """
 import os
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 from sotbus.admin.setup.control import NodeControl
 NodeControl(Box.here(os.environ)).stop(recorded=True, to_restart=True)
 """

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import ProcessId, start_ticks
 from sotbus.state.sessions.instances import Instances

@@ -9,7 +9,7 @@ import signal
 import threading
 from contextlib import suppress
 
-from sotbus.machine.processes import ancestry
+from sotbus.api import ancestry
 
 INHERITED = ("CLAUDE", "CODEX", "TMUX", "SOT_", "SOTBUS_CONFIG", "NOTIFY_SOCKET", "PYTHONUNBUFFERED")
 """Prefixes of the variables that are removed."""

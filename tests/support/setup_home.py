@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from sotbus.client.session.client import Client
+from sotbus.comm import Box
 from sotbus.machine import system
-from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
 from support import fork_server, patience
 from support.config_files import load_config

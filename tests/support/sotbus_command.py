@@ -14,8 +14,8 @@ if ahead_s := float(os.environ.get("TEST_CLOCK_AHEAD_S", 0)):
     time.time = lambda real=time.time: real() + ahead_s
 
 from sotbus.cli.main import main
+from sotbus.comm import Box
 from sotbus.machine import runtime_folder, system
-from sotbus.machine.box import Box
 
 read = Box.here
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import trio
 
+from sotbus.api import FlockManager
 from sotbus.core.send.counters import Counters
 from sotbus.core.send.deadlines import Deadlines
 from sotbus.core.send.deliveries import Deliveries
 from sotbus.core.send.pipeline import Pipeline
 from sotbus.core.send.repeats import Repeats
 from sotbus.errors import SotbusError
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.links.links import Links
 from sotbus.links.routing import Router
 from sotbus.node.handlers.overview import Events

@@ -17,11 +17,10 @@ from typing import Any, NamedTuple
 
 from sotbus.client.session.client import Client
 from sotbus.client.session.session import find_project
-from sotbus.folder.folder import Folder
+from sotbus.comm import Box, Folder
 from sotbus.folder.registry.registry import Registry
 from sotbus.folder.settings import Settings
 from sotbus.machine import system
-from sotbus.machine.box import Box
 from support import fork_server
 
 MACHINE = "0123456789abcdef0123456789abcdef"

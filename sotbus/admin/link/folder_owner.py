@@ -18,11 +18,11 @@ from sotbus.folder.folder import Folder
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.gate import ManagerRecord
 from sotbus.folder.lock.holder import name_in_record
-from sotbus.folder.lock.managers import identity_of
 from sotbus.folder.lock.mismatch import IF_GONE, RENEWING
 from sotbus.folder.settings import COMMON_LEAF
-from sotbus.machine import mounts
 from sotbus.machine.box import Box
+from sotbus.plugin.default_locks import identity_of
+from sotbus.plugin.defaults import file_systems
 
 
 class FolderAccess(NamedTuple):
@@ -45,7 +45,7 @@ class FolderAccess(NamedTuple):
         """*Errors*: OSError."""
         mount, record = box.mount_of(folder.root), gate.read(folder)
         lock = gate.own_identity(folder, box) or identity_of(mount, box.machine_id)
-        on_own_disk = mounts.of_lock(lock).own_disk or mounts.of_mount(mount).own_disk
+        on_own_disk = file_systems.of_lock(lock).own_disk or file_systems.of_mount(mount).own_disk
         if record is None or gate.allows(record, lock) or gate.may_replace(folder, box, record):
             return cls(lock, record, True, on_own_disk, "")
         own = loader.host_file(os.environ, box.declared_host)
@@ -105,7 +105,7 @@ def obstacle(box: Box, config: str, config_folder: str, record: ManagerRecord | 
     :param can_file: whether this box locks the inboxes as the record says.
     """
     own = os.path.join(config_folder, f"{box.declared_host}.toml")
-    if config != own and mounts.of_mount(box.mount_of(config)).network:
+    if config != own and box.file_system_of(config).network:
         return f"other boxes may read {config}"
     if owner := find_owner(config_folder, own, config):
         return f"{owner} owns it"

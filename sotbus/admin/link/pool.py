@@ -40,6 +40,7 @@ from sotbus.machine.box import Box
 from sotbus.machine.runtime_folder import runtime_folder
 from sotbus.node import systemd
 from sotbus.node.preflight import why_not_makeable
+from sotbus.plugin.defaults import DefaultBox
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 from sotbus.state.store.database import make_folder, network_mount
@@ -303,7 +304,7 @@ def dismiss(node: NodeControl, hosts: Collection[str]) -> None:
             names[host] = card.name if (card := read_card(folder, host)) else ""
     for host in everyone:
         is_here = host == node.box.declared_host
-        with closing(LocalBox(node.box if is_here else Box(host, host, None, None))) as local:
+        with closing(LocalBox(node.box if is_here else DefaultBox(host, host, None, None))) as local:
             record = node.record if is_here else local.node.record
             if host in hosts and record.enrolled and not is_here:
                 _delete_setup(host, record.unit)

@@ -13,8 +13,9 @@ from pathlib import Path
 
 from sotbus.admin.link import endpoints
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import make_folders, read_start, refresh_folder, remove_quietly, write_synced
+from sotbus.folder.folder import make_folders, refresh_folder, remove_quietly, write_synced
 from sotbus.machine import port_marks, system
+from sotbus.plugin.defaults import shared_files
 
 FIRST_PORT, PORTS = 7710, 100
 """The first port and the number of ports from which a default listen port is chosen.
@@ -170,6 +171,6 @@ def read_mark(folder: str, name: str) -> str:
     """Return the token that :func:`marked` has put into this folder, or ``""``."""
     refresh_folder(folder)
     try:
-        return read_start(f"{folder}/{MARK}{name}").decode(errors="replace")
+        return shared_files.read_start(f"{folder}/{MARK}{name}").decode(errors="replace")
     except OSError:
         return ""

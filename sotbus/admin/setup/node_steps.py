@@ -19,11 +19,12 @@ from sotbus.config.loader import key_path
 from sotbus.config.node_name import own_user
 from sotbus.config.schema import DEFAULT_TRANSPORT
 from sotbus.errors import ConfigError, PluginError
-from sotbus.folder.folder import Folder, remove_quietly
+from sotbus.folder.folder import remove_quietly
 from sotbus.machine import confinement
-from sotbus.machine.mounts import find_mount, of_mount
+from sotbus.machine.mounts import find_mount
 from sotbus.machine.processes import environ_at_start
 from sotbus.node import launch, systemd
+from sotbus.plugin.defaults import DefaultFolder, file_systems
 from sotbus.plugin.entry_points import require_installed
 from sotbus.plugin.harnesses import is_configured
 from sotbus.plugin.manager import Plugins
@@ -144,7 +145,7 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
         if record.unit:
             systemd.remove(record.unit)
         variables.write(record.path, {})
-        remove_quietly(open_work_path(Folder(record.node["environ"]["SOT_COMM_HOME"]), node.box.declared_host))
+        remove_quietly(open_work_path(DefaultFolder(record.node["environ"]["SOT_COMM_HOME"]), node.box.declared_host))
         return "stopped"
 
     def withdraw(settings: editing.ConfigEdit) -> None:
@@ -398,5 +399,5 @@ def find_earlier_state(user: str, host: str, mountinfo: str | None) -> str:
 
 def _is_durable(path: str, mountinfo: str | None) -> bool:
     """Return whether a path is neither on a network mount nor in memory."""
-    kind = of_mount(find_mount(os.path.realpath(path), mountinfo or ""))
+    kind = file_systems.of_mount(find_mount(os.path.realpath(path), mountinfo or ""))
     return not (kind.network or kind.volatile)

@@ -15,9 +15,9 @@ from sotbus.client.connection import RESTART_HINT, NoDaemonError, NoResponse
 from sotbus.client.node import NodeClient
 from sotbus.config import loader
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import Folder
 from sotbus.machine.runtime_folder import lock_path, peer_credentials
 from sotbus.node.sockets.node_lock import read_running
+from sotbus.plugin.defaults import DefaultFolder
 from sotbus.wire.operations import ReloadRequest
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def _list_nodes(config: Config, host: str) -> list[NodeClient]:
     recorded = SetupRecord.load(loader.setup_record(os.environ, host)).node
     nodes = {}
     for environ in (os.environ, recorded.get("environ", os.environ)):
-        home = Folder.of(environ, config.comm_home).root
+        home = DefaultFolder.of(environ, config.comm_home).root
         node = NodeClient(environ, host, socket=config.node_socket, comm_home=home)
         nodes[tuple(node.candidates())] = node
     return list(nodes.values())

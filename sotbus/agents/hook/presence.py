@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.record import BLOCKED, IDLE, WORKING
 from sotbus.config.loader import cache_folder
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import make_folders, open_regular, remove_quietly, replace_file
+from sotbus.folder.folder import make_folders, remove_quietly, replace_file
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.times import local_stamp
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 from sotbus.wire.message import stamp
 
@@ -92,7 +93,7 @@ class Tick:
         This is faster than :meth:`write`, which renames a file and thereby makes ext4 write to the disk.
         """
         try:
-            fd = open_regular(self._path, os.O_WRONLY)
+            fd = shared_files.open(self._path, os.O_WRONLY)
             try:
                 os.write(fd, f"{text}\n".encode().ljust(max(PADDED_TICK_BYTES, os.fstat(fd).st_size), b"\n"))
             finally:

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import FolderError
-from sotbus.folder.folder import fresh_stat, open_regular, refresh_folder
+from sotbus.folder.folder import refresh_folder
 from sotbus.folder.mailbox.blocks import (
     BACKWARD_BLOCK_BYTES,
     blocks_between,
@@ -17,8 +17,8 @@ from sotbus.folder.mailbox.blocks import (
     read_block,
 )
 from sotbus.folder.mailbox.reader import locked_for_reading
-from sotbus.machine import mounts
 from sotbus.machine.files import error_reason
+from sotbus.plugin.defaults import shared_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -89,7 +89,7 @@ class MailFolder:
         self.kind = kind
         self.client = client
         self.path = client.folder.inboxes
-        self._is_coherent = mounts.of_mount(client.box.mount_of(self.path)).coherent
+        self._is_coherent = client.box.file_system_of(self.path).coherent
 
     def scan(self) -> Iterator[tuple[str, os.stat_result]]:
         """Yield the stem and the status of each mailbox that is not empty. *Errors*: FolderError."""
@@ -106,7 +106,7 @@ class MailFolder:
             raise FolderError(f"cannot read {self.path}: {error_reason(error)}") from error
 
     def _stat(self, entry: os.DirEntry[str]) -> os.stat_result | None:
-        if not self._is_coherent and (status := fresh_stat(entry.path)) is not None:
+        if not self._is_coherent and (status := shared_files.fresh_stat(entry.path)) is not None:
             return status
         with suppress(FileNotFoundError):  # it was just removed
             return entry.stat()
@@ -116,7 +116,7 @@ class MailFolder:
         """Return the status of one mailbox, or None if it is gone."""
         path = self.client.folder.inbox(stem)
         with suppress(OSError):
-            return fresh_stat(path) or os.stat(path)
+            return shared_files.fresh_stat(path) or os.stat(path)
         return None
 
     def latest_s(self, status: os.stat_result) -> float:
@@ -138,7 +138,7 @@ def open_mailbox(client: Client, stem: str) -> Iterator[OpenMailbox | None]:
     with ExitStack() as opened:
         found = None
         with locked_for_reading(client, stem, lambda _warning: None), suppress(FileNotFoundError):
-            fd = open_regular(path)
+            fd = shared_files.open(path)
             opened.callback(os.close, fd)
             status = os.fstat(fd)
             found = OpenMailbox(fd, end_of_last_line(fd, status.st_size), status)

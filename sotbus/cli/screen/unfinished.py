@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.mail import mailboxes
 from sotbus.client.session.record import OwnRecordEditor, Records, load_own_record, own_record_path
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import make_folders, read_file, remove_quietly, replace_file
+from sotbus.folder.folder import make_folders, remove_quietly, replace_file
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.address import UUID
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ def remembered(client: Client) -> dict[str, str]:
     for path in sorted(_folder(client).glob("*")):
         with suppress(OSError, ValueError):
             if UUID.fullmatch(path.name):
-                found[path.name] = read_file(str(path)).decode()
+                found[path.name] = shared_files.read(str(path)).decode()
     return found
 
 

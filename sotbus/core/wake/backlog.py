@@ -10,11 +10,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.session.mail import FOREVER, Mailbox, attention_deadline
-from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox import blocks
 from sotbus.folder.mailbox.cursor import Cursor
 from sotbus.folder.mailbox.reader import UnlockedMailbox
 from sotbus.folder.mailbox.shown_replies import LineSpan, gaps, merge
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message, plain_lines
 from sotbus.wire.stored_message import StoredMessage
 
@@ -114,7 +114,7 @@ def _is_long(backlog: Backlog) -> bool:
 def _subtract_read(before: Backlog, mailbox: UnlockedMailbox, box: Mailbox, pause: str) -> Backlog | None:
     """Take the lines that were read or marked since out of a summary. Return None if it must be made anew."""
     assert before.last is not None
-    with suppress(FileNotFoundError), open(open_regular(box.path), "rb", buffering=0) as file:
+    with suppress(FileNotFoundError), open(shared_files.open(box.path), "rb", buffering=0) as file:
         fd = file.fileno()
         place = mailbox.locate(fd)
         if not _is_exact(mailbox.read_to, place.count) or not before.last.holds(fd):

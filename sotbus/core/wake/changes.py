@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.watch import FolderWatch
 from sotbus.core.wake.wakers import wake_key
-from sotbus.folder.folder import fresh_stat
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
@@ -176,7 +176,7 @@ class Changes:
         """Measure a mailbox, which counts as empty after an error, and note whether it is a symbolic link."""
         self._links.discard(path)
         if is_polled:
-            fresh = fresh_stat(path)  # stat(2) lags by up to 60 s on NFS, and 20 s on sshfs
+            fresh = shared_files.fresh_stat(path)  # stat(2) lags by up to 60 s on NFS, and 20 s on sshfs
             if fresh:
                 return _Measure(fresh.st_size, fresh.st_mtime_ns)
         try:

@@ -6,7 +6,7 @@ import socket
 from typing import TYPE_CHECKING
 
 from sotbus.client.node import SOCKET, is_sotd_socket
-from sotbus.machine import harnesses
+from sotbus.plugin.defaults import harnesses
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -26,18 +26,10 @@ from sotbus.client.session.mail import FOREVER, SERVICE_VARIABLE
 from sotbus.client.session.session import SHARED_PID
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.folder.registry.entry import Entry
-from sotbus.machine.harnesses import is_shared
 from sotbus.machine.namespaces import has_folder, inner_pid
-from sotbus.machine.processes import (
-    Ancestry,
-    Process,
-    ancestry,
-    environ_at_start,
-    find_subagent,
-    pid_namespace,
-    read_process,
-)
+from sotbus.machine.processes import Ancestry, Process, environ_at_start, find_subagent, pid_namespace
 from sotbus.machine.text import quoted
+from sotbus.plugin.defaults import ancestry, harnesses, read_process
 from sotbus.state.sessions.directory import own_entry, public_label
 from sotbus.state.values import CallerKind, Sender, anonymous, in_thread
 from sotbus.wire.address import Name
@@ -250,7 +242,7 @@ class Callers:
     def _runs_several(self, family: ProcessChain, agent: Process) -> bool:
         """Check whether the caller's agent process runs several conversations, by its kind or by its own word."""
         environ, own_pid = environ_at_start(family.pid, self.processes.proc), family.ids[family.chain.index(agent)].pid
-        return is_shared(agent.harness) or environ.get(SHARED_PID) == str(own_pid)
+        return harnesses.is_shared(agent.harness) or environ.get(SHARED_PID) == str(own_pid)
 
     def session(self, family: ProcessChain) -> RegisteredSession | None:
         """Return the session that a calling process runs in, or None.
@@ -306,7 +298,9 @@ class Callers:
         if agent_id is None:
             proc = self.processes.proc
             shell_pid = family.below(owner.process)[0]
-            agent_id = find_subagent(owner.harness, environ_at_start(family.pid, proc), shell_pid, proc)
+            agent_id = find_subagent(
+                owner.harness, environ_at_start(family.pid, proc), shell_pid, proc, harnesses=harnesses
+            )
             family.subagents[owner.process] = agent_id
         if owner.shared:
             return self._children.find(owner.instance, agent_id or self._named(family, owner.process, owner.harness))

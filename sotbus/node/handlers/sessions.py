@@ -10,9 +10,9 @@ import trio
 
 from sotbus.errors import BadRequest, MountHung, SotbusError
 from sotbus.folder.registry.entry import Entry
-from sotbus.machine.harnesses import is_shared
 from sotbus.machine.text import seconds
 from sotbus.node.handlers.authentication import Unattested
+from sotbus.plugin.defaults import harnesses
 from sotbus.state.sessions.names import name_in_commands
 from sotbus.state.values import in_thread
 from sotbus.supervision.pruning.probes import Probes
@@ -91,9 +91,9 @@ class SessionService:
             process, harness = self._auth.subject(family, request.pid, request.start)
             is_own_shell = not harness and process in family.session
             pin = (family.pin or "") if is_own_shell else ""
-            must_name = is_shared(harness)  # unlike a program that only gives such a harness's name
+            must_name = harnesses.is_shared(harness)  # unlike a program that only gives such a harness's name
             harness = harness if must_name else request.harness or harness
-            named = self._auth.callers.conversation(family, process, harness) if is_shared(harness) else ""
+            named = self._auth.callers.conversation(family, process, harness) if harnesses.is_shared(harness) else ""
             shared, conversation = bool(named), named or request.conversation
             if (must_name or named) and not (named and request.conversation in ("", named)):
                 raise Unattested(f"{harness} did not set the conversation ID in the caller's environment")

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.unprompted import list_terminals
-from sotbus.machine.processes import ancestry, environ_at_start, read_process
+from sotbus.machine.processes import environ_at_start
+from sotbus.plugin.defaults import ancestry, read_process
 from sotbus.wire.show import Place
 
 if TYPE_CHECKING:

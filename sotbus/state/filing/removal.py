@@ -16,12 +16,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import close_quietly, open_regular, sync_folder
+from sotbus.folder.folder import close_quietly, sync_folder
 from sotbus.folder.lock import flock
 from sotbus.folder.mailbox import cursor, owner, served, shown_replies, streamed, withdrawals
 from sotbus.folder.mailbox.reader import read_marks, take_snapshot
 from sotbus.folder.mailbox.results import ResultFolder
 from sotbus.machine.files import error_reason
+from sotbus.plugin.defaults import shared_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -86,7 +87,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
         if position in found.files:
             found.read_at = os.stat(position).st_mtime
         if inbox in found.files:
-            fd = open_regular(inbox)
+            fd = shared_files.open(inbox)
             held.callback(close_quietly, fd)
             if lock is not None:
                 flock.fence(fd, 0)  # excludes a writer whose lock file was removed

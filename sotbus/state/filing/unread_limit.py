@@ -12,11 +12,12 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import open_regular, refresh_folder
+from sotbus.folder.folder import refresh_folder
 from sotbus.folder.mailbox import streamed
 from sotbus.folder.mailbox.blocks import line_before, newlines_between
 from sotbus.folder.mailbox.cursor import Hint, cksum
 from sotbus.folder.mailbox.reader import UnlockedMailbox
+from sotbus.plugin.defaults import shared_files
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -130,7 +131,7 @@ def _count_unread(folder: Folder, key: str, end: int, counted: Hint | None) -> _
     """
     refresh_folder(folder.cursors)  # the recipient may read on another host
     refresh_folder(folder.state)
-    with UnlockedMailbox(folder, key) as mailbox, open(open_regular(folder.inbox(key)), "rb", buffering=0) as file:
+    with UnlockedMailbox(folder, key) as mailbox, open(shared_files.open(folder.inbox(key)), "rb", buffering=0) as file:
         fd = file.fileno()
         marks = streamed.find_settled(folder, key, mailbox, fd)
         place = mailbox.locate(fd)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.bus.feed.mailbox_files import OTHER_CLOCK_S
-from sotbus.folder.folder import open_regular
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.messages.lines import find_birth
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ class Postponed:
     def may_mention(self, word: bytes) -> bool:
         """Check whether the postponed lines may have a word. This needs no lock, and so is quick."""
         try:
-            with open(open_regular(self.path), "rb", buffering=0) as file:
+            with open(shared_files.open(self.path), "rb", buffering=0) as file:
                 fd = file.fileno()
                 if os.fstat(fd).st_ino != self.inode:
                     return True

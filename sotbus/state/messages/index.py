@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from sotbus.bus.feed.mailbox_files import checksum_before, open_mailbox
 from sotbus.bus.feed.sieve import Clue, Sieve, choose_word
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox.blocks import end_of_last_line, newlines_between, whole_lines_between
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.messages.backlog import Backlog, IndexProgress, Postponed
 from sotbus.state.messages.lines import MARK, Unlisted, giving_way, index_lines, number_lines
 from sotbus.state.messages.migrations import MIGRATIONS
@@ -341,7 +341,7 @@ class MessageIndex:
     def _line_at_offset(self, entry: Indexed) -> bytes | None:
         path = self.clients[entry.kind].folder.inbox(entry.mailbox)
         try:
-            fd = open_regular(path)
+            fd = shared_files.open(path)
             try:
                 line = next(whole_lines_between(fd, entry.offset, os.fstat(fd).st_size), b"").partition(b"\n")[0]
             finally:

@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.errors import NoThread
-from sotbus.folder.folder import make_folder, read_file, refresh_folder, remove_quietly, replace_file
+from sotbus.folder.folder import make_folder, refresh_folder, remove_quietly, replace_file
 from sotbus.machine.threads import run_in_thread
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.messages.mutes import Muted, find_mute
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ class SharedMutes:
     def _read(self, holder: Entry) -> list[tuple[str, float]]:
         refresh_folder(self._context.folder.state)
         try:
-            rows = json.loads(read_file(self._path(holder.host)))
+            rows = json.loads(shared_files.read(self._path(holder.host)))
             return [(str(sender), float(until)) for owner, sender, until in rows if owner == holder.instance]
         except (OSError, ValueError, TypeError):
             return []

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.client.session import service_mark
 from sotbus.errors import BadRequest
 from sotbus.folder.registry.entry import Entry
-from sotbus.machine import harnesses
+from sotbus.plugin.defaults import harnesses
 from sotbus.state.sessions.names import SessionNames, known_name
 from sotbus.state.sessions.person import PersonInbox
 from sotbus.state.sessions.shortest import by_label, is_typable

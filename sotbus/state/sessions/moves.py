@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.session import record as records
 from sotbus.client.session.other_hosts import list_other_hosts
-from sotbus.folder.folder import make_folders, read_file, refresh_folder, remove_quietly, replace_file
+from sotbus.folder.folder import make_folders, refresh_folder, remove_quietly, replace_file
 from sotbus.machine.files import file_version
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.address import NODE, UUID
 
 if TYPE_CHECKING:
@@ -83,7 +84,7 @@ class Moves:
         if self._read_at == (version, version):  # it is read twice, since two quick changes may leave the same time
             return
         names = filter(UUID.fullmatch, os.listdir(self._folder) if version else ())
-        found = {name: read_file(f"{self._folder}/{name}").decode("ascii", "replace") for name in names}
+        found = {name: shared_files.read(f"{self._folder}/{name}").decode("ascii", "replace") for name in names}
         self.nodes = {name: node for name, node in found.items() if NODE.fullmatch(node)}
         self._successors.note_moved({name: node for name, node in self.nodes.items() if node != self._node})
         self._read_at = self._read_at[1], version

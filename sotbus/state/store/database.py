@@ -17,10 +17,10 @@ from urllib.parse import quote
 from sotbus.client.state_folder import state_path
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.folder.folder import OTHERS, PRIVATE_FILE, PRIVATE_FOLDER, sync_folder
-from sotbus.machine import mounts
 from sotbus.machine.files import first_line, open_regular
 from sotbus.machine.mounts import find_mount
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin.defaults import file_systems
 from sotbus.state.store.cleaners import mark_database
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ def network_mount(path: str, mountinfo: str | None) -> Mount | None:
     another machine that mounts the same home folder must not open this node's database.
     """
     mount = find_mount(os.path.realpath(path), mountinfo) if mountinfo is not None else None
-    return mount if mounts.of_mount(mount).network else None
+    return mount if file_systems.of_mount(mount).network else None
 
 
 def was_last_used_here(folder: str) -> bool:

@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.config.all_boxes import is_named_for
-from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox.blocks import end_of_last_line, lines_between
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
@@ -51,7 +51,7 @@ def find_ends(paths: Iterable[str]) -> Ends:
     """Return the inode and the current end of each of these mailboxes that can be read, by path."""
     ends = {}
     for path in paths:
-        with suppress(OSError), open(open_regular(path), "rb", buffering=0) as file:
+        with suppress(OSError), open(shared_files.open(path), "rb", buffering=0) as file:
             info = os.fstat(file.fileno())
             ends[path] = info.st_ino, end_of_last_line(file.fileno(), info.st_size)
     return ends
@@ -75,7 +75,7 @@ def has_answer(
     :param is_unread: whether the recipient has yet to see the question, so that only a reply to it counts.
     """
     for path in paths:
-        with suppress(OSError), open(open_regular(path), "rb", buffering=0) as file:
+        with suppress(OSError), open(shared_files.open(path), "rb", buffering=0) as file:
             info = os.fstat(file.fileno())
             end = end_of_last_line(file.fileno(), info.st_size)
             inode, start = expected.ends.get(path, (0, 0))

@@ -19,13 +19,14 @@ import trio
 from sotbus.client.state_folder import StateMail
 from sotbus.config import documents
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import read_file, remove_quietly, replace_file
+from sotbus.folder.folder import remove_quietly, replace_file
 from sotbus.folder.mailbox import reader, shown_replies
 from sotbus.machine.files import error_reason, file_version
 from sotbus.machine.text import counted
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import next_tick
 from sotbus.machine.times import DAY_S
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.sessions.names import name_or_id
 from sotbus.state.store.database import StoreError, make_folder
 from sotbus.state.tasks import Step
@@ -85,7 +86,7 @@ class Summary(NamedTuple):
     def read(cls, path: str) -> Summary:
         """Read a summary. One that is missing or damaged is empty."""
         with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
-            document = json.loads(read_file(path))
+            document = json.loads(shared_files.read(path))
             unread = {}
             for kind, key, name in document["unread"]:
                 if kind in (RecipientKind.INSTANCE, RecipientKind.SERVICE):

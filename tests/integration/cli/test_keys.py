@@ -31,7 +31,7 @@ def test_only_new_loads_zeromq_and_nothing_loads_trio(folder: Path, tmp_path: Pa
     code = """
 import sys
 from sotbus.cli import main
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 from sotbus.plugin import own_node
 own_node.own_user = lambda *_: "ann"
 status = main.main(["keys", *sys.argv[2:]], Box(sys.argv[1], sys.argv[1], None, None))

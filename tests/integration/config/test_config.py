@@ -28,11 +28,11 @@ from support.world import World, held
 
 import sotbus
 from sotbus.cli.main import main
+from sotbus.comm import Folder
 from sotbus.config import loader as config
 from sotbus.config.loader import Config
 from sotbus.config.toml_lines import find_line, key_lines
 from sotbus.errors import ConfigError
-from sotbus.folder.folder import Folder
 from sotbus.folder.settings import Settings
 
 pytestmark = pytest.mark.quick

@@ -13,8 +13,8 @@ from support.world import World
 
 from sotbus.client.session import join
 from sotbus.client.session.outbox import Outbox
+from sotbus.comm import Folder
 from sotbus.errors import FilingFailed, FolderError
-from sotbus.folder.folder import Folder
 from sotbus.machine import files
 
 UID = os.geteuid()

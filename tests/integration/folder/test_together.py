@@ -68,8 +68,8 @@ runpy.run_path(sys.argv.pop(1), run_name="__main__")
 
 HOLD_THE_REGISTRY = """
 import os, sys
-from sotbus.machine.box import Box
-from sotbus.folder.folder import Folder
+from sotbus.comm import Box
+from sotbus.comm import Folder
 from sotbus.folder.registry.lock import RegistryLock
 
 box = Box.here(os.environ)

@@ -100,7 +100,7 @@ def test_a_hidden_lock_holder_is_not_proved_dead(hidepid):
     code = """if True:
         import os
         from sotbus.folder.lock.holder import Holder, check_holder
-        from sotbus.machine.processes import ancestry
+        from sotbus.api import ancestry
         for pid in (os.getppid(), 2**31 - 1, 2**32 - 1):
             holder = Holder("vm", "m", "b", "1", str(pid), "1")
             print(check_holder(holder, holder)[0])

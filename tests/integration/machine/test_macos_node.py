@@ -12,8 +12,8 @@ from support.agent_program import install_program
 from support.config_files import load_config
 from support.world import until
 
+from sotbus.comm import Box
 from sotbus.machine import NO_NODE
-from sotbus.machine.box import Box
 from sotbus.node import self_test
 
 CONVERSATION = "019f0b7e-5f1c-7bb2-8000-0123456789ab"

@@ -14,7 +14,7 @@ import pytest
 from support.system import pidfd_open
 from support.world import WAIT_S
 
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 from sotbus.machine.process_watch import PIDFD_SHARE, Processes
 from sotbus.machine.processes import ProcessId, start_ticks
 

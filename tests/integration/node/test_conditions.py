@@ -160,7 +160,7 @@ def test_a_lock_file_that_is_a_folder_is_a_fault(start: Start) -> None:
 
 AS_ANOTHER = """
 import os, sys
-from sotbus.folder.folder import Folder
+from sotbus.comm import Folder
 from sotbus.errors import SotbusError
 from sotbus.node import preflight
 

@@ -24,7 +24,7 @@ SLOW = {"trio", "logging", "importlib.metadata"}
 READER = """
 from sotbus.api import Mount
 from sotbus.folder.lock.managers import choose
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 from sotbus.plugin.catalog import Catalog
 from sotbus.plugin.index import read_index
 names = {names!r}

@@ -11,11 +11,11 @@ import trio
 from support.address_node import AddressNode
 from support.agents import U, V
 
+from sotbus.comm import Box
 from sotbus.config.peers import Peer
 from sotbus.folder.mailbox import reader
 from sotbus.links.links import Links
 from sotbus.links.routing import Router
-from sotbus.machine.box import Box
 from sotbus.state.sessions.successors import Successors
 from sotbus.supervision.notices import Notices, OwnWords
 from sotbus.supervision.stalls.copies import OVERDUE_S, SETTLED_S, NoticeCopies

@@ -14,7 +14,7 @@ from support.world import until
 
 INNER = """
 import os, signal, pytest
-from sotbus.machine.processes import ancestry
+from sotbus.api import ancestry
 
 def test_it():
     assert signal.SIG_IGN not in map(signal.getsignal, (signal.SIGHUP, signal.SIGINT))

@@ -12,9 +12,9 @@ import pytest
 from support.world import World
 
 from sotbus.bus.bus import Bus, open_bus_over
+from sotbus.comm import Box
 from sotbus.folder.settings import Settings
 from sotbus.machine import runtime_folder
-from sotbus.machine.box import Box
 
 
 def bus_of(world: World, name: str, **settings: float) -> AbstractAsyncContextManager[Bus]:

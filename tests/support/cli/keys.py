@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from sotbus.cli.main import main
+from sotbus.comm import Box
 from sotbus.errors import SotbusError
-from sotbus.machine.box import Box
 
 ONE = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from support.world import LOCAL, World
 
-from sotbus.folder.lock.managers import FlockManager
+from sotbus.api import FlockManager
 from sotbus.folder.mailbox import cursor, prune, reader
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.wire import message

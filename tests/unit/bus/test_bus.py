@@ -27,8 +27,9 @@ from sotbus.client.session import join as membership
 from sotbus.client.session import self_file
 from sotbus.folder.mailbox import cursor, reader
 from sotbus.folder.registry.registry import Registry
-from sotbus.machine import mounts, threads
+from sotbus.machine import threads
 from sotbus.machine.threads import Worker
+from sotbus.plugin.defaults import file_systems
 from sotbus.wire import message
 
 __all__ = ["here"]
@@ -239,7 +240,7 @@ async def test_a_join_that_queues_behind_others_is_not_a_hung_mount(world, mock_
         its_turn.set()
 
     monkeypatch.setattr(membership, "join", slow_join)
-    monkeypatch.setattr(mounts, "of_mount", lambda _: next(one for one in mounts.known() if one.own_disk))
+    monkeypatch.setattr(file_systems, "of_mount", lambda _: next(one for one in file_systems.known() if one.own_disk))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wait_for_a_minute)
         async with open_bus_over(partial(world.client, "a"), join="a") as bus:

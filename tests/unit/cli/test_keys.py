@@ -17,11 +17,11 @@ from support.cli.keys import ONE, folder, run
 from support.system import refuse
 
 from sotbus.cli.main import main
+from sotbus.comm import Box
 from sotbus.config import key_file, peers
 from sotbus.config.key_file import KeyFileError, KeyPair
 from sotbus.config.peers import Peer
 from sotbus.folder.settings import GUEST, HUB, PEER
-from sotbus.machine.box import Box
 
 __all__ = ["folder"]
 

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 from support.world import World
 
-from sotbus.folder.lock.managers import FlockManager
+from sotbus.api import FlockManager
 from sotbus.folder.mailbox.inbox import Inbox
 
 

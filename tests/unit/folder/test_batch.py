@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from support.world import LOCAL, World
 
+from sotbus.api import FlockManager
 from sotbus.errors import FilingFailed
 from sotbus.folder.lock import flock, managers
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox import cursor
 from sotbus.folder.mailbox.cursor import Cursor
 from sotbus.folder.mailbox.inbox import Batch, Inbox

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from support.world import World
 
+from sotbus.api import FlockManager
 from sotbus.errors import FilingFailed, InboxLockHeld
 from sotbus.folder.lock import managers
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox.inbox import Inbox
 
 pytestmark = pytest.mark.never_rerun

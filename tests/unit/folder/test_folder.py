@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 from support.world import World
 
+from sotbus.comm import Folder
 from sotbus.errors import FolderError
-from sotbus.folder.folder import Folder, replace_file
+from sotbus.folder.folder import replace_file
 from sotbus.folder.lock.gate import establish
 from sotbus.folder.lock.managers import inbox_lock_manager
 from sotbus.folder.mailbox import cursor

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from support.world import MACHINE, World
 
+from sotbus.comm import Box
 from sotbus.folder.lock.holder import Holder, HolderState, check_holder, own_record, parse, valid_pid
-from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
 
 ME = Holder("vm", "m1", "b1", "n1", "100", "1000")

@@ -9,8 +9,8 @@ from collections.abc import Callable
 import pytest
 from support.world import MACHINE, World
 
+from sotbus.api import FlockManager
 from sotbus.errors import Conflict, FilingFailed, InboxLockHeld
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox import blocks
 from sotbus.folder.mailbox import search as message_ids
 from sotbus.folder.mailbox.inbox import Inbox

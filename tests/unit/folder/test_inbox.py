@@ -17,10 +17,10 @@ from hypothesis import strategies as st
 from support.system import refuse
 from support.world import LOCAL, World
 
+from sotbus.api import FlockManager
 from sotbus.errors import EX_TRY_AGAIN, FilingFailed, InboxBusy, InboxLockHeld
 from sotbus.folder.folder import replace_file
 from sotbus.folder.lock import managers
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox import blocks, cursor
 from sotbus.folder.mailbox.blocks import end_of_last_line
 from sotbus.folder.mailbox.cursor import Cursor, Hint, cksum

@@ -23,8 +23,8 @@ from hypothesis.stateful import (
 )
 from support.world import MACHINE, World
 
+from sotbus.api import FlockManager
 from sotbus.errors import FilingFailed
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox import cursor
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.folder.mailbox.inbox import Inbox

@@ -7,8 +7,8 @@ import time
 
 import pytest
 
+from sotbus.comm import Box
 from sotbus.folder.registry.entry import Entry
-from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import ProcessId, start_ticks
 from sotbus.wire.message import stamp

@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 from support.world import MACHINE, World
 
+from sotbus.api import FlockManager
 from sotbus.errors import FilingFailed, InboxLockHeld
 from sotbus.folder.lock.flock import LockTimeoutError
-from sotbus.folder.lock.managers import FlockManager, acquire
+from sotbus.folder.lock.managers import acquire
 from sotbus.folder.mailbox.inbox import Batch, Inbox
 
 pytestmark = pytest.mark.never_rerun

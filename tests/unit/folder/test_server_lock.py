@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from sotbus.comm import Box
 from sotbus.errors import Conflict
 from sotbus.folder.lock import holder
 from sotbus.folder.mailbox.server_lock import ServerLock
-from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
 
 

@@ -13,8 +13,8 @@ from sotbus.api import BoxFacts, FolderDelivery
 from sotbus.config.loader import Config
 from sotbus.errors import FilingFailed
 from sotbus.folder.settings import GUEST, HUB, NO_TOPOLOGY, Topology
-from sotbus.machine import box as this_box
 from sotbus.machine.box import host_problem
+from sotbus.plugin.defaults import DefaultBox
 
 NONE_AT = f"none@{MACHINE}"
 IDENTITIES = (LOCAL, NFS, NONE_AT, "none", "ceph mon:/", "", None)
@@ -156,7 +156,7 @@ def test_the_config_accepts_only_a_valid_box_name_as_hub(host: str) -> None:
 def test_a_ready_made_delivery_stands_in_for_the_hub_only_where_no_topology_is_given(
     topology: Topology, made: bool, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(this_box.Box, "here", lambda *_: world.box())
+    monkeypatch.setattr(DefaultBox, "here", lambda *_: world.box())
     world.folder.ensure()
     delivery = FolderDelivery.of(BoxFacts("vm", "u", MACHINE, world.folder.root, topology=topology), "local ")
     assert delivery is not None

@@ -9,10 +9,9 @@ from typing import Any
 import pytest
 from support.paths import VECTORS
 
-from sotbus.api import stale_read_reason
+from sotbus.api import identity_of, stale_read_reason
 from sotbus.errors import BadHandle, SotbusError
 from sotbus.folder.lock.holder import Holder, check_holder, parse
-from sotbus.folder.lock.managers import identity_of
 from sotbus.folder.mailbox.cursor import Cursor, cksum
 from sotbus.folder.mailbox.reader import take_snapshot
 from sotbus.folder.registry import handles

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from support.world import EXT4, LOCAL, MACHINE, NFS, OTHER, World
 
+from sotbus.api import FlockManager
 from sotbus.errors import FilingFailed
 from sotbus.folder.folder import Folder
 from sotbus.folder.lock import gate as writer_gate
 from sotbus.folder.lock.gate import WriterGate, writer_manager
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.machine.box import Box
 

@@ -14,9 +14,9 @@ import pytest
 from support.tools import require_root
 from support.world import MACHINE, World
 
+from sotbus.api import FlockManager
 from sotbus.client.session import join
 from sotbus.errors import FilingFailed, FolderError
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.machine import files
 from sotbus.machine.files import open_regular

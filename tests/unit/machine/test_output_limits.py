@@ -5,8 +5,8 @@ import json
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sotbus.machine import harnesses
 from sotbus.machine.output_limits import OutputLimits
+from sotbus.plugin.defaults import harnesses
 
 
 @settings(max_examples=200, derandomize=True, deadline=None)

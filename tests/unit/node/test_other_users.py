@@ -7,8 +7,8 @@ import pytest
 from support.address_node import AddressNode
 from support.agents import U, V
 
+from sotbus.comm import Box
 from sotbus.errors import BadRequest
-from sotbus.machine.box import Box
 from sotbus.protocols import Filing
 from sotbus.state.filing.batch import FilingQueue, GroupCommit, WaitingFiling
 from sotbus.state.filing.unread_limit import Quota, UnreadLimit

@@ -12,7 +12,7 @@ from support.address_node import AddressNode
 
 from sotbus.bus.feed.filters import sift_ending
 from sotbus.bus.feed.reader import BoxReader
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 from sotbus.state.messages import backlog, lines, stored_mail
 from sotbus.state.messages import index as indexing
 from sotbus.state.messages.crossings import Crossing

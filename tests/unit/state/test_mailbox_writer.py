@@ -22,11 +22,11 @@ import trio.testing
 from support.system import refuse
 from support.world import MACHINE, World
 
+from sotbus.api import FlockManager
 from sotbus.errors import BadRequest, Busy, Conflict, FilingFailed, InboxLockHeld, SotbusError
 from sotbus.folder.lock import managers
 from sotbus.folder.lock import waiter as lock_waiter
 from sotbus.folder.lock.gate import WriterGate
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox import inbox as inbox_module
 from sotbus.folder.mailbox.search import parse_message_id
 from sotbus.folder.settings import NO_TOPOLOGY, Settings

@@ -13,11 +13,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from support.address_node import AddressNode
 
+from sotbus.comm import Box
 from sotbus.core.send.admission import Rates
 from sotbus.errors import Refused
 from sotbus.folder.mailbox import cursor
 from sotbus.links.outages import RateLimited
-from sotbus.machine.box import Box
 from sotbus.state.messages.index import FILE, MessageIndex
 from sotbus.state.messages.mutes import MuteLists
 from sotbus.state.messages.receipts import Receipts, message_state

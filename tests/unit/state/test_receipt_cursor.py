@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from support.address_node import AddressNode
 
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 
 
 @pytest.mark.parametrize(("count", "state"), [(2, "shown"), (3, "unknown")])

@@ -16,8 +16,8 @@ import pytest
 from support.node.store import NOW, clock, intent, path, store
 from support.world import EXT4, MACHINE, Clock, World, until
 
+from sotbus.api import FlockManager
 from sotbus.errors import ConfigError, FilingFailed
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox.search import parse_message_id
 from sotbus.machine.processes import ProcessId
 from sotbus.state.filing.settling import settle_open

@@ -23,7 +23,7 @@ from sotbus.api import (
     NotHere,
     SotbusError,
 )
-from sotbus.folder.folder import Folder
+from sotbus.comm import Folder
 from sotbus.folder.settings import Settings
 from sotbus.plugin.folder_delivery import NODE_WRITER
 from sotbus.plugin.guards import GuardedDelivery

@@ -13,9 +13,9 @@ from sotbus.admin.doctor.checks.access import denied, unreadable
 from sotbus.admin.doctor.place import PROBE_FILES, Place
 from sotbus.errors import FolderError
 from sotbus.folder.folder import MADE_FOLDERS, OTHERS, ROOT_PREFIXES, Folder
-from sotbus.machine import mounts
 from sotbus.machine.files import is_there
 from sotbus.machine.text import counted
+from sotbus.plugin.defaults import file_systems
 from sotbus.plugin.error_text import Flattening, one_line
 
 SPACE_BYTES = 1 << 20
@@ -121,8 +121,8 @@ def mount(place: Place) -> Check:
     what = f"{found.fstype} {found.source} on {found.point}"
     if "ro" in found.options or "ro" in found.super_options:
         return fault(f"{what} is mounted read-only", f"as root: mount -o remount,rw {shlex.quote(found.point)}")
-    doubt = mounts.stale_read_reason(found)
-    if option := mounts.stale_option(found):
+    doubt = file_systems.stale_read_reason(found)
+    if option := file_systems.stale_option(found):
         return fault(f"{what}: {doubt}", f"mount it without {option}")
     return ok(
         f"{what}; {doubt + ', so stale registry locks are not reclaimed' if doubt else 'reads are always current'}"
@@ -136,13 +136,13 @@ def file_system_checks() -> dict[str, Callable[[Place], Check]]:
     """
 
     def run(name: str, file_system: str, place: Place) -> Check:
-        check = dict(mounts.of_mount(place.mount).checks).get(name)
+        check = dict(file_systems.of_mount(place.mount).checks).get(name)
         if check is None:
             raise NotChecked(f"the folder is not on {file_system}")
         with Flattening():
             return ok(one_line(str(check(place.mount))))
 
-    return {name: partial(run, name, kind.name) for kind in mounts.known() for name, _ in kind.checks}
+    return {name: partial(run, name, kind.name) for kind in file_systems.known() for name, _ in kind.checks}
 
 
 def space(place: Place) -> Check:

@@ -17,11 +17,12 @@ from sotbus.errors import SotbusError
 from sotbus.folder.lock import declared, gate, mismatch
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.holder import Holder, HolderState, check_holder, own_record, parse, read_first_line
-from sotbus.folder.lock.managers import NONE, FlockManager, fresh_read_doubt, is_fallback
+from sotbus.folder.lock.managers import NONE, fresh_read_doubt, is_fallback
 from sotbus.folder.settings import GUEST, HUB
-from sotbus.machine import mounts
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin import unused_locks
+from sotbus.plugin.default_locks import FlockManager
+from sotbus.plugin.defaults import file_systems
 from sotbus.plugin.guard import GuardedLockManager
 
 LONG_S = 60
@@ -150,7 +151,7 @@ def record_manager(place: Place) -> Check:
     renewal = _remedy(place, f"stop every daemon that uses the folder, rm {shlex.quote(place.folder.manager_record)}")
     if place.topology.configured:
         return fault(differs, renewal)
-    if mounts.of_lock(own).own_disk:
+    if file_systems.of_lock(own).own_disk:
         return fault(differs, f"{gate.AS_FILE_SERVER}. Otherwise {renewal}")
     return fault(differs, f"if this box owns the folder: {renewal}; otherwise mount it the same way as that machine")
 

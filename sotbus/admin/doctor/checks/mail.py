@@ -8,11 +8,11 @@ import time
 
 from sotbus.admin.doctor.check import Check, NotChecked, fault, ok, size, some
 from sotbus.admin.doctor.place import Place
-from sotbus.folder.folder import open_regular, read_start
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.mailbox.blocks import end_of_last_line, newlines_between
 from sotbus.folder.mailbox.cursor import Cursor
 from sotbus.machine.text import counted
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 
 LINES_BYTES = 1 << 24
@@ -51,7 +51,7 @@ def inbox_lines(place: Place) -> Check:
 
 def _last_lines(path: str) -> list[bytes]:
     """Return the complete lines in the last ``LINES_BYTES`` of an inbox. *Errors*: OSError."""
-    fd = open_regular(path)
+    fd = shared_files.open(path)
     try:
         start = max(0, os.fstat(fd).st_size - LINES_BYTES)
         lines = os.pread(fd, LINES_BYTES, start).split(b"\n")
@@ -110,7 +110,7 @@ def _settled_tail_bytes(place: Place, handle: str, tail: int) -> int:
 
 def _tail_bytes(path: str) -> int:
     """Return the number of bytes after a file's last newline. *Errors*: OSError."""
-    fd = open_regular(path)
+    fd = shared_files.open(path)
     try:
         length = os.fstat(fd).st_size
         return length - end_of_last_line(fd, length)
@@ -174,7 +174,7 @@ def cursor_end(place: Place) -> Check:
 
 def _read_cursor(path: str) -> Cursor:
     """Read the file that holds an inbox's read position. Unlike ``cursor.read``, raise OSError if that fails."""
-    return Cursor.parse(read_start(path).decode("utf-8", "replace"))
+    return Cursor.parse(shared_files.read_start(path).decode("utf-8", "replace"))
 
 
 def _count_lines(path: str) -> int:
@@ -183,7 +183,7 @@ def _count_lines(path: str) -> int:
     *Errors*: :class:`NotChecked`.
     """
     try:
-        fd = open_regular(path)
+        fd = shared_files.open(path)
     except FileNotFoundError:
         return 0
     except OSError as error:

@@ -8,9 +8,9 @@ from sotbus.client.session import autostart
 from sotbus.config.loader import config_folder
 from sotbus.config.pool import LoginPool, members, read_pool
 from sotbus.folder.registry.entry import Entry
-from sotbus.machine import mounts
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE
 from sotbus.machine.text import quoted
+from sotbus.plugin.defaults import file_systems
 
 
 def login_pool(place: Place) -> Check:
@@ -55,7 +55,7 @@ def _stranded_agents(place: Place, set_up: list[str]) -> dict[str, str]:
     if mount is None or mount.point != place.mount.point:  # the other hosts may share only the comm folder
         return {}
     served = {name.lower() for name in (*set_up, *(peer.host for peer in place.peers))}
-    is_shared = mounts.of_mount(mount).network  # otherwise another name may be that of a container on this host
+    is_shared = file_systems.of_mount(mount).network  # otherwise another name may be that of a container on this host
     return {
         handle: entry.host
         for handle, entry in Entry.items(place.agents)

@@ -27,9 +27,9 @@ from sotbus.admin.doctor import signals
 from sotbus.admin.doctor.check import Check, NotChecked, NotProved, describe_error
 from sotbus.admin.doctor.place import PROBE_FILES, Place
 from sotbus.admin.doctor.prove.contender import FREE_S, Contender
-from sotbus.folder.folder import Folder, make_folder, read_file, remove_quietly
-from sotbus.machine import mounts
+from sotbus.folder.folder import Folder, make_folder, remove_quietly
 from sotbus.machine.daemon_thread import start_daemon_thread
+from sotbus.plugin.defaults import DefaultFolder, file_systems, shared_files
 
 PEER_FILES = f"{PROBE_FILES}peer-"
 """The name prefix of the temporary folder of a ``doctor --peer`` run that is looking for another box."""
@@ -100,7 +100,7 @@ class Pair:
         self.parties: Sequence[BoxDescription] = ()
         self.remedy = (
             "this folder is unsafe for concurrent senders: move it to a local disk or to "
-            f"{mounts.for_sharing().shared_as} (comm.home, or SOT_COMM_HOME), or fix the mount's locking"
+            f"{file_systems.for_sharing().shared_as} (comm.home, or SOT_COMM_HOME), or fix the mount's locking"
         )
         self.other: subprocess.Popen[bytes] | None = None
         self._own = self.root
@@ -109,7 +109,7 @@ class Pair:
 
     @property
     def folder(self) -> Folder:
-        return Folder(f"{self.root}/proof")
+        return DefaultFolder(f"{self.root}/proof")
 
     def contender(self) -> Contender:
         """Return a new :class:`Contender`, with which this process competes for the test inbox's lock.
@@ -213,7 +213,7 @@ class Pair:
             os.unlink(f"{path}look")
         # The other side has reached this step, so it has read the previous step's file.
         remove_quietly(f"{path}{self._steps - 1}")
-        theirs: dict[str, Any] = json.loads(read_file(f"{self.root}/{wanted}"))
+        theirs: dict[str, Any] = json.loads(shared_files.read(f"{self.root}/{wanted}"))
         return theirs
 
     def ask(

@@ -15,10 +15,9 @@ from sotbus.admin.doctor.place import Place
 from sotbus.admin.doctor.prove.pair import Pair
 from sotbus.config import loader
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import Folder
-from sotbus.machine.box import Box
 from sotbus.machine.daemon_thread import start_daemon_thread
 from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.defaults import DefaultBox, DefaultFolder
 from sotbus.plugin.index import read_index
 
 
@@ -41,9 +40,9 @@ def main(
     :param shared_locks: the mount whose locks are declared to work between machines, if any.
     :param config: the path of the config and the host that reads it. It has the plugins' settings.
     """
-    box = Box("probe", "probe", machine_id, None, mountinfo)
+    box = DefaultBox("probe", "probe", machine_id, None, mountinfo)
     box.shared_locks = shared_locks
-    place = Place(Folder(comm), box, plugin_names=plugins, plugins=str)  # passed on to the helpers of this one
+    place = Place(DefaultFolder(comm), box, plugin_names=plugins, plugins=str)  # passed on to the helpers of this one
     place.config = loader.load(*config)
     if plugins is not None:
         index = read_index(plugins, loader.cache_folder(os.environ), config[1])

@@ -10,7 +10,7 @@ import pytest
 from support.world import MACHINE, World, entries
 
 from sotbus.client.session.former_hosts import former_hosts
-from sotbus.machine.box import Box
+from sotbus.comm import Box
 
 NFS = "21 1 0:44 / / rw - nfs4 srv:/home rw,vers=4.2,local_lock=none\n"
 

@@ -31,7 +31,7 @@ from support.tmux import end_server
 from support.tools import require_tool, skip_or_fail
 from support.world import ENTRY, Answer, World, entries, files
 
-from sotbus.machine.processes import ancestry
+from sotbus.api import ancestry
 
 pytestmark = pytest.mark.quick
 

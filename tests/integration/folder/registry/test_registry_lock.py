@@ -310,7 +310,7 @@ from support.world import World
 from sotbus.folder.registry.lock import RegistryLock
 world = World.__new__(World)
 world.mountinfo = Path({mountinfo!r})
-from sotbus.folder.folder import Folder
+from sotbus.comm import Folder
 RegistryLock(Folder({home!r}), world.box()).hold(0)
 print(Path({home!r}, ".registry.lock").read_text(), end="", flush=True)
 os._exit(0)
@@ -352,7 +352,7 @@ CONTENDER = """
 import os, sys, time
 from pathlib import Path
 from support.world import World
-from sotbus.folder.folder import Folder
+from sotbus.comm import Folder
 from sotbus.folder.registry.lock import RegistryLock
 from sotbus.errors import RegistryLockFailed
 world = World.__new__(World)

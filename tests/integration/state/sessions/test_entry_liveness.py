@@ -9,9 +9,8 @@ import pytest
 from support.instances import Node, U, node
 
 from sotbus.client.session.client import Client
-from sotbus.folder.folder import Folder
+from sotbus.comm import Box, Folder
 from sotbus.folder.settings import Settings
-from sotbus.machine.box import Box
 from sotbus.machine.processes import ProcessId
 from sotbus.node.state import open_mailboxes
 from sotbus.state.filing.unread_limit import UnreadLimit

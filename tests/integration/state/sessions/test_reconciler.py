@@ -6,9 +6,8 @@ from support.records import update_record
 
 from sotbus.client.session import record as records
 from sotbus.client.session.client import Client
-from sotbus.folder.folder import Folder
+from sotbus.comm import Box, Folder
 from sotbus.folder.settings import Settings
-from sotbus.machine.box import Box
 from sotbus.node.state import open_mailboxes
 from sotbus.state.filing.unread_limit import UnreadLimit
 from sotbus.state.sessions.hand_over import HandOver

@@ -16,11 +16,11 @@ from support.agents import ASK, NODE, Bench, U, V
 from support.instances import Node, node
 from support.subagents import parent
 
+from sotbus.comm import Box
 from sotbus.errors import BadRequest, Busy, FilingFailed
 from sotbus.folder.mailbox import cursor
 from sotbus.folder.mailbox.reader import take_snapshot
 from sotbus.folder.protocols import LockManager
-from sotbus.machine.box import Box
 from sotbus.machine.processes import ProcessId
 from sotbus.protocols import Filing, Receipt
 from sotbus.state.filing.writer import FolderWriter

@@ -15,9 +15,9 @@ from support.world import WAIT_S
 from sotbus.bus.jobs.folder import JobFolder
 from sotbus.client.session.budget import passes_pause
 from sotbus.client.session.states import PauseReason
+from sotbus.comm import Box
 from sotbus.errors import BadRequest
 from sotbus.folder.mailbox.reader import advance, look_at, read_marks
-from sotbus.machine.box import Box
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.state.sessions.successors import Successors

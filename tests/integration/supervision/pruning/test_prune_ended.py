@@ -21,13 +21,12 @@ from support.world import until
 
 from sotbus.bus.jobs.folder import JobFolder
 from sotbus.client.session.client import Client
+from sotbus.comm import Box, Folder
 from sotbus.core.wake.history import Wake, WakeHistory
-from sotbus.folder.folder import Folder
 from sotbus.folder.mailbox import reader
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.results import Result, ResultFolder
 from sotbus.folder.settings import Settings
-from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
 from sotbus.state.filing import removal
 from sotbus.state.messages.crossings import Crossing

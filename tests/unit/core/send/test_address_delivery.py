@@ -11,8 +11,8 @@ import pytest
 from support.address_node import AddressNode, outgoing
 from support.agents import U, V
 
+from sotbus.comm import Box
 from sotbus.core.send.pipeline import Pipeline
-from sotbus.machine.box import Box
 from sotbus.state.filing import unread_limit
 from sotbus.state.filing.unread_limit import MailboxFull
 from sotbus.state.values import Indexed
@@ -50,7 +50,7 @@ def test_a_message_can_be_found_as_soon_as_its_send_returns(node: AddressNode, n
 def test_the_unread_limit_check_does_not_reread_the_mailbox(node: AddressNode) -> None:
     node.send(V, U, "1")
     node.send(V, U, "2")
-    with patch.object(unread_limit, "open_regular", side_effect=AssertionError):
+    with patch.object(unread_limit, "shared_files", **{"open.side_effect": AssertionError}):
         node.send(V, U, "3")
 
 

@@ -8,8 +8,8 @@ import trio.testing
 from support.address_node import AddressNode, outgoing
 from support.agents import U, V
 
+from sotbus.comm import Box
 from sotbus.core.send.awaited import GAP_S, RECONNECT_S, AwaitedReplies
-from sotbus.machine.box import Box
 from sotbus.state.filing.unread_limit import MailboxFull
 from sotbus.state.values import Indexed, anonymous
 from sotbus.wire.operations import SendRequest

@@ -4,8 +4,8 @@ import time
 
 import pytest
 
+from sotbus.comm import Folder
 from sotbus.errors import BadRequest
-from sotbus.folder.folder import Folder
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.links import clocks
 from sotbus.machine import system

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from support.address_node import AddressNode
 
+from sotbus.comm import Box
 from sotbus.folder.mailbox.reader import advance, look_at
-from sotbus.machine.box import Box
 from sotbus.state.values import Indexed
 from sotbus.wire.address import Instance
 

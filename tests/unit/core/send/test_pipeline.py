@@ -13,10 +13,10 @@ from support.told_view import MANAGER, View, entry, pipeline_of, response_of, se
 from support.world import World
 
 from sotbus.api import FolderDelivery
+from sotbus.comm import Folder
 from sotbus.config.peers import Peer
 from sotbus.core.send.waiters import REPLY, Waiters
 from sotbus.errors import FilingFailed, InboxLockHeld
-from sotbus.folder.folder import Folder
 from sotbus.links.links import Links
 from sotbus.machine.text import quoted
 from sotbus.node.handlers.inbound import NodeInbound

@@ -7,9 +7,9 @@ import pytest
 from support.address_node import AddressNode, outgoing
 from support.agents import U, V
 
+from sotbus.comm import Box
 from sotbus.core.send import questions
 from sotbus.errors import SotbusError
-from sotbus.machine.box import Box
 from sotbus.wire.operations import SendRequest
 
 

@@ -12,10 +12,10 @@ import pytest
 import trio
 from support.address_node import AddressNode, Folder, outgoing
 
+from sotbus.comm import Box
 from sotbus.core.send.pipeline import Pipeline
 from sotbus.core.send.repeats import IdempotencyKey, Repeats
 from sotbus.errors import Conflict
-from sotbus.machine.box import Box
 from sotbus.state.store.migrations import MIGRATIONS
 from sotbus.state.store.store import Store
 from sotbus.state.values import Dispatch

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 from support.world import MACHINE
 
+from sotbus.api import FlockManager
 from sotbus.client.session.mail import Mailbox
 from sotbus.client.session.states import PauseReason
 from sotbus.client.state_folder import StateMail
@@ -16,7 +17,6 @@ from sotbus.core.wake import summaries as summaries_module
 from sotbus.core.wake.backlog import read_backlog
 from sotbus.core.wake.summaries import Summaries
 from sotbus.errors import SotbusError
-from sotbus.folder.lock.managers import FlockManager
 from sotbus.folder.mailbox import blocks, cursor, reader, served, shown_replies
 from sotbus.folder.mailbox.inbox import Batch, Inbox
 from sotbus.machine import mounts

@@ -14,8 +14,9 @@ from sotbus.core.wake.backlog import read_backlog
 from sotbus.core.wake.changes import Changes
 from sotbus.core.wake.wakers import wake_key
 from sotbus.folder.mailbox import blocks, reader, shown_replies
-from sotbus.machine import mounts, system
+from sotbus.machine import system
 from sotbus.machine.processes import ProcessId
+from sotbus.plugin.defaults import file_systems
 from sotbus.wire import message
 from sotbus.wire.address import Instance
 from sotbus.wire.resolve.directory import RegisteredSession
@@ -153,7 +154,7 @@ class Sessions(list):
 
 @pytest.fixture(params=[True, False], ids=["inotify", "polling"])
 def coherent(request, monkeypatch):
-    monkeypatch.setattr(mounts, "of_mount", lambda _: SimpleNamespace(coherent=request.param))
+    monkeypatch.setattr(file_systems, "of_mount", lambda _: SimpleNamespace(coherent=request.param))
     return request.param
 
 
@@ -166,9 +167,9 @@ def test_only_the_sessions_with_new_mail_are_reported(client, coherent, monkeypa
     append(inbox("nobody"))
     assert sessions.changed(inbox("h2"), is_full=False) == (["h2", "h3"] if coherent else ["h2"])
     assert sessions.changed() == ([] if coherent else ["h3"])
-    checked, lstat, fresh_stat = set(), os.lstat, changes_module.fresh_stat
+    checked, lstat, fresh_stat = set(), os.lstat, changes_module.shared_files.fresh_stat
     monkeypatch.setattr(os, "lstat", lambda path: checked.add(path) or lstat(path))
-    monkeypatch.setattr(changes_module, "fresh_stat", lambda path: checked.add(path) or fresh_stat(path))
+    monkeypatch.setattr(changes_module.shared_files, "fresh_stat", lambda path: checked.add(path) or fresh_stat(path))
     assert sessions.changed() == []
     assert len(checked) == (0 if coherent else 50)
 

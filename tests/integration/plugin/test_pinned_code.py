@@ -9,7 +9,7 @@ from support.paths import ROOT
 
 PROGRAM = """\
 import pathlib, shutil, sys
-from sotbus.machine.pinned_code import pin_code
+from sotbus.plugin.pinned_code import pin_code
 pin_code()
 shutil.rmtree("sotbus/wire/resolve")
 pathlib.Path("sotbus/wire/label.py").write_text("raise SystemExit('the new release')")
