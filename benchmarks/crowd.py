@@ -93,11 +93,18 @@ def crowd(
             pid, instance = forker.stdout.readline().split(maxsplit=1)
             record, handle, root = records.Record(), f"worker-{number}", f"/home/u/project/{number}"
             record.harness, record.instance, record.budget.sees_person = harness, instance.strip(), True
-            record.conversation, record.since, record.activity = record.instance, time.time(), records.IDLE
-            record.pid, record.start, record.pidns, record.boot = processes.named(int(pid), int(start_ticks(pid) or 0))
+            record.conversation, record.since, record.turn.activity = record.instance, time.time(), records.IDLE
+            record.process = processes.named(int(pid), int(start_ticks(pid) or 0))
             record.handle = record.handles[root] = handle
-            records.write(records.Records(client.folder, client.box).path(f"{harness}-{pid}-{record.start}"), record)
-            own = {"pid": record.pid, "start": record.start, "instance": record.instance, "harness": harness}
+            records.write(
+                records.Records(client.folder, client.box).path(f"{harness}-{pid}-{record.process.start}"), record
+            )
+            own = {
+                "pid": record.process.pid,
+                "start": record.process.start,
+                "instance": record.instance,
+                "harness": harness,
+            }
             entries[handle] = entry | own | {"root": root, "slot": f"{handle}.txt"}
             for path in (client.folder.inbox(handle), client.folder.cursor(handle)):
                 Path(path).touch()
@@ -114,5 +121,10 @@ def report_status(place: NodePlace, status: str) -> None:
     domain = f"linux:{machine.read_text().strip() if machine.exists() else ''}:{os.readlink('/proc/self/ns/pid')}"
     client = place.client("template")
     for record in records.Records(client.folder, client.box).live():
-        state = {"pid": record.pid, "procStart": str(record.start), "pidDomain": domain, "sessionId": record.instance}
-        (folder / f"{record.pid}.json").write_text(json.dumps(state | {"status": status}))
+        state = {
+            "pid": record.process.pid,
+            "procStart": str(record.process.start),
+            "pidDomain": domain,
+            "sessionId": record.instance,
+        }
+        (folder / f"{record.process.pid}.json").write_text(json.dumps(state | {"status": status}))

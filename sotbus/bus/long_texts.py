@@ -102,18 +102,18 @@ def _key(client: Client, record: Record, message: Message) -> str:
 def find_start(client: Client, message: Message) -> int:
     """Return how many characters of an unread message the caller has been shown."""
     record = load_own_record(client)
-    return record.begun.get(_key(client, record, message), 0)
+    return record.mail.begun.get(_key(client, record, message), 0)
 
 
 def note_part(client: Client, part: TextPart) -> None:
     """Record that a part of an unread message has been shown. If that fails, the part is shown again."""
     with suppress(OSError), OwnRecordEditor(client) as record:
         key = _key(client, record, part.message)
-        shown = max(record.begun.pop(key, 0), part.end)
+        shown = max(record.mail.begun.pop(key, 0), part.end)
         if part.left:
-            record.begun[key] = shown
-        for oldest in list(record.begun)[:-MAX_BEGUN]:
-            del record.begun[oldest]
+            record.mail.begun[key] = shown
+        for oldest in list(record.mail.begun)[:-MAX_BEGUN]:
+            del record.mail.begun[oldest]
 
 
 def note_rest(client: Client, part: TextPart) -> None:

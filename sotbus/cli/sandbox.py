@@ -108,7 +108,7 @@ def _hides_agent(client: Client, conversations: set[str]) -> bool:
         return False
     records = map(record.read, record.paths_in(record.Records(client.folder, client.box).current))
     return any(
-        found.conversation in conversations and found.activity and found.pidns not in ("", session.pidns)
+        found.conversation in conversations and found.turn.activity and found.process.pidns not in ("", session.pidns)
         for found in records
         if found is not None and not found.ended
     )

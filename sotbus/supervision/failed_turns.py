@@ -121,7 +121,7 @@ class FailedTurns:
             if (record := self._find_record(session)) is not None
             and (
                 key in self._attempts.runs
-                or record.activity in (WORKING, BLOCKED)
+                or record.turn.is_running
                 or (record.failure.kind and record is not self._checked.get(key))
             )
         ]
@@ -153,7 +153,7 @@ class FailedTurns:
             self._end(key)  # a process with several conversations may keep a replaced one open
             return
         if failure is None:
-            if known is not None and facts.record is not None and facts.record.woken:
+            if known is not None and facts.record is not None and facts.record.turn.woken:
                 self._end_after_wake(key, session, judge(facts, now).doing)
             else:
                 self._end(key)

@@ -123,7 +123,7 @@ def test_a_record_still_tells_that_its_agent_was_in_a_turn(loop_disk):
     record.harness = "claude"
     records.write(path, record)
     loop_disk.sync()
-    record.activity = records.WORKING
+    record.turn.activity = records.WORKING
     records.write(path, record)
     loop_disk.commit_journal()
     loop_disk.cut_power()

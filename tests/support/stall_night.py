@@ -141,14 +141,16 @@ class Agent:
         named = instances.processes.named(pid, int(start_ticks(pid)))
         instances.register(harness, self.id, named, name)
         self.record = record = records.Record()
-        record.pid, record.start, record.pidns, record.boot = named
+        record.process = named
         record.harness, record.instance, record.conversation, record.names.label = harness, self.id, self.id, name
         record.since, record.folder = time.time(), "/"
         self._path = records.Records(night.client.folder, night.client.box).path(f"{harness}-{pid}")
         self.hook(records.IDLE)
 
     def hook(self, activity=None, **fields):
-        update_record(self.record, **fields | {"activity": activity or self.record.activity, "active_at": time.time()})
+        update_record(
+            self.record, **fields | {"activity": activity or self.record.turn.activity, "active_at": time.time()}
+        )
         records.write(self._path, self.record)
         self.night.parts.state.reconciler.sync(self._path.rpartition("/")[2].removesuffix(".json"))
 

@@ -24,14 +24,14 @@ def announce_after_tool(call: HookCall, client: Client) -> str:
     boxes, size = own_mailboxes(client), client.settings.wake_budget
     with OwnRecordEditor(client) as record:  # parallel tool calls announce it once
         tick = Tick(client.folder, f"{MAIL_TICK}{call.key}.tool-ends")
-        ends = AnnouncedEnds(tick, {} if record.leaves_mail else record.told)
+        ends = AnnouncedEnds(tick, {} if record.leaves_mail else record.mail.told)
         unread = boxes.read(client.notify, after=ends.after)
         ends.save(boxes, unread)
         snapshots = unread
         if record.leaves_mail:
             snapshots = [without_earlier_mail(record, box, seen) for box, seen in zip(boxes, unread, strict=True)]
-        is_new = has_new_batch(boxes, snapshots, record.told, record.budget.pause_reason(size))
-        record.told = line_counts(boxes, snapshots)
+        is_new = has_new_batch(boxes, snapshots, record.mail.told, record.budget.pause_reason(size))
+        record.mail.told = line_counts(boxes, snapshots)
         if not is_new:
             return ""
         pairs = zip(boxes, unread, strict=True)

@@ -180,6 +180,21 @@ class HookCall:
         return self.fields.get("is_wake") is True
 
     @property
+    def is_compaction(self) -> bool:
+        """Whether the event comes from compacting the conversation, which may happen in the middle of a turn."""
+        return self.text("source") == "compact"
+
+    @property
+    def has_answered(self) -> bool:
+        """Whether the agent program reports that the model has answered since the last hook."""
+        return self.fields.get("answered") is True
+
+    @property
+    def has_last_words(self) -> bool:
+        """Whether the input has a turn's last words, even empty ones. An extension may repeat an end without them."""
+        return isinstance(self.fields.get("last_words"), str)
+
+    @property
     def is_unprompted(self) -> bool:
         """Whether the agent program has started this process in advance, so that nobody may ever use it."""
         return self.fields.get("unprompted") is True

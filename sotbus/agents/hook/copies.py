@@ -6,7 +6,7 @@ ends, and the copy gets all that it had. A copy that runs beside its original is
 
 In a process that runs several conversations, a new one replaces another in the same way, but inherits less.
 
-The node passes on the mail, notices and mutes, once it has read ``Record.copy_of``.
+The node passes on the mail, notices and mutes, once it has read ``Lineage.copy_of``.
 """
 
 from __future__ import annotations
@@ -47,10 +47,12 @@ def find_original(call: HookCall, client: Client, record: Record) -> Record | No
         return None
     paths = [*records.paths_in(stored.current), stored.path_of_id(replaced)]  # the former goes with its process
     wanted = (client.session.harness, client.session.pidns, replaced)
-    runs = [run for run in map(records.read, paths) if run and (run.harness, run.pidns, run.conversation) == wanted]
+    runs = [
+        run for run in map(records.read, paths) if run and (run.harness, run.process.pidns, run.conversation) == wanted
+    ]
     still_running = {session.pid for session in call.harness.sessions(call.environ)}
-    stopped = (run for run in runs if run.pid not in still_running)
-    return max(stopped, key=lambda run: max(run.since, run.active_at), default=None)
+    stopped = (run for run in runs if run.process.pid not in still_running)
+    return max(stopped, key=lambda run: max(run.since, run.turn.active_at), default=None)
 
 
 def take_over(client: Client, original: Record) -> None:
@@ -86,7 +88,7 @@ def _close(client: Client, original: Record) -> None:
                 continue
             run.moving |= not run.ended
             run.ended = run.closed = True
-            run.tick = int(start_ticks(os.getpid(), client.box.proc) or 0)  # its hooks that still run are late
+            run.hooks.tick = int(start_ticks(os.getpid(), client.box.proc) or 0)  # its hooks that still run are late
             run.since = float(client.clock())
             records.write(path, run)
             stored.keep(run)
@@ -99,8 +101,6 @@ def _is_same_run(run: Record | None, original: Record) -> bool:
 
 def inherit(record: Record, original: Record) -> None:
     """Give the record of a copy its original's predecessors, label, wake budget, pause and scheduled prompts."""
-    record.follows = register.lineage(original)
-    record.copy_of = original.instance
-    record.moved_from = " ".join([*original.moved_from.split(), original.instance][-register.MAX_PREDECESSORS :])
+    record.lineage.follow_as_copy(original.instance, original.lineage)
     record.names = original.names
     record.budget = original.budget

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.agent_text import REQUEST, read_request, store_text
+from sotbus.client.session.agent_text import TextKind, read_request, store_text
 
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
@@ -14,27 +14,26 @@ if TYPE_CHECKING:
 MAX_REQUEST = 300
 """Maximum length of a request, in characters."""
 
-ENDING_EVENTS = ("start", "prompt", "turn-end", "turn-abort", "subagent-end")
-"""The events that an agent cannot report while its own dialog is open."""
+
+def open_dialog(call: HookCall, client: Client, record: Record) -> None:
+    """Store a new dialog's request. A ``blocked`` event without a request only repeats that a dialog is open."""
+    if request := _shorten(call.harness.dialog_request(call.fields)):
+        record.turn.open_dialog(call.text("agent_id"), float(client.clock()))
+        store_text(client, record, TextKind.REQUEST, request, record.turn.dialog_at)
 
 
-def note_dialog(event: str, call: HookCall, client: Client, record: Record) -> None:
-    """Store a new dialog's request, or forget the last one if this event shows that it is over.
+def close_answered_dialog(call: HookCall, client: Client, record: Record) -> None:
+    """Call :func:`close_dialog` if the tool call that has ended may be the dialog's. Other tools may run meanwhile."""
+    request = _shorten(call.harness.dialog_request(call.fields))
+    if request in ("", read_request(client, record)):
+        close_dialog(call, client, record)
 
-    A ``blocked`` event without a request only repeats that a dialog is open.
-    """
-    agent_id = call.text("agent_id")
-    request = _shorten(call.harness.dialog_request(call.fields)) if event in ("blocked", "tool") else ""
-    if event == "blocked":
-        if request:
-            record.dialog_at = float(client.clock())
-            record.dialog_by = agent_id
-            store_text(client, record, REQUEST, request, record.dialog_at)
-        return
-    is_answered = event == "tool" and request in ("", read_request(client, record))  # other tools may run meanwhile
-    if agent_id == record.dialog_by and (is_answered or event in ENDING_EVENTS):
-        record.dialog_at = 0.0
-        store_text(client, record, REQUEST, "", 0.0)
+
+def close_dialog(call: HookCall, client: Client, record: Record) -> None:
+    """Forget the last dialog, unless another agent than the calling one has opened it."""
+    if call.text("agent_id") == record.turn.dialog_by:
+        record.turn.close_dialog()
+        store_text(client, record, TextKind.REQUEST, "", 0.0)
 
 
 def _shorten(request: str) -> str:

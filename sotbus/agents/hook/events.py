@@ -9,12 +9,13 @@ import os
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.agents.hook import session
+from sotbus.agents.hook import reports, session
 from sotbus.agents.hook.presence import Presence, note_event
 from sotbus.client.session.autostart import ensure_node
 from sotbus.client.session.client import Client
-from sotbus.client.session.record import IDLE, WORKING, OwnRecordEditor, load_own_record
+from sotbus.client.session.record import OwnRecordEditor, load_own_record
 from sotbus.client.session.session import Project
+from sotbus.client.session.states import Activity
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.folder.folder import Folder
 from sotbus.machine.files import has_no_reader
@@ -54,12 +55,12 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
         _end(call, client)
         return ""
     if event == "blocked" and call.fields.get("continues") is False:
-        session.report_wait_stopped(call, client)
+        reports.report_wait_stopped(call, client)
         return ""
     if not client.session.harness and _is_orphan():
         return ""
     try:
-        session.report(event, call, client)
+        reports.REPORTS[event](call, client)
     except (SotbusError, OSError) as error:
         if event not in ("start", "turn-end", "subagent-tool"):  # these events can do their job without the report
             raise
@@ -85,10 +86,10 @@ def _redirect(event: str, call: HookCall, folder: Folder) -> str:
 def _end(call: HookCall, client: Client) -> None:
     """Handle a conversation's end. If its handle passes on, the work state that its hooks have set must not."""
     try:
-        if call.text("reason") in session.CONTINUING_REASONS:
+        if call.text("reason") in reports.CONTINUING_REASONS:
             Presence(client.environ, call.key, client.clock).rest(client)
     finally:
-        session.report_end(call, client)
+        reports.report_end(call, client)
 
 
 def _is_orphan() -> bool:
@@ -101,7 +102,7 @@ def _is_orphan() -> bool:
 
 def _settle(event: str, call: HookCall, client: Client, note: Callable[[str], None]) -> bool:
     """Mark the mail that an earlier hook offered as read, if the model got it. Return whether that is in doubt."""
-    if call.text("agent_id") or not load_own_record(client).offer:
+    if call.text("agent_id") or not load_own_record(client).mail.offer:
         return False
     from sotbus.agents.hook.offer import settle
 
@@ -133,7 +134,7 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
         presence.make_due()  # the first tool call then shows that the model is back
     is_subagent = call.text("agent_id") or client.session.subagent
     may_greet = event in ("prompt", "tool") and not is_subagent and call.fields.get("text_lasts") is not False
-    if may_greet and load_own_record(client).needs_greeting:
+    if may_greet and load_own_record(client).hooks.needs_greeting:
         output = _greet(event, call, client)
         presence.make_due()  # the next tool hook announces the mail that this one leaves
         return output
@@ -152,10 +153,9 @@ def _greet(event: str, call: HookCall, client: Client) -> str:
     greeting = session.start(call, client)
     try:
         with OwnRecordEditor(client) as record:
-            if event != "start" and not record.needs_greeting:
+            if event != "start" and not record.hooks.needs_greeting:
                 return ""  # the hook of a parallel tool call was quicker
-            record.needs_greeting = False
-            record.greeted = call.key
+            record.hooks.note_greeting(call.key)
     except OSError as error:  # it may then be greeted again, which is better than never
         client.notify(str(error))
     if not greeting:
@@ -184,7 +184,7 @@ def _end_turn(
             presence.rest(client)
     finally:
         try:
-            session.note_activity(client, WORKING if output else IDLE)
+            reports.report_activity(client, Activity.WORKING if output else Activity.IDLE)
         except (NotJoined, OSError) as error:
             note(str(error))
     return output

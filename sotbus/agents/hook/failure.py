@@ -35,7 +35,7 @@ def note_unreported(call: HookCall, record: Record, now: float) -> None:
     """Add to the record what has happened without a hook, before a turn that the person did not begin."""
     if record.transcript:
         catch_up(record.failure, call.harness.turn_events(record.transcript))
-    was_interrupted = is_in_attempt(record) and now - record.active_at > SAME_TURN_S
+    was_interrupted = is_in_attempt(record) and now - record.turn.active_at > SAME_TURN_S
     if record.failure.kind and was_interrupted and not call.harness.ends_every_turn:
         record.failure.end(now, has_work=False)
 

@@ -80,13 +80,13 @@ def make_offer(
     text = frame.framed(mail, token, Nicknames(client).of, call.text("escapes"), is_shell_only=is_shell_only)
     if text and call.harness.output_limits.hook_page.fits(f"{text}\n{offer.summary}"):
         with OwnRecordEditor(client) as record:
-            record.offer, record.told = token, line_counts(boxes, snapshots)
             pairs = zip(boxes, snapshots, strict=True)
-            record.offered = {
+            offered = {
                 box.name: f"{seen.total} {cksum(seen.last)}"
                 for box, seen in pairs
                 if seen.has_lines and seen.cursor is not None
             }
+            record.mail.open_offer(token, offered=offered, told=line_counts(boxes, snapshots))
             add_questions(record, snapshots, client.clock())  # now, since its first tool call may be the answer
         Presence(client.environ, call.key, client.clock).make_due()
         offer.text, offer.token = text, token
@@ -110,18 +110,17 @@ def settle(event: str, call: HookCall, client: Client) -> bool:
     *Errors*: SotbusError, OSError.
     """
     record = load_own_record(client)
-    if not (token := record.offer):
+    if not (token := record.mail.offer):
         return False
     is_shown = _is_shown(call, token, FLUSH_S if event == "turn-end" else 0)
     if is_shown:
         for box in own_mailboxes(client):
-            if box.name in record.offered:
-                _advance(box, record.offered[box.name])
+            if box.name in record.mail.offered:
+                _advance(box, record.mail.offered[box.name])
     is_new_turn = event == "prompt" and (call.fields.get("by_person") is True or call.is_wake)
     if is_shown or is_new_turn or event in ("start", "turn-end", "turn-abort"):
         with OwnRecordEditor(client) as record:
-            if record.offer == token:
-                record.offer, record.offered = "", {}
+            record.mail.close_offer(token)
     return not is_shown
 
 

@@ -28,7 +28,7 @@ def note_earlier_mail(client: Client, record: Record) -> None:
     with UnlockedMailbox(client.folder, record.handle) as mailbox:
         seen = mailbox.unread()
     if reader.unread(seen, record.handle) and not _resumes_last_reader(client, record):
-        record.earlier = {record.handle: seen.total}
+        record.mail.earlier = {record.handle: seen.total}
 
 
 def _resumes_last_reader(client: Client, record: Record) -> bool:
@@ -46,9 +46,9 @@ def without_earlier_mail(record: Record, box: Mailbox, seen: Snapshot) -> Snapsh
 
     The result then has no cursor, and also lacks the lines that were announced before. *Errors*: SotbusError.
     """
-    earlier = record.earlier.get(box.name, 0)
+    earlier = record.mail.earlier.get(box.name, 0)
     if seen.offset >= earlier:
         return seen
-    known = max(earlier, record.told.get(box.name, 0))
+    known = max(earlier, record.mail.told.get(box.name, 0))
     lines = islice(seen.each_line(), known - seen.offset, None)
     return Snapshot(Position(known, 0), b"".join(line + b"\n" for line in lines))

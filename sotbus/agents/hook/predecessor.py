@@ -55,7 +55,7 @@ def find_predecessor(call: HookCall, client: Client) -> Record | None:
         return None
     candidates = _list_candidates(call, client)
     ended = [other for other in candidates if other.ended and -EARLY_S <= other.since - opened_at <= LATE_S]
-    last = max(ended, key=lambda other: other.active_at, default=None)
+    last = max(ended, key=lambda other: other.turn.active_at, default=None)
     if last is not None and call.text("source") == "startup" and _has_new_terminal(client, last, opened_at):
         return None
     return last
@@ -68,7 +68,7 @@ def _has_new_terminal(client: Client, ended: Record, opened_at: float) -> bool:
     """
     from sotbus.client.session.unprompted import list_terminals
 
-    earliest = max(ended.began_at, opened_at - START_S)
+    earliest = max(ended.hooks.began_at, opened_at - START_S)
     for terminal in list_terminals(client):
         is_near = (terminal.harness, terminal.root) == (ended.harness, client.project.root)
         start = start_ticks(terminal.pid, client.box.proc)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.autostart import make_node_client
-from sotbus.client.session.questions import forget_questions
 from sotbus.client.session.record import OwnRecordEditor
 from sotbus.wire.questions import OpenQuestionsRequest
 
@@ -36,8 +35,8 @@ def remind(call: HookCall, client: Client) -> str:
     call.restart()
     listed = make_node_client(client).call(OpenQuestionsRequest())
     with OwnRecordEditor(client) as record:
-        forget_questions(record, listed.settled)
-        unreminded = record.list_unreminded()
+        record.questions.forget(listed.settled)
+        unreminded = record.questions.list_unreminded()
         due = [question for question in listed.questions if question.id in unreminded and not question.child]
         if record.budget.pause_reason(client.settings.wake_budget):
             due = [question for question in due if question.from_person]
@@ -46,8 +45,8 @@ def remind(call: HookCall, client: Client) -> str:
             most = max((call.harness.output_limits.hook_page.room - WORDS_BYTES) // ID_BYTES, 1)
             text = _word_reminder([question.id for question in due], most, is_shell_only=call.is_shell_only())
             output = call.harness.answer("turn-end", text)
-        record.reminded = " ".join(record.questions)  # also the answered ones, so that the node is not asked again
-        record.is_reminding = bool(output)
+        # This includes the answered ones, so that the node is not asked again.
+        record.questions.mark_checked(is_reminding=bool(output))
     return output
 
 

@@ -73,7 +73,7 @@ class TurnEnd:
 
     def _remind(self, record: Record) -> str:
         """Return the output that reminds the agent of its open questions. Without a new question, do no I/O."""
-        if not record.list_unreminded():
+        if not record.questions.list_unreminded():
             return ""
         from sotbus.agents.hook.reminder import remind
 
@@ -141,7 +141,7 @@ class TurnEnd:
         name = boxes[0].key
         tick = Tick(self._client.folder, f"{MAIL_TICK}{self._key}")
         record = load_own_record(self._client)
-        told, reads = _parse_totals(tick.read(), boxes[0].name), record.unfinished_reads
+        told, reads = _parse_totals(tick.read(), boxes[0].name), record.mail.unfinished_reads
         if reads > told.get(READS, 0) or self._is_in_doubt:
             told = {}
         ends = AnnouncedEnds(Tick(self._client.folder, f"{MAIL_TICK}{self._key}.ends"), told)

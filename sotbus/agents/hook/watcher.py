@@ -10,9 +10,9 @@ import sys
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.agents.hook import session
 from sotbus.agents.hook.offer import Offer, offer_unread
 from sotbus.agents.hook.presence import REFRESH_EVERY_S
+from sotbus.agents.hook.reports import report_watcher
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.node_presence import is_contained
 from sotbus.client.session.outbox import touch
@@ -81,7 +81,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     is_recorded, noted, stamp_at, register_at = False, "", 0.0, 0.0
     began_at = time.time()
     while is_alive(harnesses[0].pid, harnesses[0].start):
-        if is_recorded and ((record := load_own_record(client)).ended or record.watcher not in (0, os.getpid())):
+        if is_recorded and ((record := load_own_record(client)).ended or record.hooks.watcher not in (0, os.getpid())):
             return 0
         if not is_recorded and _stays_replaced(client, harnesses[0]):
             return 0
@@ -107,7 +107,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             _announce(call, client, note)
             return WOKEN
         if why == "replaced" and not must_repair:  # the watcher of an earlier conversation cannot do that
-            if load_own_record(client).watcher != os.getpid():
+            if load_own_record(client).hooks.watcher != os.getpid():
                 return 0
             continue  # an older watcher reached the node after this one
         if time.monotonic() >= stamp_at:
@@ -169,12 +169,12 @@ def _take_over(call: HookCall, client: Client, failing_since: float) -> bool:
 
     *Errors*: SotbusError, OSError.
     """
-    session.report("wait", call, client)
+    report_watcher(call, client)
     with OwnRecordEditor(client) as record:
         if is_replaced(client, record):
             return False
-        record.watcher = os.getpid()
-        if failing_since and not record.activity:
+        record.hooks.watcher = os.getpid()
+        if failing_since and not record.turn.activity:
             from sotbus.agents.hook.failure import note_missed
 
             note_missed(call, record, failing_since)
@@ -189,7 +189,7 @@ def _register_again(call: HookCall, client: Client) -> None:
     try:
         with OwnRecordEditor(client) as record:
             record.pending = True
-        session.report("wait", call, client)
+        report_watcher(call, client)
     except (SotbusError, OSError):
         return
 

@@ -68,7 +68,7 @@ class Handover:
             if not self._bookmarks or self._is_routine():
                 return
             with OwnRecordEditor(self.call.client) as record:
-                record.begun.clear()  # the response may have had a part of a long message
+                record.mail.begun.clear()  # the response may have had a part of a long message
             for bookmark in self._bookmarks:
                 bookmark.restore()
             note_unfinished_read(self.call.client)  # so that the mail wakes the agent again

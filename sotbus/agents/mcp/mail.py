@@ -129,13 +129,13 @@ def fits_script(client: Client, script: str, result: dict[str, Any]) -> bool:
         return True
     size = harnesses.output_limits(client.session.harness).tool_page
     with OwnRecordEditor(client) as record:
-        before = record.scripts.get(script, 0)
+        before = record.mail.scripts.get(script, 0)
         used = before + size.measure(escaped(result))
         if before and used > size.room:
             return False
-        record.scripts[script] = used
-        for oldest in list(record.scripts)[:-MAX_SCRIPTS]:
-            del record.scripts[oldest]
+        record.mail.scripts[script] = used
+        for oldest in list(record.mail.scripts)[:-MAX_SCRIPTS]:
+            del record.mail.scripts[oldest]
     return True
 
 

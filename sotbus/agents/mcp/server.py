@@ -275,7 +275,7 @@ def _run(tool: Tool, new_call: Callable[[], ToolCall]) -> tuple[dict[str, Any], 
         if error.code != NotJoined.code and not getattr(error, "unattested", False):
             raise
     record = load_own_record(call.client)
-    if record.activity and record.instance:  # hooks know the conversation; our environment is stale after a /clear
+    if record.turn.activity and record.instance:  # hooks know the conversation; our environment is stale after a /clear
         sync(call.client)
     else:
         register_session(call.client)
@@ -299,7 +299,9 @@ def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[st
         inherited = dict.fromkeys(harnesses.shared_variables(), "")
         client = open_client(os.environ | inherited | {kind.variable: caller["session_id"]})
     tool, session = caller.get("tool_use_id", ""), client.session
-    session.subagent = session.subagent or caller.get("agent_id") or load_own_record(client).tools.get(tool, "")
+    session.subagent = (
+        session.subagent or caller.get("agent_id") or load_own_record(client).subagents.tools.get(tool, "")
+    )
     return ToolCall(client, dict(given), tool, script=caller.get("script_id", ""))
 
 

@@ -81,7 +81,7 @@ class ToolCall:
         caller = self.client.session.subagent
         if named and caller:
             child_mailboxes(self.client, named)
-        if named or not load_own_record(self.client).activity:  # without hooks, the node knows no subagents
+        if named or not load_own_record(self.client).turn.activity:  # without hooks, the node knows no subagents
             return named
         return caller
 

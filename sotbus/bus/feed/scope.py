@@ -158,7 +158,7 @@ def list_followed_mailboxes(client: Client, instances: set[str]) -> list[Mailbox
     boxes = []
     for path in records.paths_in(os.path.dirname(own)) if state else ():
         record = records.read(path) or records.Record()
-        if _is_file_name(record.instance) and (path == own or instances.intersection(record.follows.split())):
+        if _is_file_name(record.instance) and (path == own or instances.intersection(record.lineage.follows)):
             instances.add(record.instance)
             is_ours = partial(_has_id, records.RecordReader(path), record.instance)
             boxes.append(
@@ -184,7 +184,7 @@ def _for_session(client: Client, inboxes: list[Mailbox], handle: str, instance: 
         if kind != RecipientKind.HANDLE and state:
             boxes.append(Mailbox(client.with_folder(StateMail(state, kind)), key))
         elif (
-            kind == RecipientKind.HANDLE and key != handle and record.activity and is_handle(key)
+            kind == RecipientKind.HANDLE and key != handle and record.turn.activity and is_handle(key)
         ):  # a terminal polls only one
             boxes.append(Mailbox(client, key))
     return Scope(boxes, _list_related(client, record))
@@ -193,8 +193,10 @@ def _for_session(client: Client, inboxes: list[Mailbox], handle: str, instance: 
 def _list_related(client: Client, record: records.Record) -> list[Mailbox]:
     """List the mailboxes of a session's recent subagents and earlier conversations, without listing any folder."""
     current = (record.instance, record.former)
-    earlier = [name for name in reversed(record.follows.split()) if _is_file_name(name) and name not in current]
-    keys = [(SUBAGENT, f"{record.instance}/{agent_id}") for agent_id in record.finished | record.running]
+    earlier = [name for name in reversed(record.lineage.follows) if _is_file_name(name) and name not in current]
+    keys = [
+        (SUBAGENT, f"{record.instance}/{agent_id}") for agent_id in record.subagents.finished | record.subagents.running
+    ]
     keys += [(RecipientKind.INSTANCE, name) for name in dict.fromkeys(earlier)]
     if not (keys and (state := _find_state(client))):
         return []

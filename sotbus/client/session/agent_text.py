@@ -8,6 +8,7 @@ that time, so an older text never passes for the current one.
 from __future__ import annotations
 
 import os
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.record import Records
@@ -22,22 +23,23 @@ if TYPE_CHECKING:
 MAX_TEXT_BYTES = 2000
 """Length in UTF-8 at which a text is cut, between two characters."""
 
-LAST_WORDS = "words"
-"""The kind of text for the last message of a turn."""
 
-REQUEST = "request"
-"""The kind of text for what a dialog asks for."""
+class TextKind(StrEnum):
+    """The kind of a text, which is the ending of its file's name."""
+
+    LAST_WORDS = "words"  # the last message of a turn
+    REQUEST = "request"  # what a dialog asks for
 
 
 def _folder(client: Located) -> str:
     return f"{find_state_folder(client)[0]}/agent-text/{client.box.declared_host}"
 
 
-def _path(client: Located, record: Record, kind: str) -> str:
+def _path(client: Located, record: Record, kind: TextKind) -> str:
     return f"{_folder(client)}/{row_leaf(record.instance)}.{kind}"
 
 
-def store_text(client: Located, record: Record, kind: str, text: str, at: float) -> None:
+def store_text(client: Located, record: Record, kind: TextKind, text: str, at: float) -> None:
     """Replace a session's text of one kind. Best effort: the host does not see a container's text.
 
     :param at: the time that the caller keeps in the record, and passes to :func:`load_text`.
@@ -58,7 +60,7 @@ def store_text(client: Located, record: Record, kind: str, text: str, at: float)
         return
 
 
-def load_text(client: Located, record: Record, kind: str, at: float) -> str:
+def load_text(client: Located, record: Record, kind: TextKind, at: float) -> str:
     """Return the text that was stored with this time, or ``""``. It is untrusted, and may hold control characters."""
     if not at:
         return ""
@@ -71,12 +73,12 @@ def load_text(client: Located, record: Record, kind: str, at: float) -> str:
 
 def read_last_words(client: Located, record: Record) -> str:
     """Return the last message of a session's latest turn, or ``""`` if that turn has none or has not ended."""
-    return load_text(client, record, LAST_WORDS, record.words_at)
+    return load_text(client, record, TextKind.LAST_WORDS, record.turn.words_at)
 
 
 def read_request(client: Located, record: Record) -> str:
     """Return what a session's last dialog asks for, or ``""``. It is outdated unless the session is blocked."""
-    return load_text(client, record, REQUEST, record.dialog_at)
+    return load_text(client, record, TextKind.REQUEST, record.turn.dialog_at)
 
 
 def list_unused(client: Located) -> list[str]:

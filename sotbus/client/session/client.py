@@ -150,7 +150,10 @@ class Client(Context):
         from sotbus.client.session.record import Records
 
         for record in Records(self.folder, self.box).live():
-            if record.process.matches(session.shared) and session.conversation in record.running | record.finished:
+            if (
+                record.process.matches(session.shared)
+                and session.conversation in record.subagents.running | record.subagents.finished
+            ):
                 return record.native
         return ""
 
@@ -163,7 +166,7 @@ class Client(Context):
         from sotbus.client.session import record
 
         def is_agent(found: record.Record | None) -> bool:
-            if found is None or not found.activity or not found.process.matches(session.running_in):
+            if found is None or not found.turn.activity or not found.process.matches(session.running_in):
                 return False
             return session.conversation.lower() in ("", found.conversation)
 
@@ -219,7 +222,7 @@ class Client(Context):
         before, self._session = self._session, session
         record = load_own_record(self)
         self._session = before
-        if session.guarded and not (record.activity and record.process.matches(session.running_in)):
+        if session.guarded and not (record.turn.activity and record.process.matches(session.running_in)):
             return False  # a script's own $SOT_COMM_SELF_FILE is valid in one project only
         for root in filter(None, (record.root_for(folder), *record.handles)):
             there = self._session_in(root)

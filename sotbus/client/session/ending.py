@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.record import BLOCKED, WORKING
 from sotbus.client.session.resume_prompt import resume_prompt
 from sotbus.client.session.status import CLOSED, DIED, ENDED, Ending
 from sotbus.machine import harnesses
@@ -22,14 +21,14 @@ def find_ending(record: Record, found_at: float, *, is_local: bool) -> Ending:
     :param is_local: false for a session of a container or another box, whose paths are not opened.
     """
     at = min(record.since, found_at) if record.ended else found_at
-    is_in_turn = record.activity in (WORKING, BLOCKED)
+    is_in_turn = record.turn.is_running
     if record.closed or (not record.interactive and (record.ended or not is_in_turn)):
         return Ending(CLOSED, at)
     kind = harnesses.named(record.harness)
     if is_in_turn and is_local and kind is not None and record.transcript:  # no hook reports Esc in some agents
-        is_in_turn = kind.harness.was_busy(record.transcript, record.pid) is not False
-    has_died = not record.ended and bool(record.activity) and kind is not None and kind.harness.reports_exit
-    return Ending(DIED if has_died else ENDED, at, was_in_turn=is_in_turn, was_woken=is_in_turn and record.woken)
+        is_in_turn = kind.harness.was_busy(record.transcript, record.process.pid) is not False
+    has_died = not record.ended and bool(record.turn.activity) and kind is not None and kind.harness.reports_exit
+    return Ending(DIED if has_died else ENDED, at, was_in_turn=is_in_turn, was_woken=is_in_turn and record.turn.woken)
 
 
 def resume_command(record: Record, given: Sequence[str] = (), *, is_local: bool) -> tuple[list[str], str]:

@@ -108,7 +108,7 @@ def find_failure(record: Record, events: Iterable[TurnEvent], now: float, *, is_
 
 def is_in_attempt(record: Record) -> bool:
     """Check whether a turn has begun since the last failed one, and nothing has reported its end."""
-    return record.activity == WORKING and record.active_at > record.failure.at
+    return record.turn.activity == WORKING and record.turn.active_at > record.failure.at
 
 
 def catch_up(run: FailureRun, events: Iterable[TurnEvent]) -> bool:

@@ -100,7 +100,7 @@ class Foreground:
         has_ended = record.ended and not self._first.ended
         if self._follows:
             return has_ended and not record.moving and not self._has_successor()
-        was_known = bool(self._first.activity) and not self._first.ended
+        was_known = bool(self._first.turn.activity) and not self._first.ended
         is_replaced = was_known and record.conversation not in ("", self._first.conversation)
         return has_ended or is_replaced
 
@@ -108,14 +108,14 @@ class Foreground:
         """Check whether a running conversation has replaced the agent's."""
         own = {self._first.instance, self._load_record().instance}
         running = Records(self._client.folder, self._client.box).live()
-        return any(own.intersection(record.follows.split()) for record in running)
+        return any(own.intersection(record.lineage.follows) for record in running)
 
     def _is_same_turn(self) -> bool:
         """Check that no hook has reported the end of the caller's turn, or other work, since the read began."""
         record = self._load_record()
         if subagent := self._client.session.subagent:  # the record's activity is that of its parent
-            return subagent in self._first.finished or subagent not in record.finished
-        return record.active_at < self._began + (0 if record.activity == IDLE else LATE_HOOK_S)
+            return subagent in self._first.subagents.finished or subagent not in record.subagents.finished
+        return record.turn.active_at < self._began + (0 if record.turn.activity == IDLE else LATE_HOOK_S)
 
     def _may_be_in_background(self) -> bool:
         waited_s = self._client.clock() - self._began

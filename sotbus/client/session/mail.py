@@ -329,10 +329,10 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
         record = record.copy()
         record.instance = _borrowed_id(client, handle)
     # Without hooks, a session has a handle for each project, and reads the one that its self file names here.
-    found = Mailboxes([Mailbox(client, handle)] if handle and not record.activity else [])
-    find_entry = (lambda name: _entry(client, name)) if record.activity else None
+    found = Mailboxes([Mailbox(client, handle)] if handle and not record.turn.activity else [])
+    find_entry = (lambda name: _entry(client, name)) if record.turn.activity else None
     for kind, key in list_mailboxes(record, [handle], held, find_entry):
-        if kind == RecipientKind.HANDLE and record.activity:
+        if kind == RecipientKind.HANDLE and record.turn.activity:
             found.append(Mailbox(client, key))
         elif kind != RecipientKind.HANDLE and has_state:  # else no node has ever run here
             found.append(_id_mailbox(client, state, key) if kind == RecipientKind.INSTANCE else services[key])
@@ -412,7 +412,7 @@ def note_unfinished_read(client: Client) -> None:
     if not client.session.subagent and os.path.exists(own_record_path(client)):
         try:
             with OwnRecordEditor(client) as record:
-                record.unfinished_reads += 1
+                record.mail.unfinished_reads += 1
         except OSError:
             return
 

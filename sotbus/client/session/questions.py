@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from sotbus.client.session.record import Record
     from sotbus.folder.mailbox.reader import Snapshot
 
-LATEST = 64
-"""Number of latest questions that a record always lists. It keeps an older one for as long as its wait may yet end."""
-
 MARK = b'"ask":true'
 """The bytes that the line of a question contains. Other lines need not be parsed."""
 
@@ -42,13 +39,6 @@ def note_questions(client: Client, shown: Iterable[Snapshot]) -> None:
         return
 
 
-def forget_questions(record: Record, settled: Iterable[str]) -> None:
-    """Remove these questions from a record, except the latest ones."""
-    older = list(record.questions)[:-LATEST]
-    for question_id in set(settled).intersection(older):
-        del record.questions[question_id]
-
-
 def _find_ids(shown: Iterable[Snapshot]) -> list[str]:
     question_ids = []
     for seen in shown:
@@ -60,11 +50,6 @@ def _find_ids(shown: Iterable[Snapshot]) -> list[str]:
 
 
 def _add(record: Record, question_ids: list[str], now_s: float) -> None:
-    for question_id in question_ids:
-        record.questions.setdefault(question_id, message.stamp(now_s))
-    if not record.activity:  # without hooks, no turn's end is seen
-        forget_questions(record, record.questions)
-    if question_ids:
-        # They were unread, so no reminder has named them, even if a hook has offered them before.
-        record.reminded = " ".join(other for other in record.reminded.split() if other not in question_ids)
-        record.is_reminding = False  # the turn's last words may now be an answer
+    record.questions.add(question_ids, message.stamp(now_s))
+    if not record.turn.activity:  # without hooks, no turn's end is seen
+        record.questions.forget(record.questions.shown)

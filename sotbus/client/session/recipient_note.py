@@ -163,11 +163,11 @@ def judge_holder(client: Client, handle: str, entry: Entry) -> Status:
 def will_be_woken(client: Client) -> bool:
     """Check whether mail will wake the calling session once its turn has ended, unless it is paused."""
     kind, record = harnesses.named(client.session.harness), records.load_own_record(client)
-    if not (kind and record.activity and record.interactive):
+    if not (kind and record.turn.activity and record.interactive):
         return False
     if found := ask_node(client, client.box.declared_host, record.instance):
         return not found.unwakeable
-    return bool(record.watcher) or (
+    return bool(record.hooks.watcher) or (
         kind.harness.has_watcher and not (kind.harness.needs_waker and is_contained(client))
     )
 
@@ -183,7 +183,7 @@ def _why_out_of_reach(client: Client, entry: Entry, record: records.Record | Non
         return ""
     if record is None or record.pending:
         return "it runs in a container that has not reached the node"
-    return "" if record.watcher else NO_WATCHER
+    return "" if record.hooks.watcher else NO_WATCHER
 
 
 def _record(client: Client, entry: Entry) -> records.Record | None:

@@ -20,8 +20,18 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from sotbus.client.session.conversation import conversation_uuid, format_uuid4, named_in
-from sotbus.client.session.record_parts import FailureRun, Naming, WakeBudget
-from sotbus.client.session.states import FailureKind, OwnRetry, PauseReason, Restricted
+from sotbus.client.session.record_parts import (
+    FailureRun,
+    HookState,
+    Lineage,
+    MailProgress,
+    Naming,
+    ShownQuestions,
+    SubagentRoster,
+    TurnState,
+    WakeBudget,
+)
+from sotbus.client.session.states import Activity, FailureKind, OwnRetry, PauseReason, Restricted
 from sotbus.client.state_folder import find_state_folder
 from sotbus.errors import RegistryUnreadable
 from sotbus.folder.folder import make_folders, open_regular, read_file, remove_quietly, replace_file
@@ -55,7 +65,7 @@ if TYPE_CHECKING:
         def session(self) -> Session: ...
 
 
-IDLE, WORKING, BLOCKED = "idle", "working", "blocked"
+IDLE, WORKING, BLOCKED = Activity.IDLE.value, Activity.WORKING.value, Activity.BLOCKED.value
 
 ENDED_KEPT_S = 86_400
 """Seconds to keep the record of an ended conversation, so that late hooks and the node see that it has ended."""
@@ -68,6 +78,8 @@ Longer keys are hashed, to leave room for a temporary file's suffix.
 
 COUNT_KEYS = ("told", "earlier", "begun", "scripts")
 """The keys of the stored objects that map names to numbers. All others hold strings."""
+
+NO_PROCESS = ProcessId(0, 0, "", "")
 
 Kind = TypeVar("Kind", bound=StrEnum)
 
@@ -84,10 +96,8 @@ class Record:
     """The agent program's ID for the conversation, in lower case."""
     native: str = ""
     """The conversation ID in its original case; set only if the process runs several conversations."""
-    pid: int = 0
-    start: int = 0
-    pidns: str = ""
-    boot: str = ""
+    process: ProcessId = NO_PROCESS
+    """The session's process; the PID is 0 if it is not known."""
     shared: bool = False
     """True if the process runs other conversations too."""
     pin: str = ""
@@ -99,15 +109,6 @@ class Record:
 
     This happens to a second process on one conversation, because only a node can number such forks.
     """
-    follows: str = ""
-    """The IDs of the conversations that this one has replaced by ``/clear`` or ``/new``, oldest first, with spaces.
-
-    Their notices go to this conversation.
-    """
-    copy_of: str = ""
-    """The last ID in ``follows``, if this conversation is a copy of it; see :mod:`sotbus.agents.hook.copies`."""
-    moved_from: str = ""
-    """The IDs of the originals that it is a copy of, with spaces. Unlike ``follows``, this outlasts a resume."""
     topics: list[str] = field(default_factory=list)
     """The session's topics. A resumed conversation gets them back."""
     handle: str = ""
@@ -127,12 +128,6 @@ class Record:
     """
     since: float = 0.0
     """The time at which the session last registered or ended, in seconds since the epoch."""
-    began_at: float = 0.0
-    """The time at which the hooks first saw this conversation in this process."""
-    needs_greeting: bool = False
-    """True until a hook has shown the greeting to this conversation. Its ``start`` hook may have failed."""
-    greeted: str = ""
-    """The hooks' key for the conversation that was greeted last. A greeting can precede a failed registration."""
     ended: bool = False
     closed: bool = False
     """True if the conversation was ended on purpose: by the person, by ``/clear`` or by ``sotbus despawn``."""
@@ -145,65 +140,16 @@ class Record:
     """The agent program's permission mode, as its hooks last reported it."""
     pending: bool = False
     """True if the node has not stored the last registration, so that the next hook must repeat it."""
-    activity: str = ""
-    """``IDLE``, ``WORKING`` or ``BLOCKED``; empty for a session without hooks."""
-    active_at: float = 0.0
-    activity_since: float = 0.0
-    dialog_at: float = 0.0
-    """The time of the last dialog's request, or 0 once it is over. Read that with :mod:`.agent_text`."""
-    dialog_by: str = ""
-    """The ID of the subagent that opened that dialog, or ``""`` for the main agent."""
-    woken: bool = False
-    """True if the last turn began without the person, as by mail."""
-    tick: int = 0
-    """The start time, in clock ticks, of the newest hook process that has reported the session's activity.
-
-    It is needed because background hooks can finish out of order.
-    """
     interactive: bool = True
     transcript: str = ""
-    running: dict[str, str] = field(default_factory=dict)
-    """The names of the subagents that are currently working, by agent ID."""
-    finished: dict[str, str] = field(default_factory=dict)
-    """The names of the subagents that finished most recently, by agent ID."""
-    tools: dict[str, str] = field(default_factory=dict)
-    """The ID of the agent that made each recent tool call, by tool-use ID."""
-    watcher: int = 0
-    """The PID of the session's current ``sotbus hook wait`` process."""
-    gate: str = ""
-    """The path of a timer file that lets the agent's hook for tool calls skip most of its runs.
 
-    The file's modification time is when the hook must next run. New mail resets that time.
-    """
-    told: dict[str, int] = field(default_factory=dict)
-    """The line count of each mailbox when the agent was last notified of mail."""
-    earlier: dict[str, int] = field(default_factory=dict)
-    """The line count of the handle's inbox, if mail for another conversation waited there when the run began."""
-    offer: str = ""
-    """The token of the mail that a hook has given to the agent, until there is proof that the model got it."""
-    offered: dict[str, str] = field(default_factory=dict)
-    """The number and checksum of each mailbox's last line in that mail; see :mod:`sotbus.agents.hook.offer`."""
-    begun: dict[str, int] = field(default_factory=dict)
-    """The number of characters shown of each unread long message; see :mod:`sotbus.bus.long_texts`."""
-    scripts: dict[str, int] = field(default_factory=dict)
-    """The size of the mail that each of the model's latest scripts has got; see :mod:`sotbus.agents.mcp.mail`."""
-    unfinished_reads: int = 0
-    """The number of size-limited reads that left mail unread.
-
-    After each such read, the remaining mail counts as new, so that the agent is notified again.
-    """
-    words_at: float = 0.0
-    """The time of the latest turn's last words, or 0 if it has none yet. Read them with :mod:`.agent_text`."""
-    open_work: str = ""
-    """The kinds of work that will continue the agent after its last turn, with spaces, such as ``task``."""
-    questions: dict[str, str] = field(default_factory=dict)
-    """The time stamp at which the agent was shown each of its latest questions, by ID; see :mod:`.questions`."""
-    reminded: str = ""
-    """The IDs of those that get no further reminder, with spaces."""
-    is_reminding: bool = False
-    """True while the turn continues only because of a reminder. Its last words are then the earlier ones."""
-
+    lineage: Lineage = field(default_factory=Lineage)
     names: Naming = field(default_factory=Naming)
+    hooks: HookState = field(default_factory=HookState)
+    turn: TurnState = field(default_factory=TurnState)
+    subagents: SubagentRoster = field(default_factory=SubagentRoster)
+    mail: MailProgress = field(default_factory=MailProgress)
+    questions: ShownQuestions = field(default_factory=ShownQuestions)
     budget: WakeBudget = field(default_factory=WakeBudget)
     failure: FailureRun = field(default_factory=FailureRun)
 
@@ -213,17 +159,17 @@ class Record:
             "harness": self.harness,
             "conversation": self.conversation,
             "native": self.native,
-            "pid": self.pid,
-            "start": self.start,
-            "pidns": self.pidns,
-            "boot": self.boot,
+            "pid": self.process.pid,
+            "start": self.process.start,
+            "pidns": self.process.pidns,
+            "boot": self.process.boot,
             "shared": self.shared,
             "pin": self.pin,
             "instance": self.instance,
             "former": self.former,
-            "follows": self.follows,
-            "copy_of": self.copy_of,
-            "moved_from": self.moved_from,
+            "follows": " ".join(self.lineage.follows),
+            "copy_of": self.lineage.copy_of,
+            "moved_from": " ".join(self.lineage.moved_from),
             "label": self.names.label,
             "registered_label": self.names.registered_label,
             "given_name": self.names.given_name,
@@ -235,9 +181,9 @@ class Record:
             "made_self_file": self.made_self_file,
             "services": self.services,
             "since": self.since,
-            "began_at": self.began_at,
-            "needs_greeting": self.needs_greeting,
-            "greeted": self.greeted,
+            "began_at": self.hooks.began_at,
+            "needs_greeting": self.hooks.needs_greeting,
+            "greeted": self.hooks.greeted,
             "ended": self.ended,
             "closed": self.closed,
             "moving": self.moving,
@@ -245,32 +191,32 @@ class Record:
             "restrictions": self.restrictions,
             "mode": self.mode,
             "pending": self.pending,
-            "activity": self.activity,
-            "active_at": self.active_at,
-            "activity_since": self.activity_since,
-            "dialog_at": self.dialog_at,
-            "dialog_by": self.dialog_by,
-            "woken": self.woken,
-            "tick": self.tick,
+            "activity": self.turn.activity,
+            "active_at": self.turn.active_at,
+            "activity_since": self.turn.activity_since,
+            "dialog_at": self.turn.dialog_at,
+            "dialog_by": self.turn.dialog_by,
+            "woken": self.turn.woken,
+            "tick": self.hooks.tick,
             "interactive": self.interactive,
             "transcript": self.transcript,
-            "running": self.running,
-            "finished": self.finished,
-            "tools": self.tools,
-            "watcher": self.watcher,
-            "gate": self.gate,
-            "told": self.told,
-            "earlier": self.earlier,
-            "offer": self.offer,
-            "offered": self.offered,
-            "begun": self.begun,
-            "scripts": self.scripts,
-            "unfinished_reads": self.unfinished_reads,
-            "words_at": self.words_at,
-            "open_work": self.open_work,
-            "questions": self.questions,
-            "reminded": self.reminded,
-            "is_reminding": self.is_reminding,
+            "running": self.subagents.running,
+            "finished": self.subagents.finished,
+            "tools": self.subagents.tools,
+            "watcher": self.hooks.watcher,
+            "gate": self.hooks.gate,
+            "told": self.mail.told,
+            "earlier": self.mail.earlier,
+            "offer": self.mail.offer,
+            "offered": self.mail.offered,
+            "begun": self.mail.begun,
+            "scripts": self.mail.scripts,
+            "unfinished_reads": self.mail.unfinished_reads,
+            "words_at": self.turn.words_at,
+            "open_work": " ".join(self.turn.open_work),
+            "questions": self.questions.shown,
+            "reminded": " ".join(self.questions.reminded),
+            "is_reminding": self.questions.is_reminding,
             "sees_person": self.budget.sees_person,
             "scheduled": " ".join(self.budget.scheduled),
             "spent": self.budget.spent,
@@ -293,17 +239,10 @@ class Record:
             harness=stored["harness"],
             conversation=stored["conversation"],
             native=stored["native"],
-            pid=stored["pid"],
-            start=stored["start"],
-            pidns=stored["pidns"],
-            boot=stored["boot"],
             shared=stored["shared"],
             pin=stored["pin"],
             instance=stored["instance"],
             former=stored["former"],
-            follows=stored["follows"],
-            copy_of=stored["copy_of"],
-            moved_from=stored["moved_from"],
             topics=stored["topics"].split(",") if stored["topics"] else [],
             handle=stored["handle"],
             handles=stored["handles"],
@@ -312,9 +251,6 @@ class Record:
             made_self_file=stored["made_self_file"],
             services=stored["services"],
             since=stored["since"],
-            began_at=stored["began_at"],
-            needs_greeting=stored["needs_greeting"],
-            greeted=stored["greeted"],
             ended=stored["ended"],
             closed=stored["closed"],
             moving=stored["moving"],
@@ -322,36 +258,55 @@ class Record:
             restrictions=_member(Restricted, stored["restrictions"]),
             mode=stored["mode"],
             pending=stored["pending"],
-            activity=stored["activity"],
-            active_at=stored["active_at"],
-            activity_since=stored["activity_since"],
-            dialog_at=stored["dialog_at"],
-            dialog_by=stored["dialog_by"],
-            woken=stored["woken"],
-            tick=stored["tick"],
             interactive=stored["interactive"],
             transcript=stored["transcript"],
-            running=stored["running"],
-            finished=stored["finished"],
-            tools=stored["tools"],
-            watcher=stored["watcher"],
-            gate=stored["gate"],
-            told=stored["told"],
-            earlier=stored["earlier"],
-            offer=stored["offer"],
-            offered=stored["offered"],
-            begun=stored["begun"],
-            scripts=stored["scripts"],
-            unfinished_reads=stored["unfinished_reads"],
-            words_at=stored["words_at"],
-            open_work=stored["open_work"],
-            questions=stored["questions"],
-            reminded=stored["reminded"],
-            is_reminding=stored["is_reminding"],
+            process=ProcessId(stored["pid"], stored["start"], stored["pidns"], stored["boot"]),
+            lineage=Lineage(
+                follows=stored["follows"].split(),
+                copy_of=stored["copy_of"],
+                moved_from=stored["moved_from"].split(),
+            ),
             names=Naming(
                 label=stored["label"],
                 registered_label=stored["registered_label"],
                 given_name=stored["given_name"],
+            ),
+            hooks=HookState(
+                tick=stored["tick"],
+                watcher=stored["watcher"],
+                gate=stored["gate"],
+                began_at=stored["began_at"],
+                needs_greeting=stored["needs_greeting"],
+                greeted=stored["greeted"],
+            ),
+            turn=TurnState(
+                activity=_member(Activity, stored["activity"]),
+                active_at=stored["active_at"],
+                activity_since=stored["activity_since"],
+                woken=stored["woken"],
+                dialog_at=stored["dialog_at"],
+                dialog_by=stored["dialog_by"],
+                words_at=stored["words_at"],
+                open_work=stored["open_work"].split(),
+            ),
+            subagents=SubagentRoster(
+                running=stored["running"],
+                finished=stored["finished"],
+                tools=stored["tools"],
+            ),
+            mail=MailProgress(
+                told=stored["told"],
+                earlier=stored["earlier"],
+                offer=stored["offer"],
+                offered=stored["offered"],
+                begun=stored["begun"],
+                scripts=stored["scripts"],
+                unfinished_reads=stored["unfinished_reads"],
+            ),
+            questions=ShownQuestions(
+                shown=stored["questions"],
+                reminded=stored["reminded"].split(),
+                is_reminding=stored["is_reminding"],
             ),
             budget=WakeBudget(
                 sees_person=stored["sees_person"],
@@ -373,7 +328,7 @@ class Record:
         )
 
     def __repr__(self) -> str:
-        return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
+        return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.process.pid}>"
 
     def copy(self) -> Record:
         """Return a copy that later changes of this record leave alone."""
@@ -382,27 +337,43 @@ class Record:
             stored[key] = stored[key].copy()
         return Record.unflatten(stored)
 
-    def set_activity(self, activity: str, at: float) -> None:
-        """Note that a hook has reported this activity."""
-        if activity != self.activity:
-            self.activity_since = at
-        self.activity = activity
-        self.active_at = at
+    def begin_conversation(self, key: str, now: float) -> None:
+        """Reset what belonged to the process's last conversation, because a hook has met another one.
 
-    def list_unreminded(self) -> list[str]:
-        """Return the IDs of the questions that the end of a turn has yet to check. They may have been answered."""
-        reminded = self.reminded.split()
-        return [question_id for question_id in self.questions if question_id not in reminded]
+        :param key: the hooks' key for the new conversation.
+        """
+        self.restrictions = Restricted.UNKNOWN
+        self.hooks.begin_conversation(key, now)
+        self.turn.forget_conversation(now)
+        self.questions.forget_conversation()
+        self.failure.forget_conversation()
 
-    @property
-    def process(self) -> ProcessId:
-        """The session's process; the PID is 0 if it is not known."""
-        return ProcessId(self.pid, self.start, self.pidns, self.boot)
+    def forget_process(self) -> None:
+        """Reset what the hooks of the agent's last process reported, because it now runs in another one."""
+        self.mode = ""
+        self.hooks.forget_process()
+        self.turn.forget_process()
+        self.subagents.forget_process()
+
+    def note_registration(self, now: float) -> None:
+        """Note that the session has registered, and so is running, even if it had ended."""
+        self.since = now
+        self.ended = False
+        self.closed = False
+        self.moving = False
+
+    def end(self, now: float, *, is_closed: bool, is_moving: bool) -> None:
+        """Note that the conversation has ended."""
+        if not (self.ended and self.closed):  # a copy may have replaced it long ago
+            self.since = now
+            self.moving = is_moving
+        self.ended = True
+        self.closed |= is_closed
 
     @property
     def leaves_mail(self) -> bool:
         """Whether this is a non-interactive run that leaves its handle's earlier mail for the next conversation."""
-        return bool(self.earlier) and not self.interactive
+        return bool(self.mail.earlier) and not self.interactive
 
     def root_for(self, folder: str) -> str:
         """Return the root folder of the session's project that contains ``folder``; the innermost one if several do.
@@ -545,7 +516,7 @@ class Records:
         for path in paths_in(self.current) + (paths_in(self.by_id) if before_s else []):
             record = read(path) or Record()
             runs = self.runs(record)
-            is_obsolete = runs is not None and f"-{record.pid}-{record.start}" in os.path.basename(path)
+            is_obsolete = runs is not None and f"-{record.process.pid}-{record.process.start}" in os.path.basename(path)
             try:
                 is_over = is_obsolete and record.ended and record.since < time.time() - ENDED_KEPT_S
                 if is_over or ((is_obsolete or os.stat(path).st_mtime < before_s) and not runs):
@@ -559,13 +530,14 @@ class Records:
         """Check whether a record's process is running. Return None if it is in a PID namespace that is not visible."""
         if self._pidns is None:
             self._pidns = pid_namespace(os.getpid(), self._box.proc) or ""
-        if not (record.pid and record.pidns and self._pidns) or record.pidns == self._pidns:
-            return is_alive(record.pid, record.start, self._box.proc)
-        if record.boot and self._box.boot_id and record.boot != self._box.boot_id:
+        process = record.process
+        if not (process.pid and process.pidns and self._pidns) or process.pidns == self._pidns:
+            return is_alive(process.pid, process.start, self._box.proc)
+        if process.boot and self._box.boot_id and process.boot != self._box.boot_id:
             return False
         from sotbus.machine.namespaces import is_alive_inside
 
-        return is_alive_inside(record.process, self._pidns, self._box.proc)
+        return is_alive_inside(process, self._pidns, self._box.proc)
 
 
 def paths_in(folder: str) -> list[str]:
@@ -711,7 +683,7 @@ def _rebuild(client: RecordOwner) -> Record:
         record.handle = record.handles[entry.root] = handle
         record.instance = entry.instance
         if not entry.has_process(session.running_in.pid, session.running_in.start):
-            record.pid = record.start = 0
+            record.process = ProcessId(0, 0, record.process.pidns, record.process.boot)
     record.instance = record.instance or migrations.read_id(state, session)
     record.services = dict.fromkeys(migrations.read_services(state, session), "")
     record.conversation = session.conversation.lower() or record.instance.partition("~")[0]
@@ -721,19 +693,15 @@ def _rebuild(client: RecordOwner) -> Record:
 def describe_process(client: RecordOwner, record: Record) -> None:
     """Copy the calling session's agent program and process identity into ``record``, its stored state.
 
-    If an agent now runs in a different process, also reset what the old process's hooks reported: whether it was idle
-    or working, its running subagents and its open work.
+    If an agent now runs in a different process, also reset what the old process's hooks reported.
     """
     session = client.session
     process = session.running_in
     if session.harness and not record.process.matches(process):
-        record.activity, record.tick, record.running = "", 0, {}
-        record.woken = False
-        record.mode = ""
-        record.open_work = ""
-    record.harness, record.pid, record.start = session.harness, process.pid, process.start
+        record.forget_process()
+    record.harness = session.harness
+    record.process = process
     record.native = session.conversation
-    record.pidns, record.boot = process.pidns, process.boot
     record.pin = session.pin
     record.shared = bool(client.bus_name or (process.pid and not session.process.pid))
 
@@ -769,7 +737,7 @@ def is_replaced(client: RecordOwner, record: Record) -> bool:
     """Check whether the calling process has gone on from the calling conversation to the one in ``record``."""
     if is_current(client, record) or not record.process.matches(client.session.running_in):
         return False
-    return harness_instance(client) in (instance.partition("~")[0] for instance in record.follows.split())
+    return harness_instance(client) in (instance.partition("~")[0] for instance in record.lineage.follows)
 
 
 def previous_handle(client: RecordOwner) -> str:

@@ -56,9 +56,6 @@ NODE_WAIT_S = 8.0
 
 DOCTOR_HINT = "run 'sotbus doctor'"
 
-MAX_PREDECESSORS = 16
-"""Maximum number of earlier conversations that a record names, for a node that was down while they were cleared."""
-
 
 def has_socket(client: Client) -> bool:
     """Check whether a daemon's socket is configured or exists. This is cheaper than importing the node client."""
@@ -243,15 +240,15 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
         is_temporary = is_same and instance.startswith(conversation) and not record.instance.startswith(conversation)
         record.former = record.instance if is_temporary else ""
         if not is_temporary:
-            record.follows = _predecessors(client, record, instance)
-            record.copy_of = ""
-        record.running, record.finished, record.tools = {}, {}, {}
-        record.told = {}
+            is_successor = _replaces_last_conversation(client, record, instance)
+            record.lineage.begin_conversation(replaced=record.instance if is_successor else "")
+        record.subagents.clear()
+        record.mail.told = {}
         _restore_last_run(client, record, instance)
     describe_process(client, record)
-    record.instance, record.conversation = instance, conversation
-    record.since, record.ended, record.closed = float(client.clock()), False, False
-    record.moving = False
+    record.instance = instance
+    record.conversation = conversation
+    record.note_registration(float(client.clock()))
     if not handle:
         return
     if client.session.guarded:
@@ -279,7 +276,7 @@ def _restore_last_run(client: Client, record: Record, instance: str) -> None:
     """Give ``record`` the label and the originals that the conversation ``instance`` had in its last run."""
     last = _read_last_run(client, instance)
     record.names = last.names
-    record.moved_from = last.moved_from or record.moved_from  # a process keeps them through /clear
+    record.lineage.moved_from = last.lineage.moved_from or record.lineage.moved_from
 
 
 def last_topics(client: Client) -> list[str]:
@@ -297,20 +294,18 @@ def _read_last_run(client: Client, instance: str) -> Record:
     return (kept and records.last(instance, kept.process)) or Record()  # a killed run has not updated the copy
 
 
-def _predecessors(client: Client, record: Record, instance: str) -> str:
-    """Return ``Record.follows`` for the conversation ``instance``, which is about to replace the one in ``record``.
+def _replaces_last_conversation(client: Client, record: Record, instance: str) -> bool:
+    """Check whether the conversation ``instance`` follows the one in ``record``.
 
-    It follows that one only if it is new and runs in the same process. A resumed conversation follows none.
+    It does so only if it is new and runs in the same process. A resumed conversation follows none.
     """
     if not (record.instance and record.harness and record.process.matches(client.session.running_in)):
-        return ""
-    if os.path.exists(Records(client.folder, client.box).path_of_id(instance)):
-        return ""
-    return lineage(record)
+        return False
+    return not os.path.exists(Records(client.folder, client.box).path_of_id(instance))
 
 
 def note_replaced(client: Client, record: Record, conversation: str) -> None:
-    """Set ``record.follows`` for a new conversation, which has replaced another one of the same shared process.
+    """Set ``record.lineage.follows`` for a new conversation, which has replaced another one of the same shared process.
 
     Each conversation of such a process has its own record file, so only the agent program can report this.
 
@@ -323,12 +318,8 @@ def note_replaced(client: Client, record: Record, conversation: str) -> None:
         if other is not None and other.process.matches(record.process) and other.instance not in ("", record.instance)
     ]
     if named := [other for other in others if conversation.lower() in ("", other.conversation)]:
-        record.follows = lineage(max(named, key=lambda other: other.active_at))
-
-
-def lineage(record: Record) -> str:
-    """Return ``Record.follows`` for the conversation that replaces the one in ``record``."""
-    return " ".join([*record.follows.split(), record.instance][-MAX_PREDECESSORS:])
+        replaced = max(named, key=lambda other: other.turn.active_at)
+        record.lineage.follow(replaced.instance, replaced.lineage)
 
 
 def register_session(client: Client, **named: str) -> str:

@@ -165,7 +165,7 @@ class Resumable:
         client, conversation = self._client, record.instance.partition("~")[0]
         for other in self._all:
             if other.instance.startswith(conversation) and self._runs(other):
-                return f"pid {other.pid}"
+                return f"pid {other.process.pid}"
         client.ensure()
         for handle, entry in Entry.items(client.registry.agents()):
             resumed = Entry.find_or_empty(entry.fields, "spawned").instance
@@ -178,15 +178,15 @@ class Resumable:
         return next((f"pid {session.pid}" for session in listed if session.conversation.lower() == conversation), "")
 
     def _runs(self, record: Record) -> bool:
-        is_open = not (record.ended or record.closed) and record.boot == (self._client.box.boot_id or "")
+        is_open = not (record.ended or record.closed) and record.process.boot == (self._client.box.boot_id or "")
         return is_open and bool(self._records.runs(record))
 
     def _is_contained(self, record: Record) -> bool:
-        return record.pidns != self._client.session.pidns
+        return record.process.pidns != self._client.session.pidns
 
 
 def _last_active(record: Record) -> float:
-    return max(record.since, record.active_at)
+    return max(record.since, record.turn.active_at)
 
 
 def _describe(record: Record) -> str:

@@ -289,7 +289,11 @@ class Spawned:
         moved = {}
         for path in records.paths_in(self._records.current):
             other = records.read(path)
-            if other and other.pidns == self._client.session.pidns and self._own.instance in other.moved_from.split():
+            if (
+                other
+                and other.process.pidns == self._client.session.pidns
+                and self._own.instance in other.lineage.moved_from
+            ):
                 moved[path] = other
         return moved
 
@@ -307,7 +311,10 @@ class Spawned:
 
     def processes(self) -> list[tuple[int, str]]:
         """Return the PID and start tick of each process that may run the session."""
-        return [*((record.pid, str(record.start)) for record in self._moved.values()), (self.pid, self.start)]
+        return [
+            *((record.process.pid, str(record.process.start)) for record in self._moved.values()),
+            (self.pid, self.start),
+        ]
 
     def note_closed(self) -> None:
         """Note in the session's records, if it has any, that it is stopped on purpose. Best effort."""
@@ -343,9 +350,9 @@ def _is_of_earlier_boot(client: Client, entry: Entry) -> bool:
     if not (client.box.boot_id and entry.process and entry.is_on(client.session.host)):
         return False
     record = records.read(records.Records(client.folder, client.box).path_of_id(entry.instance))
-    if record is None or (record.pid, record.start) != (entry.process.pid, entry.process.start):
+    if record is None or (record.process.pid, record.process.start) != (entry.process.pid, entry.process.start):
         return False
-    return record.boot not in ("", client.box.boot_id)
+    return record.process.boot not in ("", client.box.boot_id)
 
 
 def _release(client: Client, handle: str, slot: str, own_file: str, replaced: Entry | None = None) -> None:

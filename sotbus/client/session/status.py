@@ -100,7 +100,7 @@ DYING_RUNS = 3
 CONTINUE_S = 120.0
 """Seconds after the reset of a limit in which an agent program continues by itself. Claude Code takes up to 104."""
 
-IN_TURN = {WORKING: "working", BLOCKED: "waiting for user input"}
+IN_TURN: dict[str, str] = {WORKING: "working", BLOCKED: "waiting for user input"}
 BUSY = "agent reports busy"
 
 NO_WATCHER = "no hook of it waits for mail"
@@ -483,7 +483,7 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
         return _judge_ended(facts)
     status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
     status.is_in_turn = _is_in_turn(facts)
-    status.shows_turns = facts.is_busy is not None or bool(facts.record and facts.record.activity)
+    status.shows_turns = facts.is_busy is not None or bool(facts.record and facts.record.turn.activity)
     status.is_confirmed = (facts.has_dialog if status.doing == BLOCKED else facts.is_busy) is not None
     if status.doing == WORKING and now < facts.sleeps_until:
         status.sleeps_until = facts.sleeps_until
@@ -624,7 +624,7 @@ def _doing(facts: Facts) -> str:
     if facts.service is not None:
         return UP
     declared = declared_state(facts.entry)
-    reported = (facts.record.activity if facts.record is not None else "") or declared
+    reported = (facts.record.turn.activity if facts.record is not None else "") or declared
     if facts.has_dialog:
         return BLOCKED
     if facts.is_busy and facts.has_dialog is False and reported == BLOCKED:  # no hook reports an answered dialog
@@ -639,7 +639,7 @@ def _doing(facts: Facts) -> str:
 def _is_in_turn(facts: Facts) -> bool:
     if facts.is_busy is not None:
         return facts.is_busy
-    return facts.record is not None and facts.record.activity in IN_TURN
+    return facts.record is not None and facts.record.turn.is_running
 
 
 def _delay(facts: Facts, status: Status, now: float) -> tuple[str, float]:
@@ -653,12 +653,12 @@ def _delay(facts: Facts, status: Status, now: float) -> tuple[str, float]:
         return "", NEVER
     if facts.is_busy is not None:
         # An agent program counts background subagents as work, even though the main agent is at its prompt.
-        only_subagents = record is not None and record.activity == IDLE and bool(record.running)
+        only_subagents = record is not None and record.turn.activity == IDLE and bool(record.subagents.running)
         if facts.is_busy and not only_subagents:
             return BUSY, NEVER if facts.own_file else 0.0
-    elif record is not None and record.activity:
-        if record.activity in IN_TURN and now < record.active_at + TURN_S:
-            return IN_TURN[record.activity], record.active_at + TURN_S
+    elif record is not None and record.turn.activity:
+        if record.turn.is_running and now < record.turn.active_at + TURN_S:
+            return IN_TURN[record.turn.activity], record.turn.active_at + TURN_S
     elif entry is not None:
         if entry.state in IN_TURN and not (facts.is_shared and entry.status_at < stamp(now - TURN_S)):
             return IN_TURN[entry.state], 0.0 if facts.is_shared else NEVER
@@ -671,13 +671,13 @@ def _has_dialog(facts: Facts, doing: str) -> bool:
     """Check whether the agent program waits for an answer. A ``blocked`` that the agent has declared is no dialog."""
     if facts.has_dialog:
         return True
-    return doing == BLOCKED and facts.record is not None and facts.record.activity == BLOCKED
+    return doing == BLOCKED and facts.record is not None and facts.record.turn.activity == BLOCKED
 
 
 def _obstacle(facts: Facts, status: Status, now: float, *, waits_for_wake: bool) -> tuple[str, float]:
     """Return the obstacle of a running session that the person would have to remove first, and when it began."""
     record = facts.record
-    activity, active_at = (record.activity, record.active_at) if record is not None else ("", 0.0)
+    activity, active_at = (record.turn.activity, record.turn.active_at) if record is not None else ("", 0.0)
     if facts.is_stopped:
         return SUSPENDED, 0.0
     if facts.service is not None:

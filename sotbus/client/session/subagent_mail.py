@@ -35,7 +35,7 @@ def child_mailboxes(client: Client, named: str) -> Mailboxes:
     if not isinstance(wanted, Subagent) or str(wanted.parent) != own:
         raise Refused(f"{quoted(named)} is not a subagent of this session ({own})", "not_recipient")
     box = subagent_mailbox(client, wanted.child)
-    if wanted.child not in load_own_record(client).running and not is_there(box.path):
+    if wanted.child not in load_own_record(client).subagents.running and not is_there(box.path):
         try:
             found = make_node_client(client).resolve(str(wanted))
         except NeedsNode as missing:

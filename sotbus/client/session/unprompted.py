@@ -50,11 +50,11 @@ def unprompted(client: Client) -> list[Terminal]:
     terminals = list(list_terminals(client))
     pids = {terminal.pid for terminal in terminals}
     records = list(Records(client.folder, client.box).live()) if terminals else []
-    joined = {record.pid for record in records}
+    joined = {record.process.pid for record in records}
     served = Counter(
         (record.harness, record.root_for(""))
         for record in records
-        if record.shared and record.interactive and record.pid not in pids
+        if record.shared and record.interactive and record.process.pid not in pids
     )
     waiting = []
     for terminal in terminals:

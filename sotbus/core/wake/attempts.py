@@ -118,7 +118,7 @@ class Attempts:
             return False
         has_dialog = facts.has_dialog
         if has_dialog is None:  # the agent program's own files do not say
-            has_dialog = record.activity == BLOCKED
+            has_dialog = record.turn.activity == BLOCKED
         if has_dialog:
             return False
         return not record.budget.pause_reason(facts.budget)

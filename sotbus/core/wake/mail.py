@@ -16,6 +16,7 @@ from sotbus.client.session.record import Record
 from sotbus.core.wake.backlog import NO_MAILBOX
 from sotbus.core.wake.summaries import Summaries
 from sotbus.folder.registry.entry import Entry
+from sotbus.machine.processes import ProcessId
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
 
@@ -160,7 +161,7 @@ class SessionMail:
     def unfinished_reads(self, session: RegisteredSession) -> int:
         """Return how many of a session's mail reads stopped at their size limit and left mail unread. No I/O."""
         record = self.last_record(session)
-        return record.unfinished_reads if record else 0
+        return record.mail.unfinished_reads if record else 0
 
 
 def _describe(session: RegisteredSession) -> Record:
@@ -171,9 +172,7 @@ def _describe(session: RegisteredSession) -> Record:
     record.handles = {session.cwd: session.handle}
     record.left = record.handles  # so the handle counts only if the registry agrees
     if session.process:
-        record.pid = session.process.pid
-        record.start = session.process.start
-        record.pidns = session.process.pidns
+        record.process = ProcessId(session.process.pid, session.process.start, session.process.pidns, "")
     record.native = session.conversation if session.shared else ""
     return record
 
@@ -187,16 +186,16 @@ def holds(session: RegisteredSession, handle: str, agents: Mapping[str, Any]) ->
 def request_announcement(record: Record, waiting: Waiting) -> None:
     """Make a busy session check for mail after its next tool call, unless it was already notified of this mail.
 
-    The hook that runs after each tool call checks for mail only once the modification time of the file ``record.gate``
-    has passed. So this function sets that time to the past. Errors are ignored.
+    The hook that runs after each tool call checks for mail only once the modification time of its gate file has
+    passed. So this function sets that time to the past. Errors are ignored.
     """
-    is_gate = os.path.basename(record.gate).startswith("hook-")  # a container can write to any record
+    is_gate = os.path.basename(record.hooks.gate).startswith("hook-")  # a container can write to any record
     if not is_gate:
         return
     has_unannounced_mail = any(
-        total > record.told.get(name, 0) for name, total in waiting.totals.items() if name != READS
+        total > record.mail.told.get(name, 0) for name, total in waiting.totals.items() if name != READS
     )
     if has_unannounced_mail:
         past_s = time.time() - 60
         with suppress(OSError, ValueError):
-            os.utime(record.gate, (past_s, past_s), follow_symlinks=False)
+            os.utime(record.hooks.gate, (past_s, past_s), follow_symlinks=False)

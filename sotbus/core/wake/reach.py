@@ -105,13 +105,13 @@ class WakerReach:
         record = facts.record
         if not self._wakers.uses_hook or record is None:
             return
-        has_run_hooks = has_hook and bool(record.activity)
-        if not (record.watcher or has_run_hooks):
+        has_run_hooks = has_hook and bool(record.turn.activity)
+        if not (record.hooks.watcher or has_run_hooks):
             return
         facts.starts_watcher = True
         died_at = self._wakers.watchers.died_at(watcher_key(session))
-        if died_at <= record.active_at:  # no watcher was killed since the agent's last activity
-            facts.watcher_by = max(record.active_at, self._node_started_at) + RETURN_S
+        if died_at <= record.turn.active_at:  # no watcher was killed since the agent's last activity
+            facts.watcher_by = max(record.turn.active_at, self._node_started_at) + RETURN_S
 
     def _add_why_unwakeable(self, facts: Facts, session: RegisteredSession, answer: _Answer, *, has_hook: bool) -> None:
         """Add the reason why no waker reaches an agent, and the remedy."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.client.session import service_mark
 from sotbus.client.session.failure import find_failure
 from sotbus.client.session.record import IDLE
-from sotbus.client.session.status import IN_TURN, Facts, Status, judge
+from sotbus.client.session.status import Facts, Status, judge
 from sotbus.core.wake.mail import holds
 from sotbus.core.wake.wakers import wake_key
 from sotbus.errors import SotbusError
@@ -203,21 +203,21 @@ class TurnFacts:
 
     def _is_turn_of_earlier_run(self, record: Record) -> bool:
         """Check whether the unfinished turn in a transcript is one that was killed before the session was resumed."""
-        if record.activity != IDLE:
+        if record.turn.activity != IDLE:
             return False
         try:
             written_at = os.stat(record.transcript).st_mtime
         except OSError:
             return False
-        process_started_at = time.time() - system.age_s(record.start)
-        return written_at < max(process_started_at, record.began_at - FIRST_HOOK_S)
+        process_started_at = time.time() - system.age_s(record.process.start)
+        return written_at < max(process_started_at, record.hooks.began_at - FIRST_HOOK_S)
 
     def add_failure(self, facts: Facts, session: RegisteredSession) -> None:
         """Add an agent's run of failed turns. After a turn that a hook has seen to end well, this reads no file."""
         record = facts.record
         if record is None:
             return
-        may_have_failed = bool(record.failure.kind) or record.activity in IN_TURN
+        may_have_failed = bool(record.failure.kind) or record.turn.is_running
         if not may_have_failed:
             return
         harness = self._harnesses.get(session.harness)
@@ -283,7 +283,7 @@ class MailFacts:
         if waiting is None:
             return
         facts.mail_since = self._parse_past_time(waiting.since)
-        active_at = facts.record.active_at if facts.record else 0.0
+        active_at = facts.record.turn.active_at if facts.record else 0.0
         facts.skipped_s = self._skips.since(max(facts.mail_since, active_at))
 
     def _parse_past_time(self, stamp: str) -> float:

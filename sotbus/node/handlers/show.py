@@ -106,7 +106,7 @@ class ShowService:
         self._auth.check_on_host(caller)
         self._reconciler.run()
         found, size = [], 0
-        for record in sorted(self._reconciler.all_cached(), key=lambda record: -record.active_at):
+        for record in sorted(self._reconciler.all_cached(), key=lambda record: -record.turn.active_at):
             first_line = _first_line(read_last_words(self._client, record))
             words = SessionWords(id=record.instance, last_words=first_line, request=read_request(self._client, record))
             words["question"] = _read_question(record)
@@ -191,7 +191,7 @@ class ShowService:
         if record := self._find_record(shown.id, facts):
             shown["folder"] = record.folder or session.cwd
             if last_words := read_last_words(self._client, record):
-                shown.update(last_words=last_words, said_at=record.words_at)
+                shown.update(last_words=last_words, said_at=record.turn.words_at)
             if status.doing == BLOCKED and (request := read_request(self._client, record)):
                 shown["request"] = request
             elif facts.is_alive and facts.record is not None and (question := _read_question(facts.record)):
@@ -239,10 +239,10 @@ def _find_since(facts: Facts, status: Status) -> float:
         return status.since
     if status.state == PAUSED:
         return record.budget.paused_at
-    if status.doing == BLOCKED and record.dialog_at:
-        return record.dialog_at
-    if status.doing == record.activity or (status.doing, record.activity) == (DONE, IDLE):
-        return record.activity_since or record.active_at
+    if status.doing == BLOCKED and record.turn.dialog_at:
+        return record.turn.dialog_at
+    if status.doing == record.turn.activity or (status.doing, record.turn.activity) == (DONE, IDLE):
+        return record.turn.activity_since or record.turn.active_at
     if status.doing == IDLE and facts.own_file:  # the turn has ended without a hook
         with suppress(OSError):
             return os.stat(facts.own_file).st_mtime

@@ -104,7 +104,7 @@ class Reconciler:
     def _without_foreign_paths(self, record: Record, process: ProcessId | None) -> Record:
         """Remove the paths from the record of a session in a container, so that the node never opens them."""
         if self._processes.is_contained(process):
-            record.transcript = record.gate = ""
+            record.transcript = record.hooks.gate = ""
         return record
 
     def path(self, session: RegisteredSession) -> str:
@@ -149,7 +149,7 @@ class Reconciler:
         self._listed_at = 0.0  # if this fails, the next pass retries
         record = self._apply_file(self.records.path(key))
         self._hand_over.retry()
-        return self._instances.run_by(_process(record)) if record else ()
+        return self._instances.run_by(record.process) if record else ()
 
     def run(self) -> None:
         """Update the node's sessions and subagents from the session record files that have changed.
@@ -226,7 +226,7 @@ class Reconciler:
         with self._mutex:
             version, record = file_version(path), records.read(path)
             if record is not None:
-                key = record.instance, _process(record)
+                key = record.instance, record.process
                 record = self._without_foreign_paths(record, key[1])
                 before, self._latest[key] = self._latest.get(key), (path, record)
                 self._joined[key] = tuple(dict.fromkeys((*self._joined.get(key, ()), *record.handles.values())))
@@ -238,8 +238,8 @@ class Reconciler:
         return record
 
     def _apply(self, record: Record) -> None:
-        instance, process = parse_instance(record.instance), _process(record)
-        if instance is None or not record.pid or not self._is_credible(record):
+        instance, process = parse_instance(record.instance), record.process
+        if instance is None or not record.process.pid or not self._is_credible(record):
             return
         is_other_name = record.shared or not UUID.fullmatch(record.conversation)
         native = record.native or record.conversation
@@ -260,8 +260,8 @@ class Reconciler:
         self._instances.restore(described, is_open=not record.ended)
         if record.names.given_name or record.names.label:
             self._apply_label(described)
-        self._successors.note([*record.follows.split(), record.instance], record.since, record.copy_of)
-        self._instances.end_move(record.copy_of)
+        self._successors.note([*record.lineage.follows, record.instance], record.since, record.lineage.copy_of)
+        self._instances.end_move(record.lineage.copy_of)
         if record.moving and not self._successors.is_replaced(record.instance):
             self._instances.note_moving(described)
         else:
@@ -290,7 +290,7 @@ class Reconciler:
         A session in a container counts only after it has registered through the socket, where the kernel names its
         process. A record that names an agent program must not introduce a running process that is no agent.
         """
-        process = _process(record)
+        process = record.process
         known = self._instances.run_by(process)
         if self._processes.is_contained(process):
             return any(str(session.instance) == record.instance for session in known)
@@ -304,10 +304,10 @@ class Reconciler:
 
     def _apply_subagents(self, session: RegisteredSession, record: Record) -> None:
         children, parent = self._children, session.instance
-        for agent_id, name in record.running.items():
+        for agent_id, name in record.subagents.running.items():
             with suppress(BadRequest, Busy):  # one subagent without an address must not hold up the others
                 children.begin(session, agent_id, name)
-        for agent_id, name in record.finished.items():
+        for agent_id, name in record.subagents.finished.items():
             child = children.find(parent, agent_id)
             if child is None and name:
                 with suppress(BadRequest, Busy):
@@ -315,17 +315,13 @@ class Reconciler:
             elif child is not None and child.active:
                 children.end(parent, agent_id)
                 self._hand_over.waiting.add(f"{parent}/{agent_id}")
-        for tool, agent_id in record.tools.items():
+        for tool, agent_id in record.subagents.tools.items():
             with suppress(BadRequest, NotFound):
                 children.begin_tool(parent, tool, agent_id)
 
 
-def _process(record: Record) -> ProcessId:
-    return ProcessId(record.pid, record.start, record.pidns, record.boot)
-
-
 def _mail_facts(record: Record) -> object:
-    return list_mailboxes(record, (), record.services, None), record.unfinished_reads
+    return list_mailboxes(record, (), record.services, None), record.mail.unfinished_reads
 
 
 def _build_record(handle: str, entry: Entry, process: ProcessId, now_s: float) -> Record:
@@ -337,7 +333,7 @@ def _build_record(handle: str, entry: Entry, process: ProcessId, now_s: float) -
     record = Record()
     record.instance = entry.instance
     record.harness = entry.harness
-    record.pid, record.start, record.pidns, record.boot = process.pid, process.start, process.pidns, process.boot
+    record.process = process
     record.shared = entry.is_conversation
     record.pin = find_pin(entry.slot, entry.host, entry.harness)
     record.conversation = entry.conversation

@@ -10,8 +10,8 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.agents.hook import session as hook_session
 from sotbus.agents.hook.call import HookCall
+from sotbus.agents.hook.reports import report_start
 from sotbus.client.session import record as records
 from sotbus.client.session.client import Client
 from sotbus.client.session.session import find_project
@@ -127,9 +127,9 @@ class Reopenings:
             is_closing = record.ended and record.since >= lock.made_at
             if is_closing or records.is_current(client, record) or not self._holds(pid, lock):
                 return
-            record.tick = 0  # the node's process is older than every hook, and its report would count as late
+            record.hooks.tick = 0  # the node's process is older than every hook, and its report would count as late
             with suppress(GateRefused):  # the process has one fixed identity, which another conversation holds
-                hook_session.report("start", call, client)
+                report_start(call, client)
 
     def _describe_start(self, lock: Lock, pid: int, last: Record) -> HookCall:
         proc = self._client.box.proc

@@ -69,7 +69,7 @@ class OpenQuestions:
         unanswered = list(self._find_unanswered(session, record))
         silent = (question for question in unanswered if question.is_read and not question.has_response)
         awaited = [question for question in silent if self._marks(question.entry).is_awaited(question.stored)]
-        settled = record.questions.keys() - {question.shown_id for question in unanswered}
+        settled = record.questions.shown.keys() - {question.shown_id for question in unanswered}
         return OpenQuestionList(questions=list(map(_describe, awaited)), settled=list(settled))
 
     def end_waits(self, session: RegisteredSession, record: Record) -> list[str]:
@@ -87,11 +87,11 @@ class OpenQuestions:
         return ended
 
     def _find_unanswered(self, session: RegisteredSession, record: Record) -> Iterator[_Unanswered]:
-        if not record.questions:
+        if not record.questions.shown:
             return
         mailboxes = self._mail.keys(session, None)
         self._index.refresh(RecipientKind.INSTANCE, RecipientKind.SERVICE, RecipientKind.SUBAGENT)  # for the replies
-        for shown_id in record.questions:
+        for shown_id in record.questions.shown:
             entry = self._index.find(shown_id, mailboxes)
             if entry is None or not self._is_for(session, mailboxes, entry):  # a container can write any record
                 continue
@@ -129,7 +129,7 @@ class OpenQuestions:
 
     def _is_answered_by_send(self, record: Record, shown_id: str, question: StoredMessage) -> bool:
         """Check whether a session has sent the asker a message that ends its expectation; see :func:`is_answer`."""
-        for line in self._sent_to_asker(record.instance, question, since=record.questions[shown_id]):
+        for line in self._sent_to_asker(record.instance, question, since=record.questions.shown[shown_id]):
             sent = StoredMessage.parse_or_empty(line)
             if not sent.is_quiet and not self._is_question(record, sent.re):
                 return True
@@ -137,7 +137,7 @@ class OpenQuestions:
 
     def _is_question(self, record: Record, message_id: str) -> bool:
         """Check whether a message that a session has replied to is a question, which its record may have forgotten."""
-        if message_id in record.questions:
+        if message_id in record.questions.shown:
             return True
         entry = self._index.known(message_id) if message_id else None
         return entry is not None and StoredMessage.parse_or_empty(self._index.line_of(entry)).is_question

@@ -268,7 +268,7 @@ class RecipientStates:
         if state.obstacle:
             add_status(state, status)
 
-        if record is not None and self._is_offered(filed, record.offered.get(filed.mailbox, "")):
+        if record is not None and self._is_offered(filed, record.mail.offered.get(filed.mailbox, "")):
             state["offered"] = True
         jobs = self._awaited(session)
         if jobs:

@@ -82,9 +82,9 @@ class TurnEnds:
             quiet_before = self._quiet
             self._quiet = {}
             for record in self._records():
-                if not record.questions:
+                if not record.questions.shown:
                     continue
-                key = (record.instance, record.pid)
+                key = (record.instance, record.process.pid)
                 with Step(f"session {record.instance}", SotbusError, OSError):  # its quiet time begins again
                     if quiet := await self._look_at(record, quiet_before.get(key)):
                         self._quiet[key] = quiet
@@ -94,7 +94,7 @@ class TurnEnds:
 
         They are looked at again after each turn, since one that a hook has only offered may be read later.
         """
-        seen = (record.active_at, tuple(record.questions))
+        seen = (record.turn.active_at, tuple(record.questions.shown))
         if quiet is None or quiet.seen != seen:
             quiet = _Quiet(seen, trio.current_time())
         if quiet.is_settled:
@@ -121,11 +121,11 @@ class TurnEnds:
 
     def _seems_finished(self, session: RegisteredSession, record: Record) -> bool:
         """Check, without I/O, that an agent's last turn has ended, and that nothing is open which begins another."""
-        if record.activity != IDLE or record.moving:
+        if record.turn.activity != IDLE or record.moving:
             return False
         if not self._instances.is_live(session):
             return True
-        return not (record.open_work or record.running or self._awaits_work(session))
+        return not (record.turn.open_work or record.subagents.running or self._awaits_work(session))
 
     def _is_finished(self, session: RegisteredSession, seen: Record, agents: Mapping[str, Any]) -> bool:
         """Confirm :meth:`_seems_finished` from the agent's own files and its mailboxes. This blocks."""
@@ -133,7 +133,7 @@ class TurnEnds:
         if not facts.is_alive:
             return True
         status = judge(facts, time.time())
-        has_moved_on = facts.record is None or facts.record.active_at != seen.active_at
+        has_moved_on = facts.record is None or facts.record.turn.active_at != seen.turn.active_at
         will_be_woken = bool(facts.mail_since) and not status.obstacle
         has_failed = facts.failure is not None  # it is retried, or continued by the person
         return not (has_moved_on or will_be_woken or has_failed or status.is_in_turn or facts.is_asking)

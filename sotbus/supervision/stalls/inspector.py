@@ -189,4 +189,4 @@ def _is_active_agent(session: RegisteredSession, facts: Facts, status: Status) -
     record = facts.record
     if record is None:
         return False
-    return record.activity in IN_TURN or bool(record.running)
+    return record.turn.is_running or bool(record.subagents.running)

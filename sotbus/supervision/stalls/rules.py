@@ -92,7 +92,7 @@ def _open_dialog(stall: Stall, status: Status, record: Record | None) -> Stall:
         why = f"has waited at a dialog for {length}"
     else:
         why = f"opened a dialog {length} ago, and still waits for you or for the call that you approved"
-    active_at = record.active_at if record is not None else 0.0
+    active_at = record.turn.active_at if record is not None else 0.0
     return replace(stall, why=why, mark=active_at)
 
 

@@ -16,6 +16,7 @@ from support.agent_program import install_program
 from support.agents import ASK, Agent, U, V
 from support.containers import Recipe
 from support.home_processes import kill_processes_with_home
+from support.records import update_record
 from support.tools import require_tool
 from support.world import until
 
@@ -147,7 +148,7 @@ def test_with_a_recipe_an_agent_has_an_address_is_woken_and_replies(host, make):
     assert f"Your address is api-{HOST}@{NODE}" in greeting
     assert ("mail wakes you" in greeting, "sotbus run --" in greeting) == (True, False)
     is_woken = worker.watch()
-    until(lambda: host.record(f"api-{HOST}")[1].watcher)
+    until(lambda: host.record(f"api-{HOST}")[1].hooks.watcher)
 
     assert asker.sotbus("send", U, "which port?").startswith(f"delivered -> {U}@{NODE}\nnote: api-{HOST} is idle")
     until(is_woken)
@@ -263,7 +264,7 @@ def test_the_host_uses_nothing_that_a_container_names(bare):
     worker.start()
     assert "Mail does not wake you" in codex.start()
     path, record = bare.record(f"api-{HOST}")
-    record.gate, record.activity, record.active_at = str(victim), records.WORKING, 1e12
+    record.hooks.gate, record.turn.activity, record.turn.active_at = str(victim), records.WORKING, 1e12
     records.write(str(path), record)
     before = victim.stat().st_mtime_ns
 
@@ -293,7 +294,7 @@ def test_the_host_uses_nothing_that_a_container_names(bare):
 
     forged = record.copy()
     forged.instance, forged.handle, forged.handles = V.replace("0", "1"), "", {}
-    forged.pid, forged.start, forged.pidns = me["pid"], me["start"], pid_namespace(os.getpid())
+    update_record(forged, **me, pidns=pid_namespace(os.getpid()))
     records.write(str(path := bare.record(f"api-{HOST}")[0].with_name("forged.json")), forged)
     assert worker.ask_node("/run/sotbus/agent.sock", "sync", key="forged")["ok"]
     assert forged.instance not in bare.sotbus("recipients")
@@ -327,9 +328,9 @@ def test_the_watcher_reports_a_rename_since_the_node_opens_no_file_of_a_containe
     worker = Session(host, "api", host.inside(host.recipe()))
     worker.start()
     worker.watch()
-    until(lambda: host.record(f"api-{HOST}")[1].watcher)
+    until(lambda: host.record(f"api-{HOST}")[1].hooks.watcher)
     state = json.dumps({"sessionId": U, "name": "reviewer", "nameSource": "user"})
-    path = f"~/.claude/sessions/{host.record(f'api-{HOST}')[1].pid}.json"
+    path = f"~/.claude/sessions/{host.record(f'api-{HOST}')[1].process.pid}.json"
 
     worker.command("/bin/sh", "-c", f"/bin/mkdir -p ~/.claude/sessions; echo '{state}' > {path}")
 

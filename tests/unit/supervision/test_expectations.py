@@ -123,7 +123,7 @@ def test_a_dialog_must_last_a_minute():
 )
 def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, pause, sent_at, is_read, obstacle):
     record = Record()
-    record.budget.paused, record.budget.paused_at, record.activity = pause, 1000.0, state
+    record.budget.paused, record.budget.paused_at, record.turn.activity = pause, 1000.0, state
     assert look_up(record, sent_at=sent_at, is_read=is_read).obstacle == obstacle
 
 
@@ -132,7 +132,7 @@ def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, paus
 )
 def test_a_declared_state_is_told_at_the_deadline_and_not_before(declared, state, words):
     record = Record()
-    record.activity = "idle"
+    record.turn.activity = "idle"
     found = look_up(record, Entry({"state": declared}))
     assert notice_reason(question(), found, 1599) == ""
     receipt = Receipt(id="Q", state="filed", address="", facts=[], recipient=found)

@@ -39,7 +39,7 @@ class Agent:
         self.box = box
         self.session = RegisteredSession(Instance(str(uuid4())), "claude", process=ProcessId(1, 1, "", ""))
         self.record = Record()
-        self.record.instance, self.record.activity, self.record.budget.sees_person = (
+        self.record.instance, self.record.turn.activity, self.record.budget.sees_person = (
             str(self.session.instance),
             IDLE,
             True,
@@ -61,7 +61,7 @@ class Agent:
 
     async def turn(self):
         self.wakes.append(self.box.clock())
-        self.is_busy = self.record.woken = True
+        self.is_busy = self.record.turn.woken = True
         await trio.sleep(1)
         if self.hangs:
             return

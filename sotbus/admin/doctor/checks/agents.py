@@ -66,7 +66,7 @@ def agents(place: Place) -> Check:
     if place.node.problem:
         raise NotChecked("the node gives no valid response (see node)")
     records = [record for record in Records(place.folder, place.box).live() if record.harness]
-    hooked = [record for record in records if record.activity and record.interactive]
+    hooked = [record for record in records if record.turn.activity and record.interactive]
     is_node_running = place.node.status is not None
     if hooked and not is_node_running:
         return _report_missing_node(place, hooked)
@@ -80,7 +80,7 @@ def agents(place: Place) -> Check:
         faults += _record_problems(place, record, wake_checks)
     for session in sessions:
         faults += _wake_problems(place, session)
-    faults += _not_joined(place, recorded={record.pid for record in records})
+    faults += _not_joined(place, recorded={record.process.pid for record in records})
     installed = [installer for installer in place.installers.values() if installer.is_installed()]
     for installer in installed:
         faults += _tool_problems(place, installer)
@@ -215,7 +215,7 @@ def _ask_node(place: Place) -> dict[str, WakeCheck]:
 
 def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:
     name, entry = _name(record.handle, record.instance), Entry.find_or_empty(place.agents, record.handle)
-    if record.instance not in rows and record.pidns not in ("", pid_namespace(os.getpid(), place.box.proc)):
+    if record.instance not in rows and record.process.pidns not in ("", pid_namespace(os.getpid(), place.box.proc)):
         yield (
             f"{name} runs in a container that has not reached the node, so it has no address and nothing wakes it",
             "run 'sotbus doctor' in that container, and see docs/containers.md",
@@ -227,7 +227,7 @@ def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -
         )
     elif not entry.has_slot and entry.is_closed_to(record.row) and entry.instance != record.instance:
         yield f"{record.instance} has lost {name} to {entry.describe_row()}", "run 'sotbus join' in that session"
-    elif entry.instance not in ("", record.instance) and entry.own_pid != record.pid:
+    elif entry.instance not in ("", record.instance) and entry.own_pid != record.process.pid:
         yield f"{record.instance} has lost {name} to another session", "run 'sotbus join' in that session"
 
 

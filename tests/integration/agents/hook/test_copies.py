@@ -268,7 +268,13 @@ def start_spawned(desk):
     session.start()
     (path,) = desk.nodes.base.rglob("sessions/*/current/spawn*.json")
     record = records.read(str(path))
-    spawned = {"host": "vm", "pid": record.pid, "start": record.start, "slot": path.stem, "self_file": ""}
+    spawned = {
+        "host": "vm",
+        "pid": record.process.pid,
+        "start": record.process.start,
+        "slot": path.stem,
+        "self_file": "",
+    }
     (path.parents[3] / f"spawned-{HANDLE}").write_text(json.dumps(spawned))
     return session
 

@@ -47,14 +47,14 @@ def start_watcher(session, patch):
 @pytest.mark.quick
 def test_a_late_watcher_of_the_cleared_conversation_changes_nothing(desk):
     session = clear_until_start_hook(desk)
-    watcher = read_record(desk).watcher
+    watcher = read_record(desk).hooks.watcher
     ended = start_watcher(session, "watcher.RESUME_WAIT_S = 0")
     until(lambda: has_exited(ended) or read_record(desk).instance == OLD)
 
     session.hook("start", source="clear")
 
     record = read_record(desk)
-    assert (record.instance, record.follows, record.watcher) == (NEW, OLD, watcher)
+    assert (record.instance, record.lineage.follows, record.hooks.watcher) == (NEW, [OLD], watcher)
     desk.send(NEW, "hello")
     session.expect_wake()
 

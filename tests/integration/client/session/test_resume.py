@@ -43,8 +43,8 @@ def client(world, tmp_path):
 def ran(client, instance=ONE, **fields):
     """Leave the lasting record of an agent that was killed."""
     record, process = records.Record(), client.session.identify(os.getpid(), "1")
-    record.pid, record.start, record.pidns, record.boot = process
-    record.harness, record.instance, record.conversation, record.activity = "claude", instance, instance, "idle"
+    record.process = process
+    record.harness, record.instance, record.conversation, record.turn.activity = "claude", instance, instance, "idle"
     record.handle, record.names.label, record.folder, record.since = "api", "tests", client.project.root, time.time()
     update_record(record, **fields)
     records.write(records.Records(client.folder, client.box).path_of_id(instance), record)

@@ -122,7 +122,7 @@ class Lab(Desk):
         elif name == "interrupted":
             session.show(busy=False)
         elif name in ("suspended", "unwakeable"):
-            until(lambda: find_record(self, named)[1].watcher)
+            until(lambda: find_record(self, named)[1].hooks.watcher)
             if name == "suspended":
                 os.kill(session.agent.process.pid, signal.SIGSTOP)
                 self.stack.callback(os.kill, session.agent.process.pid, signal.SIGCONT)

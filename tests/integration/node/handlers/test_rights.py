@@ -123,7 +123,7 @@ async def test_the_node_takes_no_path_and_no_new_session_from_a_containers_recor
 
     monkeypatch.setattr(state.sessions.instances.processes, "is_contained", lambda _process: True)
     record = state.reconciler.current(session)
-    assert (record.transcript, record.gate) == ("", "")
+    assert (record.transcript, record.hooks.gate) == ("", "")
     agent.hook(instance=U, conversation=U)
     assert not state.sessions.instances.with_id(U)
 

@@ -51,8 +51,8 @@ class Watch:
     def start_agent(self, harness="claude", **fields):
         self.process = self.node.join(harness=harness).process
         self.record = record = records.Record()
-        record.pid, record.start, record.pidns, record.boot = self.process
-        self.key = f"{harness}-{record.pid}-{record.start}"
+        record.process = self.process
+        self.key = f"{harness}-{record.process.pid}-{record.process.start}"
         started = {"instance": U, "conversation": U, "since": self.node.clock(), "activity": "idle", "folder": "/api"}
         self.write(harness=harness, **started | fields)
         records.write(self.records.path_of_id(U), record)

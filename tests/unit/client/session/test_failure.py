@@ -1,12 +1,15 @@
 """A run of failed turns, from what hooks report and what a transcript shows."""
 
+from contextlib import nullcontext
 from itertools import count
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from sotbus_claude.harness import Claude
 from support.records import update_record
 
-from sotbus.agents.hook import failure, session
+from sotbus.agents.hook import failure, record_update, reports
 from sotbus.agents.hook.call import HookCall
 from sotbus.api import BaseHarness, TurnEvent, read_lines_backwards
 from sotbus.client.session.failure import OVERDUE_S, find_failure, recorded_failure
@@ -14,6 +17,13 @@ from sotbus.client.session.record import IDLE, Record
 from sotbus.plugin.harness_guard import GuardedHarness
 
 KEY = "sk-made-up-0123456789"
+
+
+class JoinedUpdate(record_update.RecordUpdate):
+    """The update of a session that needs no bus."""
+
+    def _join(self, *, is_start):
+        pass
 
 
 class Agent(BaseHarness):
@@ -28,8 +38,15 @@ class Agent(BaseHarness):
 
     def hook(self, event, **fields):
         now = next(self._times)
-        session._note_turn(event, HookCall(self, event, fields, {}), self.record, now)
-        self.record.activity, self.record.active_at = session.ACTIVITY.get(event, IDLE), now
+        client = SimpleNamespace(clock=lambda: now, environ={}, project=SimpleNamespace(root="/"))
+        client.session = SimpleNamespace(running_in=self.record.process)
+        call = HookCall(self, event, fields, {})
+        with patch.object(record_update, "is_current", return_value=True):
+            update = JoinedUpdate(call, client, self.record, tick=0)
+        with patch.object(reports, "open_update", return_value=nullcontext(update)):
+            reports.REPORTS[event](call, client)
+        if event == "turn-end":
+            self.record.turn.set_activity(IDLE, now)
         return now
 
     def write(self, kind, resets_in=0):

@@ -7,7 +7,7 @@ from support.paths import VECTORS
 
 from sotbus.client.session import record as records
 from sotbus.client.session.record import Record
-from sotbus.client.session.states import FailureKind, PauseReason
+from sotbus.client.session.states import Activity, FailureKind, PauseReason
 
 BLANK = (VECTORS / "records/blank.json").read_bytes()
 FULL = (VECTORS / "records/full.json").read_bytes()
@@ -43,6 +43,11 @@ def test_lists_and_kinds_have_their_types_in_memory(read):
     record = read(FULL)
     assert record.topics == ["type checks", " gpu"]
     assert record.budget.scheduled == ["scheduled-2", "scheduled-1"]
+    assert record.lineage.follows == ["follows-2", "follows-1"]
+    assert record.lineage.moved_from == ["moved_from-2", "moved_from-1"]
+    assert record.turn.open_work == ["open_work-2", "open_work-1"]
+    assert record.questions.reminded == ["reminded-2", "reminded-1"]
+    assert record.turn.activity is Activity.BLOCKED
     assert record.budget.paused is PauseReason.SPENT
     assert record.failure.kind is FailureKind.LIMIT
     assert read(BLANK).topics == []

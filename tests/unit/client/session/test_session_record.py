@@ -30,7 +30,7 @@ def test_a_full_disk_allows_updates_but_no_new_record(tmp_path, monkeypatch, cod
     monkeypatch.setattr(records, "replace_file", fail)
     for activity in (records.IDLE, records.BLOCKED):
         store(path, activity=activity)
-        assert records.read(str(path)).activity == activity
+        assert records.read(str(path)).turn.activity == activity
     with pytest.raises(OSError, match=r"\] full"):
         store(tmp_path / "two.json")
 

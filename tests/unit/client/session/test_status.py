@@ -25,7 +25,7 @@ PROMISES = ("still wakes it", "makes it try again", "being woken")
 
 def gather(*conditions, pause="manual", failure="limit"):
     record = Record()
-    record.activity = "idle"
+    record.turn.activity = "idle"
     record.interactive = "one-shot" not in conditions
     facts = Facts(record, None, 30, is_agent=True)
     facts.is_alive = "ended" not in conditions
