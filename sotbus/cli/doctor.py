@@ -10,7 +10,7 @@ from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
 
 from sotbus.admin.doctor import checkup, signals
-from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check
+from sotbus.admin.doctor.check import Check, CheckStatus
 from sotbus.admin.doctor.checks.box import loadable
 from sotbus.admin.doctor.place import Place
 from sotbus.admin.doctor.prove import peer, probe, round_trip
@@ -30,13 +30,15 @@ from sotbus.plugin.faults import PluginFaults
 LEAST_ROOM = 20
 """Minimum number of terminal columns that must remain beside the check names for the checks' texts to be wrapped."""
 
-WARNING = "warning"
-"""The status shown instead of ``ok`` for a check that passed but suggests a remedy."""
-
 BRIEF = ("node",)
 """The checks that a terminal shows even if they pass."""
 
-COLOURS = {OK: output.GREEN, WARNING: output.YELLOW, SKIPPED: output.DIM, FAULT: output.RED}
+COLOURS = {
+    CheckStatus.OK: output.GREEN,
+    CheckStatus.WARNING: output.YELLOW,
+    CheckStatus.SKIPPED: output.DIM,
+    CheckStatus.FAULT: output.RED,
+}
 
 
 def declare_doctor(parser: Parser) -> None:
@@ -98,7 +100,7 @@ def run_doctor(given: Namespace) -> int:
         _print(place, checks, is_brief=os.isatty(1) and not (given.verbose or given.probe or given.peer))
         if verdict:
             output.out(output.colour(output.shown(verdict), output.BOLD))
-    return EX_FAILED if any(check.status == FAULT for check in checks) else 0
+    return EX_FAILED if any(check.status == CheckStatus.FAULT for check in checks) else 0
 
 
 def _run_probes(proofs: Generator[Check]) -> list[Check]:
@@ -112,7 +114,7 @@ def _run_probes(proofs: Generator[Check]) -> list[Check]:
             _progress("probing ...")
             for check in proofs:
                 made.append(check)
-                if check.name == peer.FOUND and check.status == OK:
+                if check.name == peer.FOUND and check.status == CheckStatus.OK:
                     _report(f"found {check.text}; the test takes about 15 s")
                 _progress(f"probing: {check.name} done ...")
     finally:
@@ -186,26 +188,32 @@ def _print(place: Place, checks: Sequence[Check], *, is_brief: bool) -> None:
     """
     where = place.named_folder.root if place.named_folder is not None else "no comm folder"
     output.out(output.colour(output.shown(f"{where} on {place.box.declared_host}"), output.BOLD))
-    listed = [check for check in checks if not is_brief or _level(check) in (WARNING, FAULT) or check.name in BRIEF]
+    listed = [
+        check
+        for check in checks
+        if not is_brief or _level(check) in (CheckStatus.WARNING, CheckStatus.FAULT) or check.name in BRIEF
+    ]
     width = max((len(check.name) for check in listed), default=0)
-    indent = len(SKIPPED) + width + 6
-    for check in sorted(listed, key=lambda check: (check.status == FAULT, _level(check) == WARNING)):
-        status = output.colour(_level(check).ljust(len(SKIPPED)), COLOURS[_level(check)])
+    indent = len(CheckStatus.SKIPPED) + width + 6
+    listed.sort(key=lambda check: (_level(check) == CheckStatus.FAULT, _level(check) == CheckStatus.WARNING))
+    for check in listed:
+        status = output.colour(_level(check).ljust(len(CheckStatus.SKIPPED)), COLOURS[_level(check)])
         output.out(f"  {status}  {check.name:<{width}}  {_wrap_indented(output.shown(check.text), indent)}")
         if check.remedy:
             output.out(f"{'':<{indent}}-> {_wrap_indented(output.shown(check.remedy), indent + 3)}")
-    faults, skipped = (sum(check.status == status for check in checks) for status in (FAULT, SKIPPED))
+    faults = sum(check.status == CheckStatus.FAULT for check in checks)
+    skipped = sum(check.status == CheckStatus.SKIPPED for check in checks)
     summary = counted(faults, "fault") if faults else "no faults"
     summary = output.colour(summary, output.RED if faults else output.GREEN)
-    if warnings := sum(_level(check) == WARNING for check in checks):
+    if warnings := sum(_level(check) == CheckStatus.WARNING for check in checks):
         summary += f" and {counted(warnings, 'warning')}"
     output.out(f"{summary} in {counted(len(checks) - skipped, 'check')}, {skipped} skipped")
     if is_brief:
         output.out("'sotbus doctor --verbose' lists every check.")
 
 
-def _level(check: Check) -> str:
-    return WARNING if check.status == OK and check.remedy else check.status
+def _level(check: Check) -> CheckStatus:
+    return CheckStatus.WARNING if check.status == CheckStatus.OK and check.remedy else check.status
 
 
 def _wrap_indented(text: str, indent: int) -> str:

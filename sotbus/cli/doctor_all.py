@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from sotbus.admin.doctor.boxes import BoxStatus, BoxVerdict, FilingWay, judge
+from sotbus.admin.doctor.boxes import BoxState, BoxStatus, BoxVerdict, FilingWay, judge
 from sotbus.admin.doctor.check import NotChecked
 from sotbus.cli import layout, output
 from sotbus.client.session.autostart import start_hint
@@ -47,14 +47,14 @@ def report_all(place: Place, *, as_json: bool) -> int:
 
 def _verdicts(place: Place) -> list[BoxVerdict]:
     """Ask this box's node, without starting it. If that fails, the only verdict is on this box."""
-    here = BoxVerdict(place.box.declared_host, state="unknown")
+    here = BoxVerdict(place.box.declared_host, state=BoxState.UNKNOWN)
     try:
         if place.node.status is not None:
             here.node = place.node.status.node
             return judge(place.node_client.call(BoxesRequest()), _certified(place))
         here.node = place.own_node.name
         if place.node.absent:
-            here.state = "down"
+            here.state = BoxState.DOWN
             text, remedy = "its node is not running", start_hint(setup_record(place.environ, place.box.declared_host))
         else:
             text, remedy = place.node.problem or place.node.strange, SEE_DOCTOR
@@ -99,7 +99,8 @@ def _print(verdicts: Sequence[BoxVerdict]) -> None:
 
 
 def _cells(verdict: BoxVerdict) -> list[str | None]:
-    status = "down" if verdict.state == "down" and verdict.status == BoxStatus.FAULT else verdict.status
+    is_missing = verdict.state == BoxState.DOWN and verdict.status == BoxStatus.FAULT
+    status = verdict.state if is_missing else verdict.status
     files = "through hub" if verdict.files == FilingWay.THROUGH_HUB else verdict.files
     replies = None if verdict.replies is None else "yes" if verdict.replies else "no"
     return [

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from sotbus.cli import caller, output
 from sotbus.cli.screen.needs import listing
@@ -14,7 +14,6 @@ from sotbus.wire.needs import NeedKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from typing import Any
 
     from sotbus.client.own_boxes import Answer
     from sotbus.client.session.client import Client

@@ -10,6 +10,7 @@ from sotbus.cli.context import open_client
 from sotbus.client.session.autostart import make_node_client
 from sotbus.folder.settings import LINK
 from sotbus.machine.text import clock_difference
+from sotbus.wire.link_states import LinkState
 from sotbus.wire.operations import NodeRequest, PeersRequest
 
 if TYPE_CHECKING:
@@ -60,13 +61,15 @@ def _lines(peer: PeerStatus) -> Iterator[str]:
     else:
         only = "" if peer.targets is None else f"; only for {', '.join(peer.targets) or 'nobody'}"
         rows["its rights"] = (", ".join(peer.allow) or "nothing") + only
-        rows["our rights"] = "unknown" if peer.state == "down" else ", ".join(peer.granted or ()) or "nothing"
+        rows["our rights"] = "unknown" if peer.state == LinkState.DOWN else ", ".join(peer.granted or ()) or "nothing"
         outside = "looked up there last, and only among handles" if peer.same_user else "not looked up there"
         rows["bare names"] = "looked up there" if peer.in_view else outside
     if peer.all_boxes or peer.all_boxes_granted:
         rows["all boxes"] = _describe_all_boxes(peer)
     if peer.blocks_bare_names:
-        why = "it is down and was never listed" if peer.state == "down" else "it does not grant the 'list' right"
+        why = (
+            "it is down and was never listed" if peer.state == LinkState.DOWN else "it does not grant the 'list' right"
+        )
         rows["bare names"] = f"BLOCKED, because {why}; add @node to addresses, or set view = false for it"
     if peer.clock_ahead_s is not None and abs(peer.clock_ahead_s) >= 1:
         rows["clock"] = clock_difference(peer.clock_ahead_s)
@@ -84,6 +87,6 @@ def _describe_all_boxes(peer: PeerStatus) -> str:
         return "linked only there; to join them, accept its invitation again with --all-boxes"
     if peer.all_boxes_granted:
         return "linked on both hubs"
-    if peer.state == "down":
+    if peer.state == LinkState.DOWN:
         return "linked here"
     return f"linked only here; {peer.node} must link again with --all-boxes"

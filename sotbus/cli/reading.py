@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.feed import scope as scopes
 from sotbus.bus.feed.entry import parse_stored
@@ -26,7 +26,6 @@ from sotbus.wire.stored_message import StoredMessage
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Iterator
-    from typing import Any
 
     from sotbus.bus.feed.entry import FeedEntry
     from sotbus.bus.feed.filters import MailFilter

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.admin.doctor.check import FAULT, OK, NotChecked
+from sotbus.admin.doctor.check import CheckStatus, NotChecked
 from sotbus.admin.doctor.checks.agents import after_upgrade
 from sotbus.admin.doctor.checks.targets import targets
 from sotbus.admin.doctor.prove import round_trip
@@ -337,7 +337,7 @@ def _init(*, may_claim: bool = True) -> str:
 def _test_node(plan: SetupPlan, node: NodeControl) -> str:
     """Send a test message, check that the node listens, and add a note for each running agent that needs the user."""
     check = round_trip.run(place := place_here())
-    if check.status == FAULT:
+    if check.status == CheckStatus.FAULT:
         raise SotbusError(check.text, hint=check.remedy)
     with suppress(NotChecked):
         plan.notes += [f"Warning: {text}; {remedy}." for text, remedy in after_upgrade(place)]
@@ -346,7 +346,7 @@ def _test_node(plan: SetupPlan, node: NodeControl) -> str:
             plan.notes.append(f"Warning: {limits.text}; {limits.remedy}.")
     if failure := node.listen_failure():
         raise SotbusError(f"no other box can reach this node: {failure}", hint=OTHER_PORT)
-    return check.text if check.status == OK else f"skipped: {check.text}"
+    return check.text if check.status == CheckStatus.OK else f"skipped: {check.text}"
 
 
 def _show(plan: SetupPlan) -> None:

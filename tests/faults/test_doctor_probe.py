@@ -18,7 +18,7 @@ from faults.faultfs import MountedFaultFS
 from support.system import pidfd_open
 from support.world import ENTRY, World
 
-from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check
+from sotbus.admin.doctor.check import Check, CheckStatus
 from sotbus.admin.doctor.place import Place
 from sotbus.admin.doctor.prove import probe
 from sotbus.admin.doctor.prove.contender import Contender
@@ -42,24 +42,24 @@ def probed(place: Place) -> dict[str, Check]:
 def test_a_local_disk_is_proved_and_nothing_is_left_behind(world: World) -> None:
     checks = probed(made(world))
     assert list(checks) == [name for name, _ in probe.PROOFS]
-    assert [(check.name, check.text) for check in checks.values() if check.status != OK] == []
+    assert [(check.name, check.text) for check in checks.values() if check.status != CheckStatus.OK] == []
     assert os.listdir(world.folder.inboxes) == []
 
 
 def test_a_mount_that_grants_every_flock_fails_with_the_count(faultfs_granting: MountedFaultFS, tmp_path: Path) -> None:
     world = World(tmp_path, faultfs_granting.mount / "comm")
     checks = probed(made(world))
-    assert checks["probe-exclusion"].status == FAULT
+    assert checks["probe-exclusion"].status == CheckStatus.FAULT
     assert "process 1 got it for writing while process 2 held it for writing" in checks["probe-exclusion"].text
     assert re.search(r"[1-9]\d* of \d+ holds overlapped", checks["probe-exclusion"].text)
-    assert checks["probe-readers"].status == FAULT
-    assert checks["probe-death"].status == FAULT
+    assert checks["probe-readers"].status == CheckStatus.FAULT
+    assert checks["probe-death"].status == CheckStatus.FAULT
     assert os.listdir(world.folder.inboxes) == []
 
 
 def test_a_mount_with_the_kernels_own_flock_passes(faultfs: MountedFaultFS, tmp_path: Path) -> None:
     checks = probed(made(World(tmp_path, faultfs.mount / "comm")))
-    assert [(check.name, check.text) for check in checks.values() if check.status != OK] == []
+    assert [(check.name, check.text) for check in checks.values() if check.status != CheckStatus.OK] == []
 
 
 def test_a_line_that_is_found_half_written_under_the_lock_is_a_fault(
@@ -77,18 +77,18 @@ def test_a_line_that_is_found_half_written_under_the_lock_is_a_fault(
 
 def test_the_other_process_that_dies_is_reported_and_what_follows_is_skipped(world: World) -> None:
     with closing(probe.run(made(world))) as run:
-        assert next(run).status == OK
+        assert next(run).status == CheckStatus.OK
         for pid in workers_of(world):
             os.kill(pid, signal.SIGKILL)
-        left = [check for check in run if check.status != OK]
+        left = [check for check in run if check.status != CheckStatus.OK]
     assert left[0].text == "the test did not finish: process 2 stopped the test"
-    assert {check.status for check in left[1:]} == {SKIPPED}
+    assert {check.status for check in left[1:]} == {CheckStatus.SKIPPED}
     assert os.listdir(world.folder.inboxes) == []
 
 
 def test_a_folder_that_is_not_there_is_not_probed_and_not_made(world: World) -> None:
     checks = probed(Place(world.folder, world.box(), plugins=lambda: "none"))
-    assert {check.status for check in checks.values()} == {SKIPPED}
+    assert {check.status for check in checks.values()} == {CheckStatus.SKIPPED}
     assert not world.home.exists()
 
 

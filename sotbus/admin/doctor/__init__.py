@@ -1,6 +1,5 @@
-"""``sotbus doctor``: checks that sotbus works on this box.
+"""Check that sotbus works on this box, for ``sotbus doctor``. docs/doctor.md lists every check.
 
-The functions in ``checks`` read a :class:`.place.Place` and change nothing; :mod:`.checkup` lists and runs them. The
-probes in ``prove`` write to temporary files: two processes test the inbox lock, on this box (:mod:`.prove.probe`) or on
-two boxes (:mod:`.prove.peer`). ``docs/doctor.md`` lists every check.
+Begin with :mod:`.checkup`, which lists and runs the checks. Those in :mod:`.checks` only read, through :mod:`.place`.
+The probes in :mod:`.prove` write temporary files. :mod:`.boxes` judges the user's other boxes, for ``doctor --all``.
 """

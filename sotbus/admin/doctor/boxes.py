@@ -29,6 +29,14 @@ class BoxStatus(StrEnum):
     UNCHECKED = "unchecked"
 
 
+class BoxState(StrEnum):
+    """Whether a box's node has answered. It is ``UNKNOWN`` if the node could not be asked."""
+
+    UP = "up"
+    DOWN = "down"
+    UNKNOWN = "unknown"
+
+
 class FilingWay(StrEnum):
     """The way in which a box files mail for handles."""
 
@@ -63,11 +71,11 @@ class BoxFinding:
 
 @dataclass
 class BoxVerdict:
-    """One line of ``doctor --all``. ``state`` is ``up``, ``down`` or ``unknown``. Other unknown values are None."""
+    """One line of ``doctor --all``. A value that is unknown is None."""
 
     node: str
     role: str | None = None
-    state: str = "up"
+    state: BoxState = BoxState.UP
     version: str | None = None
     transport: str | None = None
     lock_manager: str | None = None
@@ -81,7 +89,7 @@ class BoxVerdict:
         found = {finding.status for finding in self.findings}
         if found:
             return BoxStatus.FAULT if BoxStatus.FAULT in found else BoxStatus.WARNING
-        return {"up": BoxStatus.OK, "down": BoxStatus.ABSENT}.get(self.state, BoxStatus.UNCHECKED)
+        return {BoxState.UP: BoxStatus.OK, BoxState.DOWN: BoxStatus.ABSENT}.get(self.state, BoxStatus.UNCHECKED)
 
     def add(self, status: BoxStatus, text: str, remedy: str) -> None:
         self.findings.append(BoxFinding(status, text, remedy))
@@ -114,7 +122,7 @@ def judge(boxes: Boxes, certified: Collection[str] = ()) -> list[BoxVerdict]:
     else:
         known = {verdict.node for verdict in verdicts}
         verdicts += [_contacted(c, hub.node, hub.report, has_several) for c in spokes if c.node not in known]
-        verdicts += [BoxVerdict(node, state="unknown") for node in boxes.unchecked]
+        verdicts += [BoxVerdict(node, state=BoxState.UNKNOWN) for node in boxes.unchecked]
         _check_as_spoke(here, boxes, hub, has_several)
         verdicts.append(_own_hub(boxes, hub, [verdict for verdict in verdicts if verdict.role != PEER]))
     for verdict in verdicts:
@@ -177,7 +185,7 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
     node = contact.node
     verdict = BoxVerdict(node, contact.role, version=contact.version or None, transport=contact.transport or None)
     if contact.outcome == ContactOutcome.DOWN:
-        verdict.state = "down"
+        verdict.state = BoxState.DOWN
         if not contact.may_be_absent:
             remedy = f"start {node}, and run 'sotbus doctor' there"
             if contact.role != HUB:

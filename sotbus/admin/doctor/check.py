@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 
 from sotbus.errors import SotbusError
 from sotbus.folder.lock.flock import LockTimeoutError
 
-OK = "ok"
-FAULT = "fault"
-SKIPPED = "skipped"
+
+class CheckStatus(StrEnum):
+    """The result of a check. ``WARNING`` is only for display: programs see it as ``OK`` with a remedy."""
+
+    OK = "ok"
+    WARNING = "warning"
+    FAULT = "fault"
+    SKIPPED = "skipped"
+
 
 LISTED = 5
 """Maximum number of items that :func:`some` lists before "and N more"."""
@@ -26,7 +33,7 @@ class Check:
     """
 
     name: str
-    status: str
+    status: CheckStatus
     text: str
     remedy: str = ""
     proved: bool = True
@@ -45,16 +52,16 @@ class NotProved(Exception):
 
 
 def ok(text: str) -> Check:
-    return Check("", OK, text)
+    return Check("", CheckStatus.OK, text)
 
 
 def fault(text: str, remedy: str) -> Check:
-    return Check("", FAULT, text, remedy)
+    return Check("", CheckStatus.FAULT, text, remedy)
 
 
 def warning(text: str, remedy: str) -> Check:
     """Return a finding that needs attention but leaves the exit status at 0."""
-    return Check("", OK, text, remedy)
+    return Check("", CheckStatus.OK, text, remedy)
 
 
 def describe_error(error: Exception) -> str:

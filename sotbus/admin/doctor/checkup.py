@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from sotbus.admin.doctor.check import FAULT, SKIPPED, Check, NotChecked, NotProved
+from sotbus.admin.doctor.check import Check, CheckStatus, NotChecked, NotProved
 from sotbus.admin.doctor.checks import agents as agent_checks
 from sotbus.admin.doctor.checks import all_boxes as grant_checks
 from sotbus.admin.doctor.checks import box as box_checks
@@ -123,18 +123,26 @@ def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
     try:
         return replace(check(subject), name=name)
     except NotChecked as reason:
-        return Check(name, SKIPPED, str(reason))
+        return Check(name, CheckStatus.SKIPPED, str(reason))
     except NotProved as reason:
-        return Check(name, FAULT, str(reason), reason.remedy, proved=False)
+        return Check(name, CheckStatus.FAULT, str(reason), reason.remedy, proved=False)
     except SotbusError as error:
-        return Check(name, FAULT, str(error), error.hint or "fix this error, then run 'sotbus doctor' again")
+        return Check(
+            name, CheckStatus.FAULT, str(error), error.hint or "fix this error, then run 'sotbus doctor' again"
+        )
     except OSError as error:
         return replace(unreadable(str(error.filename or "the comm folder"), error), name=name)
     except Exception as error:
         if isinstance(subject, Place) and (found := subject.faults.blame_error(error)):
-            return Check(name, FAULT, found.text, plugin_checks.REMEDY)
+            return Check(name, CheckStatus.FAULT, found.text, plugin_checks.REMEDY)
         text = one_line(f"the check itself failed: {type(error).__name__}: {error}")
-        return Check(name, FAULT, text, "run 'sotbus doctor' again; if this persists, report it as a bug", proved=False)
+        return Check(
+            name,
+            CheckStatus.FAULT,
+            text,
+            "run 'sotbus doctor' again; if this persists, report it as a bug",
+            proved=False,
+        )
 
 
 def run(
@@ -163,7 +171,7 @@ def run(
         except queue.Empty:
             problem = f"timed out after {bound_s:g}s; the file system may not be responding"
             remedy = "check that the file server is reachable, then try again"
-            yield Check(name, FAULT, problem, remedy, proved=False)
+            yield Check(name, CheckStatus.FAULT, problem, remedy, proved=False)
             for skipped, _ in checks[number + 1 :]:
-                yield Check(skipped, SKIPPED, f"not run, because {name} timed out")
+                yield Check(skipped, CheckStatus.SKIPPED, f"not run, because {name} timed out")
             return

@@ -41,6 +41,7 @@ from sotbus.plugin.own_node import OwnNode
 from sotbus.protocols import THEN
 from sotbus.state.config import read as read_node_setup
 from sotbus.wire.boxes import NeedsRequest
+from sotbus.wire.link_states import LinkState
 from sotbus.wire.operations import PeersRequest, StatusRequest
 from sotbus.wire.results import LinkStatus, PeerStatus
 
@@ -551,7 +552,7 @@ class LocalBox:
         deadline = time.monotonic() + wait_s
         while True:
             [peer] = autostart.make_node_client(self.node.client).call(PeersRequest(name)).peers
-            if peer.state == "up":
+            if peer.state == LinkState.UP:
                 return peer.round_trip_s or 0.0
             needs_login = bool(peer.hint) and not peer.cause  # a key is refused until the other node has reloaded
             if needs_login or time.monotonic() >= deadline:
@@ -568,7 +569,7 @@ class LocalBox:
         for name in sorted(self._links_up().intersection(names)):
             with suppress(SotbusError):
                 found += autostart.make_node_client(self.node.client).call(PeersRequest(name)).peers
-        return [status for status in found if status.state == "up"]
+        return [status for status in found if status.state == LinkState.UP]
 
     def await_dials(self, names: Sequence[str], wait_s: float) -> list[LinkStatus]:
         """Wait for the first dial to these peers, and return the links that are down. Only for local callers."""

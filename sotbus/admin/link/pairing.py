@@ -468,7 +468,6 @@ def _restart_warnings(halves: Sequence[tuple[Side, Change]], transport: LinkTran
     for (hub, _), (_, of_spoke) in (halves, halves[::-1]):
         if of_spoke.entry.role != HUB or (starts_by := hub.starts_by()) == NodeStarter.UNIT:
             continue
-        if not (
-            starts_by == NodeStarter.AUTOSTART and transport and transport.method.starts_node and of_spoke.entry.address
-        ):
+        link_starts_node = transport and transport.method.starts_node and of_spoke.entry.address
+        if not (starts_by == NodeStarter.AUTOSTART and link_starts_node):
             yield f"- {report.reboot_warning(hub.facts.host)}"

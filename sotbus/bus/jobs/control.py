@@ -9,7 +9,7 @@ import shlex
 import socket
 import subprocess
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
 from sotbus.bus.jobs import inputs, supervisor
 from sotbus.bus.jobs.folder import JobFolder
@@ -22,7 +22,6 @@ from sotbus.wire.operations import SuperviseRequest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
-    from typing import BinaryIO
 
     from sotbus.client.session.client import Client
     from sotbus.wire.results import Job

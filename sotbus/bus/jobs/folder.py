@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+from typing import NamedTuple
 
 from sotbus.errors import FolderError
 from sotbus.machine.files import error_reason
@@ -15,16 +16,21 @@ A process ignores it by default, so it does not harm a supervisor that has no ha
 """
 
 
-class JobFolder:
+class JobFolder(NamedTuple):
     """The paths of each job's log and status file, and of the bell (see :mod:`sotbus.bus.jobs.supervisor`).
 
     :param state: the node's state folder.
     """
 
-    def __init__(self, state: str) -> None:
-        self.state = state
-        self.root = f"{state}/jobs"
-        self.bell = f"{self.root}/bell"
+    state: str
+
+    @property
+    def root(self) -> str:
+        return f"{self.state}/jobs"
+
+    @property
+    def bell(self) -> str:
+        return f"{self.root}/bell"
 
     def log(self, job_id: int) -> str:
         return f"{self.root}/{job_id}.log"

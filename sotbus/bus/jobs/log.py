@@ -11,7 +11,7 @@ import select
 import subprocess
 import time
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 from sotbus.client.connection import NoResponse
 from sotbus.client.session.autostart import make_node_client
@@ -21,7 +21,6 @@ from sotbus.machine.files import error_reason, open_regular
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, Sequence
-    from typing import IO
 
     from sotbus.client.session.client import Client
     from sotbus.wire.operations import JobLogRequest

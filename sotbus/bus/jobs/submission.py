@@ -11,7 +11,7 @@ import threading
 import time
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 from sotbus.bus.jobs import inputs, source
 from sotbus.bus.jobs.control import JobCommand, bounded_name, cannot_start, say_not_started
@@ -27,7 +27,6 @@ from sotbus.wire.operations import CheckJobRequest, TrackRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
-    from typing import IO
 
     from sotbus.client.session.client import Client
     from sotbus.plugin.guards import GuardedScheduler

@@ -1,4 +1,4 @@
-"""``sotbus top``: every session of the linked boxes on one screen (docs/top.md).
+"""The screen of ``sotbus top``, which shows every session of the linked boxes (docs/top.md).
 
-:mod:`sotbus.cli.screen.tables`, which ``--once`` prints, does not need Textual.
+Begin with :mod:`.app`, which needs Textual. :mod:`.tables` and :mod:`.needs` do not, so other commands use them too.
 """

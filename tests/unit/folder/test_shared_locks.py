@@ -11,7 +11,7 @@ from support.comm.cluster_mounts import CEPHFS, CONTAINER, GPFS, LUSTRE, LUSTRE_
 from support.comm.manager_record import Folder, folder
 from support.world import EXT4, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER
 
-from sotbus.admin.doctor.check import FAULT
+from sotbus.admin.doctor.check import CheckStatus
 from sotbus.admin.doctor.checks import locks
 from sotbus.admin.doctor.place import Place
 from sotbus.errors import FilingFailed
@@ -75,7 +75,7 @@ def test_a_declaration_is_refused_where_locks_are_local(folder: Folder, mount: s
     box = box_on(folder, mount, name(mount))
     assert gate.own_identity(folder.folder, box) in (f"none@{MACHINE}", f"local {MACHINE}")
     check = locks.lock_manager(Place(folder.folder, box, plugins=str))
-    assert check.status == FAULT
+    assert check.status == CheckStatus.FAULT
     assert reason in check.text
     assert "remove the setting" in check.remedy
 

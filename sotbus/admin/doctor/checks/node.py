@@ -6,7 +6,7 @@ import os
 import shlex
 
 from sotbus.admin.doctor.boxes import hand_over_fault, roaming_remedy
-from sotbus.admin.doctor.check import FAULT, Check, NotChecked, fault, ok, some, warning
+from sotbus.admin.doctor.check import Check, CheckStatus, NotChecked, fault, ok, some, warning
 from sotbus.admin.doctor.checks.hooks import programs_with_hooks
 from sotbus.admin.doctor.checks.node_start import misplaced, obstacle
 from sotbus.admin.doctor.place import Place
@@ -53,12 +53,12 @@ def node(place: Place) -> Check:
         return fault(f"running (pid {place.node.pid}), but the link to {misnamed.node} is not used: {problem}", remedy)
     found = (place.node.status and misplaced(place)) or _check_running(place)
     if place.node.absent:
-        found = obstacle(place, is_needed=found.status == FAULT) or found
-    if found.status == FAULT and not any(link.hint for link in place.node.links):
+        found = obstacle(place, is_needed=found.status == CheckStatus.FAULT) or found
+    if found.status == CheckStatus.FAULT and not any(link.hint for link in place.node.links):
         return found
     in_view = {peer.name for peer in place.peers if peer.in_view}
     down = [link for link in place.node.links if link.node in in_view and not link.up]
-    if found.status == FAULT:  # about one link, which must not hide the others
+    if found.status == CheckStatus.FAULT:  # about one link, which must not hide the others
         others = ", ".join(link.node for link in down if f" {link.node} " not in found.text)
         return fault(f"{found.text}; also down: {others}", found.remedy) if others else found
     if down:

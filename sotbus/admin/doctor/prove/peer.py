@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 from copy import copy
 from dataclasses import asdict, replace
 
-from sotbus.admin.doctor.check import FAULT, OK, Check, NotChecked, NotProved, fault, ok, warning
+from sotbus.admin.doctor.check import Check, CheckStatus, NotChecked, NotProved, fault, ok, warning
 from sotbus.admin.doctor.checks.folder import file_system_checks
 from sotbus.admin.doctor.place import Place
 from sotbus.admin.doctor.prove import proofs
@@ -73,7 +73,7 @@ def party_here(place: Place, own: Sequence[Check]) -> BoxDescription:
         faults=[
             (check.name, check.text, check.remedy, check.proved)
             for check in own
-            if check.status == FAULT and check.name in required_checks()
+            if check.status == CheckStatus.FAULT and check.name in required_checks()
         ],
         obstacle=mounts.of_mount(mount).local_locks(mount),
     )
@@ -274,14 +274,14 @@ def _introduce(pair: Pair, mine: BoxDescription) -> Check:
 def verdict(checks: Sequence[Check]) -> str:
     """Summarize the results of a run in one sentence, with the remedy if there is one."""
     found, *proved = checks
-    if found.status != OK:
+    if found.status != CheckStatus.OK:
         return f"verdict: inconclusive: {found.text}" + (f"; {found.remedy}" if found.remedy else "")
-    refuted = [check for check in proved if check.status == FAULT and check.proved]
+    refuted = [check for check in proved if check.status == CheckStatus.FAULT and check.proved]
     if refuted:
         reasons = ", ".join(REFUTED[check.name] for check in refuted)
         return f"verdict: do NOT let {found.text} share this folder: {reasons}; {refuted[0].remedy}"
-    for check in sorted(proved, key=lambda check: check.status != FAULT):
-        if check.status != OK:
+    for check in sorted(proved, key=lambda check: check.status != CheckStatus.FAULT):
+        if check.status != CheckStatus.OK:
             return (
                 f"verdict: could not verify that {found.text} may share this folder: see {check.name}; {check.remedy}"
             )

@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from sotbus.admin.doctor import checkup
-from sotbus.admin.doctor.check import OK, SKIPPED, Check, ok
+from sotbus.admin.doctor.check import Check, CheckStatus, ok
 from sotbus.admin.doctor.place import PROBE_FILES, Place
 from sotbus.admin.doctor.prove import proofs
 from sotbus.admin.doctor.prove.pair import Pair
@@ -63,12 +63,14 @@ def prove_all(
     """
     [begun] = checkup.run(pair, [begin], wait_s + STEP_S)
     names = [name for name, _ in steps]
-    if not begun.name and begun.status != OK:
+    if not begun.name and begun.status != CheckStatus.OK:
         begun = replace(begun, name=names.pop(0))
     if begun.name:
         yield begun
-    if begun.status != OK:
-        yield from (Check(name, SKIPPED, f"not run, because {begun.name} did not complete") for name in names)
+    if begun.status != CheckStatus.OK:
+        yield from (
+            Check(name, CheckStatus.SKIPPED, f"not run, because {begun.name} did not complete") for name in names
+        )
         return
     yield from checkup.run(pair, [(name, partial(Pair.prove, proof=proof)) for name, proof in steps], STEP_S)
     # Meet once more, so that neither side removes the files before the other has read the last result.

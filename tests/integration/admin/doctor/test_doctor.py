@@ -22,7 +22,7 @@ from support.paths import ROOT, SUPPORT
 from support.world import EXT4, MACHINE, World
 
 from sotbus.admin.doctor import checkup
-from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check, ok
+from sotbus.admin.doctor.check import Check, CheckStatus, ok
 from sotbus.admin.doctor.checks import folder as folder_checks
 from sotbus.admin.doctor.checks import registry as registry_checks
 from sotbus.admin.doctor.checks.access import denied
@@ -103,7 +103,7 @@ def checks_of(place: Place) -> dict[str, Check]:
 
 
 def faults_of(place: Place) -> dict[str, Check]:
-    return {name: check for name, check in checks_of(place).items() if check.status == FAULT}
+    return {name: check for name, check in checks_of(place).items() if check.status == CheckStatus.FAULT}
 
 
 def edit_registry(world: World, change: Callable[[dict[str, Any]], object]) -> None:
@@ -137,8 +137,8 @@ def snapshot(root: Path) -> dict[str, tuple[int, int, int, int, bytes]]:
 def test_a_healthy_folder_passes_every_check_in_order(seeded: World) -> None:
     checks = checks_of(place_of(seeded))
     assert list(checks) == [name for name, _ in checkup.all_checks()]
-    assert {name: check.text for name, check in checks.items() if check.status == FAULT} == {}
-    skipped = {name for name, check in checks.items() if check.status == SKIPPED}
+    assert {name: check.text for name, check in checks.items() if check.status == CheckStatus.FAULT} == {}
+    skipped = {name for name, check in checks.items() if check.status == CheckStatus.SKIPPED}
     lock_checks = {"registry-lock-holder", "registry-lock-age"}
     assert skipped == {
         "all-boxes",
@@ -155,7 +155,7 @@ def test_a_healthy_folder_passes_every_check_in_order(seeded: World) -> None:
         "node-config",
         *lock_checks,
     }
-    assert all((check.remedy != "") == (check.status == FAULT) for check in checks.values())
+    assert all((check.remedy != "") == (check.status == CheckStatus.FAULT) for check in checks.values())
 
 
 def torn(world: World) -> None:
@@ -322,7 +322,10 @@ def test_a_briefly_held_lock_is_reported_as_ok(seeded: World) -> None:
     with RegistryLock(seeded.folder, box).hold(5):
         checks = checks_of(place_of(seeded))
     assert checks["registry-lock"].text.startswith(f"held by vm pid {os.getpid()} ")
-    assert (checks["registry-lock-holder"].status, checks["registry-lock-age"].status) == (OK, OK)
+    assert (checks["registry-lock-holder"].status, checks["registry-lock-age"].status) == (
+        CheckStatus.OK,
+        CheckStatus.OK,
+    )
 
 
 @pytest.mark.parametrize(
@@ -375,7 +378,7 @@ def test_a_torn_tail_that_a_writer_is_just_writing_is_no_fault(seeded: World) ->
     with open(seeded.folder.inbox_lock("b-vm"), "r+b") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         checks = checks_of(place_of(seeded))
-    assert checks["torn-tail"].status == OK
+    assert checks["torn-tail"].status == CheckStatus.OK
     assert checks["torn-tail"].text == "none; being written now: @b-vm"
 
 
@@ -393,7 +396,7 @@ def test_self_files_of_ended_or_resumable_sessions_pass(seeded: World) -> None:
     contained = f"vm__sotbus-claude-{os.getpid()}-1-ns{os.stat('/proc/self/ns/pid').st_ino}-0123abcd.txt"
     write(seeded.home / "self" / contained, "nobody\nrepo=a\nroot=/a\n")
     check = checks_of(place_of(seeded))["self-handles"]
-    assert (check.status, check.text) == (OK, "every handle is listed; 3 files left by exited sessions")
+    assert (check.status, check.text) == (CheckStatus.OK, "every handle is listed; 3 files left by exited sessions")
 
 
 def test_leftover_temp_files_and_markers_are_named_and_no_fault(seeded: World) -> None:
@@ -402,9 +405,9 @@ def test_leftover_temp_files_and_markers_are_named_and_no_fault(seeded: World) -
     write(seeded.home / "inbox" / ".sotbus-probe-vm-1.lock", "")
     write(seeded.home / "read" / "a-vm.cursor.tmp.5.6", "")
     checks = checks_of(place_of(seeded))
-    assert checks["leftovers"].status == OK
+    assert checks["leftovers"].status == CheckStatus.OK
     assert checks["leftovers"].text.startswith("6 temp files and reclaim markers: .registry.lock.reclaim.y")
-    assert not [check for check in checks.values() if check.status == FAULT]
+    assert not [check for check in checks.values() if check.status == CheckStatus.FAULT]
 
 
 def test_doctor_changes_nothing_even_in_a_damaged_folder(seeded: World) -> None:
@@ -419,7 +422,7 @@ def test_doctor_changes_nothing_even_in_a_damaged_folder(seeded: World) -> None:
 
 def test_a_box_without_setup_gets_a_remedy_and_no_files(world: World) -> None:
     checks = checks_of(place_of(world))
-    assert [name for name, check in checks.items() if check.status == FAULT] == ["folder"]
+    assert [name for name, check in checks.items() if check.status == CheckStatus.FAULT] == ["folder"]
     assert checks["folder"].remedy == "run 'sotbus setup', or 'sotbus init' if you use no agents"
     assert not world.home.exists()
 
@@ -482,7 +485,7 @@ def test_the_remedy_for_a_missing_record_depends_on_the_role(
     assert check.remedy == where + RUN
     write(path, f"{manager}\n{OTHER_MACHINE}\n")
     checks = checks_of(place_of(seeded, topology=topology))
-    assert checks["record"] == Check("record", OK, f"{manager}, written by machine {OTHER_MACHINE}; {role}")
+    assert checks["record"] == Check("record", CheckStatus.OK, f"{manager}, written by machine {OTHER_MACHINE}; {role}")
     assert checks["record-manager"].text == f"the record names this box's lock manager; {role}"
 
 
@@ -571,9 +574,9 @@ def test_a_check_that_raises_is_a_fault_and_the_rest_still_run(seeded: World) ->
         raise RuntimeError("boom")
 
     checks = list(checkup.run(place_of(seeded), [("broken", raises), ("after", lambda _: ok("fine"))]))
-    assert (checks[0].name, checks[0].status) == ("broken", FAULT)
+    assert (checks[0].name, checks[0].status) == ("broken", CheckStatus.FAULT)
     assert "RuntimeError: boom" in checks[0].text
-    assert checks[1] == Check("after", OK, "fine")
+    assert checks[1] == Check("after", CheckStatus.OK, "fine")
 
 
 def denies(path: str, *_: object) -> bytes:
@@ -609,10 +612,10 @@ def test_a_folder_of_another_user_is_not_taken_from_them(
     owner = os.stat(path).st_uid
     assert f"this user (uid 54321) has no read and write access to {path}, which belongs to " in found.text
     assert f"uid {owner}" in found.text
-    assert (found.status, "chown" in found.remedy) == (FAULT, False)
+    assert (found.status, "chown" in found.remedy) == (CheckStatus.FAULT, False)
     assert "SOT_COMM_HOME" in found.remedy
     if not part:
-        faults = [name for name, check in checks.items() if check.status == FAULT]
+        faults = [name for name, check in checks.items() if check.status == CheckStatus.FAULT]
         assert faults == ["folder"], "nothing else is judged of a folder that may not be searched"
 
 
@@ -661,7 +664,10 @@ def test_a_check_that_hangs_is_a_fault_and_the_rest_are_skipped(seeded: World) -
 
     checks = list(checkup.run(place_of(seeded), [("hangs", hangs), ("after", lambda _: ok("fine"))], bound_s=0.05))
     let_go.set()
-    assert [(check.name, check.status) for check in checks] == [("hangs", FAULT), ("after", SKIPPED)]
+    assert [(check.name, check.status) for check in checks] == [
+        ("hangs", CheckStatus.FAULT),
+        ("after", CheckStatus.SKIPPED),
+    ]
 
 
 def test_a_plugin_load_error_fails_the_plugins_check(seeded: World) -> None:

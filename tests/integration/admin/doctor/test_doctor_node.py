@@ -20,7 +20,7 @@ from support.node_world import NodeWorld
 from support.world import MACHINE, World, until
 
 from sotbus.admin.doctor import checkup
-from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check
+from sotbus.admin.doctor.check import Check, CheckStatus
 from sotbus.admin.doctor.checks import node_view
 from sotbus.admin.doctor.checks.node import AGAIN, SERVE
 from sotbus.admin.doctor.checks.node_view import NodeView
@@ -101,7 +101,7 @@ def write_config(world: World, text: str) -> str:
 
 def test_without_a_topology_no_node_is_needed(own: World) -> None:
     check = checked(place_of(own, NO_TOPOLOGY))
-    assert (check.status, check.text) == (OK, "no node is running; none is needed")
+    assert (check.status, check.text) == (CheckStatus.OK, "no node is running; none is needed")
 
 
 def test_a_node_that_holds_the_folder_and_cannot_be_asked_is_a_fault(own: World) -> None:
@@ -113,11 +113,11 @@ def test_a_node_that_holds_the_folder_and_cannot_be_asked_is_a_fault(own: World)
         check = checked(place)
     finally:
         lock.release()
-    assert (check.status, f"already serving the comm folder {own.home}" in check.text) == (FAULT, True)
+    assert (check.status, f"already serving the comm folder {own.home}" in check.text) == (CheckStatus.FAULT, True)
     Path(runtime, "sotbus.lock").write_text(
         json.dumps({"comm_home": str(own.home), "socket": f"{runtime}/sotbus.sock"})
     )
-    assert checked(place_of(own, NO_TOPOLOGY)).status == OK
+    assert checked(place_of(own, NO_TOPOLOGY)).status == CheckStatus.OK
 
 
 def test_a_node_is_found_by_its_lock_in_the_comm_folder_when_its_runtime_folder_is_gone(own: World) -> None:
@@ -129,8 +129,8 @@ def test_a_node_is_found_by_its_lock_in_the_comm_folder_when_its_runtime_folder_
         check = checked(place)
     finally:
         lock.release()
-    assert (check.status, f"already serving the comm folder {own.home}" in check.text) == (FAULT, True)
-    assert checked(place_of(own, NO_TOPOLOGY)).status == OK
+    assert (check.status, f"already serving the comm folder {own.home}" in check.text) == (CheckStatus.FAULT, True)
+    assert checked(place_of(own, NO_TOPOLOGY)).status == CheckStatus.OK
 
 
 STRANGE = NodeView(strange="unknown op")
@@ -141,39 +141,45 @@ HALF_UP = told(links=[link("linked"), link("guest", up=False)])
 @pytest.mark.parametrize(
     ("topology", "view", "status", "text", "remedy"),
     [
-        (NO_TOPOLOGY, told(), OK, "running, no links", ""),
-        (NO_TOPOLOGY, told(comm_folder="/other"), OK, "running for another comm folder, /other, no links", ""),
-        (NO_TOPOLOGY, STRANGE, OK, "a daemon is running but does not report its status: unknown op", ""),
-        (LINKED, STRANGE, SKIPPED, "a daemon is running but does not report its status: unknown op", ""),
-        (HUB, HALF_UP, OK, "running, 1 of 2 links up", ""),
-        (HUB, NodeView(problem="no answer"), FAULT, "no answer", AGAIN),
-        (LINKED, NodeView(problem="no answer"), FAULT, "no answer", AGAIN),
+        (NO_TOPOLOGY, told(), CheckStatus.OK, "running, no links", ""),
+        (
+            NO_TOPOLOGY,
+            told(comm_folder="/other"),
+            CheckStatus.OK,
+            "running for another comm folder, /other, no links",
+            "",
+        ),
+        (NO_TOPOLOGY, STRANGE, CheckStatus.OK, "a daemon is running but does not report its status: unknown op", ""),
+        (LINKED, STRANGE, CheckStatus.SKIPPED, "a daemon is running but does not report its status: unknown op", ""),
+        (HUB, HALF_UP, CheckStatus.OK, "running, 1 of 2 links up", ""),
+        (HUB, NodeView(problem="no answer"), CheckStatus.FAULT, "no answer", AGAIN),
+        (LINKED, NodeView(problem="no answer"), CheckStatus.FAULT, "no answer", AGAIN),
         (
             LINKED,
             NOT_ANSWERED,
-            FAULT,
+            CheckStatus.FAULT,
             f"no node is running, but mail for hub needs one: {NOT_ANSWERED.absent}",
             SERVE,
         ),
-        (LINKED, told(links=[link("peer", up=False), link()]), OK, "running, link to root.hub up", ""),
+        (LINKED, told(links=[link("peer", up=False), link()]), CheckStatus.OK, "running, link to root.hub up", ""),
         (
             LINKED,
             told(links=[link("peer"), link(up=False, why="nobody answers")]),
-            FAULT,
+            CheckStatus.FAULT,
             "running (pid 77), link to root.hub down: nobody answers",
             "check that the node root.hub is running",
         ),
         (
             LINKED,
             told(links=[link(up=False)], deliveries={}),
-            FAULT,
+            CheckStatus.FAULT,
             "running (pid 77), link to root.hub down: no transport plugin is configured",
             'add "zmq" to extra_plugins in the config',
         ),
         (
             LINKED,
             told(links=[link("peer"), link("linked")]),
-            FAULT,
+            CheckStatus.FAULT,
             "running (pid 77), but no peer has the role hub, so mail cannot reach hub",
             "run the 'sotbus keys trust' command that 'sotbus keys show' prints on hub",
         ),
@@ -194,21 +200,21 @@ def test_the_nodes_status_is_judged_by_the_boxs_needs(
 def test_a_hub_that_is_trusted_since_the_node_read_its_peers_needs_only_a_reload(own: World) -> None:
     write_peers(own, "hub")
     check = checked(place_of(own, LINKED, told()))
-    assert (check.status, check.remedy) == (FAULT, "run: kill -HUP 77")
+    assert (check.status, check.remedy) == (CheckStatus.FAULT, "run: kill -HUP 77")
 
 
 @pytest.mark.parametrize("topology", [NO_TOPOLOGY, LINKED, HUB])
 def test_a_link_with_clashing_roles_is_a_fault(own: World, topology: Topology) -> None:
     words = clash("linked", "linked")
     check = checked(place_of(own, topology, told(links=[link(), link("linked", clash=words)])))
-    assert (check.status, check.text) == (FAULT, f"running (pid 77), link to root.linked: {words}")
+    assert (check.status, check.text) == (CheckStatus.FAULT, f"running (pid 77), link to root.linked: {words}")
     assert "sotbus keys trust" in check.remedy
 
 
 @pytest.mark.parametrize("topology", [LINKED, HUB])
 def test_in_a_topology_a_node_of_another_folder_is_a_fault(own: World, topology: Topology) -> None:
     check = checked(place_of(own, topology, told(links=[link()], comm_folder="/other")))
-    assert (check.status, check.text) == (FAULT, "running (pid 77), but for another comm folder, /other")
+    assert (check.status, check.text) == (CheckStatus.FAULT, "running (pid 77), but for another comm folder, /other")
     assert "sotbus serve" in check.remedy
     assert "stop" not in check.remedy
 
@@ -218,7 +224,7 @@ def test_an_invalid_status_is_a_fault(own, runtime, status):
     path = runtime / "other" / "s.sock"
     with daemon(path, b'{"v":1,"id":1,"kind":"res","op":"sotbus.status","payload":{"ok":true,"status":%s}}\n' % status):
         place = place_of(own, NO_TOPOLOGY, env={"SOT_SOCKET": str(path)})
-        assert (checked(place).status, "invalid response" in checked(place).text) == (FAULT, True)
+        assert (checked(place).status, "invalid response" in checked(place).text) == (CheckStatus.FAULT, True)
 
 
 @pytest.mark.parametrize("topology", [NO_TOPOLOGY, LINKED, HUB])
@@ -228,10 +234,10 @@ def test_an_invalid_status_is_a_fault(own, runtime, status):
 def test_a_status_request_that_fails_is_a_fault(own, runtime, topology, payload):
     path = runtime / "other" / "s.sock"
     with daemon(path, b'{"v":1,"id":1,"kind":"res","op":"sotbus.status","payload":%s}\n' % payload):
-        assert checked(place_of(own, topology, env={"SOT_SOCKET": str(path)})).status == FAULT
+        assert checked(place_of(own, topology, env={"SOT_SOCKET": str(path)})).status == CheckStatus.FAULT
         if topology is LINKED:
             relayed = place_of(own, Topology(relayed=True), env={"SOT_RELAY_ENDPOINT": f"unix:{path}"})
-            assert checked(relayed).status == FAULT
+            assert checked(relayed).status == CheckStatus.FAULT
 
 
 # ---- the hub
@@ -239,7 +245,7 @@ def test_a_status_request_that_fails_is_a_fault(own, runtime, topology, payload)
 
 def test_a_hub_that_is_linked_to_nobody_needs_no_node(own: World) -> None:
     check = checked(place_of(own, Topology("VM")))
-    assert check.status == OK
+    assert check.status == CheckStatus.OK
     assert check.text == "no node is running; none is needed: no other box is linked to this one"
     silent = 'plugins = ["zmq"]\n[plugin.zmq]\nheartbeat_s = 1.0\n'
     assert checked(place_of(own, HUB, config_path=write_config(own, silent))) == check
@@ -248,7 +254,7 @@ def test_a_hub_that_is_linked_to_nobody_needs_no_node(own: World) -> None:
 def test_a_hub_that_other_boxes_dial_needs_its_node(own: World) -> None:
     listens = 'plugins = ["zmq"]\n[plugin.zmq]\nlisten = "tcp://*:7710"\n'
     check = checked(place_of(own, HUB, config_path=write_config(own, listens)))
-    assert (check.status, check.remedy) == (FAULT, SERVE)
+    assert (check.status, check.remedy) == (CheckStatus.FAULT, SERVE)
     assert check.text.startswith(
         "this box is the hub, but other boxes cannot reach it: cannot connect to the node at unix:"
     )
@@ -262,14 +268,14 @@ def test_a_hub_whose_node_no_box_can_reach_is_a_fault(own: World) -> None:
     heard = deaf | {"deliveries": {"zmq": {"transport": {"listening": "tcp://0.0.0.0:7710"}}}}
     hub = HUB
     for status, verdict in (
-        (deaf | {"restarts": {"zmq": 2}}, FAULT),
-        (deaf | {"restarts": {}}, OK),  # it is about to
-        (heard | {"restarts": {"zmq": 2}}, OK),
-        (deaf | {"deliveries": {}}, FAULT),
+        (deaf | {"restarts": {"zmq": 2}}, CheckStatus.FAULT),
+        (deaf | {"restarts": {}}, CheckStatus.OK),  # it is about to
+        (heard | {"restarts": {"zmq": 2}}, CheckStatus.OK),
+        (deaf | {"deliveries": {}}, CheckStatus.FAULT),
     ):
         check = checked(place_of(own, hub, told(**status), config_path=listens))
         assert check.status == verdict, check.text
-        assert ("cannot reach it" in check.text) == (verdict == FAULT)
+        assert ("cannot reach it" in check.text) == (verdict == CheckStatus.FAULT)
 
 
 # ---- a guest
@@ -278,26 +284,26 @@ def test_a_hub_whose_node_no_box_can_reach_is_a_fault(own: World) -> None:
 def test_a_guest_that_appends_locally_needs_no_node(mounted: World) -> None:
     Path(mounted.folder.manager_record).write_text(f"none@{MACHINE}\n{OTHER_MACHINE}\n")
     check = checked(place_of(mounted, LINKED))
-    assert check.status == OK
+    assert check.status == CheckStatus.OK
     assert check.text == "no node is running; none is needed: this box files its mail directly"
     check = checked(place_of(mounted, LINKED, told()))
-    assert check.status == OK
+    assert check.status == CheckStatus.OK
     assert check.text == "running, no links; no hub is configured or needed: this box files its mail directly"
 
 
 def test_a_guest_that_appends_locally_needs_the_link_to_its_configured_hub(mounted: World) -> None:
     Path(mounted.folder.manager_record).write_text(f"none@{MACHINE}\n{OTHER_MACHINE}\n")
     down = told(links=[link(up=False, why="refused")])
-    assert checked(place_of(mounted, LINKED, down)).status == FAULT
+    assert checked(place_of(mounted, LINKED, down)).status == CheckStatus.FAULT
     write_peers(mounted, "peer")
-    assert checked(place_of(mounted, LINKED)).status == OK
+    assert checked(place_of(mounted, LINKED)).status == CheckStatus.OK
     write_peers(mounted, "hub")
-    assert checked(place_of(mounted, LINKED)).status == FAULT
+    assert checked(place_of(mounted, LINKED)).status == CheckStatus.FAULT
 
 
 def test_a_guest_whose_node_reaches_the_hub_has_no_fault(mounted: World) -> None:
     place = place_of(mounted, LINKED, told(links=[link()]))
-    assert [check.name for check in checkup.run(place) if check.status == FAULT] == []
+    assert [check.name for check in checkup.run(place) if check.status == CheckStatus.FAULT] == []
     assert checked(place, "record-manager").text == (
         f"the record names local {OTHER_MACHINE}, so this box cannot file mail directly; its mail goes through "
         "this box's node to root.hub; this box is a guest of hub"
@@ -321,7 +327,7 @@ def test_a_guest_whose_node_reaches_the_hub_has_no_fault(mounted: World) -> None
 )
 def test_a_guest_that_cannot_reach_the_hub_gets_a_remedy(mounted: World, view: NodeView, remedy: str) -> None:
     check = checked(place_of(mounted, LINKED, view), "record-manager")
-    assert check.status == FAULT
+    assert check.status == CheckStatus.FAULT
     assert check.text.endswith("so it cannot file mail directly; this box is a guest of hub")
     assert check.remedy.startswith("send from hub if the folder is on its local disk")
     assert f"; or forward mail through this box's node: {remedy}" in check.remedy
@@ -330,7 +336,7 @@ def test_a_guest_that_cannot_reach_the_hub_gets_a_remedy(mounted: World, view: N
 def test_a_link_does_not_excuse_a_wrong_record_on_the_hub(own: World) -> None:
     Path(own.folder.manager_record).write_text(HUBS)
     for topology in (NO_TOPOLOGY, LINKED, HUB):
-        assert checked(place_of(own, topology, told(links=[link()])), "record-manager").status == FAULT
+        assert checked(place_of(own, topology, told(links=[link()])), "record-manager").status == CheckStatus.FAULT
 
 
 # ---- what it goes by
@@ -385,11 +391,11 @@ def test_a_relay_daemon_is_enough_for_sending(mounted: World, runtime: Path) -> 
     with daemon(path, REFUSES):
         place = place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": f"unix:{path}"})
         check = checked(place)
-        assert (check.status, checked(place, "record-manager").status) == (OK, OK)
+        assert (check.status, checked(place, "record-manager").status) == (CheckStatus.OK, CheckStatus.OK)
         assert check.text == "no node is running; mail for other boxes goes to the daemon at $SOT_RELAY_ENDPOINT"
         assert "its mail goes to the daemon at $SOT_RELAY_ENDPOINT" in checked(place, "record-manager").text
     check = checked(place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": f"unix:{path}"}))
-    assert (check.status, check.remedy) == (FAULT, "start that daemon, or unset SOT_RELAY_ENDPOINT")
+    assert (check.status, check.remedy) == (CheckStatus.FAULT, "start that daemon, or unset SOT_RELAY_ENDPOINT")
     assert f"$SOT_RELAY_ENDPOINT: cannot connect to the node at unix:{path}" in check.text
     check = checked(place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": "ssh:hub"}))
     assert "ssh endpoints are not supported" in check.text
@@ -401,7 +407,7 @@ def test_a_silent_daemon_times_out(own: World, runtime: Path, monkeypatch: pytes
     path = runtime / "quiet" / "s.sock"
     with daemon(path, None):
         check = checked(place_of(own, NO_TOPOLOGY, env={"SOT_SOCKET": str(path)}))
-    assert (check.status, check.text) == (FAULT, f"the daemon did not answer at unix:{path}")
+    assert (check.status, check.text) == (CheckStatus.FAULT, f"the daemon did not answer at unix:{path}")
 
 
 def test_the_socket_variable_overrides_the_configured_socket(own: World, runtime: Path) -> None:
@@ -415,16 +421,16 @@ def test_the_socket_variable_overrides_the_configured_socket(own: World, runtime
 
 def test_the_node_check_is_skipped_without_a_usable_config_or_folder(own: World, tmp_path: Path) -> None:
     check = checked(place_of(own, NO_TOPOLOGY, config_problem=ConfigError("x")))
-    assert (check.status, check.text.endswith("(see config)")) == (SKIPPED, True)
+    assert (check.status, check.text.endswith("(see config)")) == (CheckStatus.SKIPPED, True)
     nowhere = World(tmp_path, tmp_path / "none")
     check = checked(place_of(nowhere, LINKED))
-    assert (check.status, check.text.endswith("(see folder)")) == (SKIPPED, True)
+    assert (check.status, check.text.endswith("(see folder)")) == (CheckStatus.SKIPPED, True)
 
 
 def test_a_peers_file_that_cannot_be_used_is_the_nodes_fault(own: World) -> None:
     write_peers(own, "strange")
     check = checked(place_of(own, HUB))
-    assert check.status == FAULT
+    assert check.status == CheckStatus.FAULT
     assert "vm.peers.toml" in check.text
 
 
@@ -450,7 +456,7 @@ def test_a_standalone_box_is_healthy_with_or_without_its_node(joined: NodeWorld)
     assert (status, checks["node"]["text"]) == (0, "no node is running; none is needed")
     node = joined.serve()
     status, checks = doctor(joined)
-    assert (status, checks["node"]["status"], checks["node"]["text"]) == (0, OK, "running, no links")
+    assert (status, checks["node"]["status"], checks["node"]["text"]) == (0, CheckStatus.OK, "running, no links")
     assert node.end() == 0
     status, checks = doctor(joined)
     assert (status, checks["node"]["text"]) == (0, "no node is running; none is needed")
@@ -465,14 +471,14 @@ def test_a_stalled_node_is_a_fault(joined: NodeWorld) -> None:
         status, checks = doctor(joined)
     finally:
         node.tell(signal.SIGCONT)
-    assert (status, checks["node"]["status"]) == (1, FAULT)
+    assert (status, checks["node"]["status"]) == (1, CheckStatus.FAULT)
     assert "the daemon did not answer at unix:" in checks["node"]["text"]
 
 
 def test_a_guest_of_a_real_hub_is_told_each_step_until_its_mail_goes(guest: Guest) -> None:
     def faults() -> dict[str, str]:
         status, checks = doctor(guest.box)
-        found = {name: row["text"] for name, row in checks.items() if row["status"] == FAULT}
+        found = {name: row["text"] for name, row in checks.items() if row["status"] == CheckStatus.FAULT}
         assert status == (1 if found else 0)
         return found
 

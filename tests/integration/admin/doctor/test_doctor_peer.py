@@ -22,7 +22,7 @@ from support import fork_server
 from support.comm.cluster_mounts import GPFS, LUSTRE, LUSTRE_LOCAL, mountinfo
 from support.world import ENTRY, World, until
 
-from sotbus.admin.doctor.check import FAULT, OK, SKIPPED, Check, NotProved
+from sotbus.admin.doctor.check import Check, CheckStatus, NotProved
 from sotbus.admin.doctor.place import Place
 from sotbus.admin.doctor.prove import pair, peer, probe, proofs
 from sotbus.admin.doctor.prove.contender import counted_lines, line
@@ -100,7 +100,7 @@ def left_in(world: World) -> list[str]:
 
 
 def faults(checks: Mapping[str, Check]) -> list[str]:
-    return [name for name, check in checks.items() if check.status == FAULT]
+    return [name for name, check in checks.items() if check.status == CheckStatus.FAULT]
 
 
 class Apart(FlockManager):
@@ -133,7 +133,7 @@ class Failing(FlockManager):
 def test_two_boxes_whose_lock_excludes_may_share_the_folder(shared: World) -> None:
     checks, verdict = both(shared)
     assert list(checks) == NAMES
-    assert [(check.name, check.text) for check in checks.values() if check.status != OK] == []
+    assert [(check.name, check.text) for check in checks.values() if check.status != CheckStatus.OK] == []
     assert checks["peer-lock-manager"].text == "nfs4 srv:/x on both"
     holds, waited = map(int, re.findall(r"(\d+) holds, (\d+) contended", checks["peer-exclusion"].text)[0])
     assert holds > waited >= proofs.MIN_MEETINGS
@@ -196,12 +196,14 @@ def test_different_lock_managers_are_a_fault_even_if_the_lock_works(
 
 def test_a_relevant_local_fault_is_reported_on_both_boxes(shared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     only(monkeypatch)
-    skew = Check("clock-skew", FAULT, "late", "ntp")
-    open_ = Check("probe-append", FAULT, "inconclusive", "try again", proved=False)
-    checks, verdict = both(shared, own={"box-b": [skew, open_, Check("mount", OK, "fine")]})
+    skew = Check("clock-skew", CheckStatus.FAULT, "late", "ntp")
+    open_ = Check("probe-append", CheckStatus.FAULT, "inconclusive", "try again", proved=False)
+    checks, verdict = both(shared, own={"box-b": [skew, open_, Check("mount", CheckStatus.OK, "fine")]})
     assert checks["peer-own-checks"].text == "probe-append failed on box-b (inconclusive)"
     assert "could not verify that" in verdict
-    checks, verdict = both(shared, own={"box-b": [open_], "box-a": [Check("nfs-recovery", FAULT, "on", "echo N")]})
+    checks, verdict = both(
+        shared, own={"box-b": [open_], "box-a": [Check("nfs-recovery", CheckStatus.FAULT, "on", "echo N")]}
+    )
     assert checks["peer-own-checks"].text.startswith("nfs-recovery failed on box-a (on); probe-append failed on box-b")
     assert verdict.endswith("share this folder: one of them failed its own checks; on box-a: echo N")
 
@@ -210,7 +212,7 @@ def test_two_runs_on_one_box_prove_nothing_and_each_says_so(shared: World) -> No
     for checks in runs_of(place_of(shared, "box-a", A), place_of(shared, "box-a", A)):
         assert checks[0].text.startswith("both runs are on the same box (box-a: ")
         assert checks[0].remedy.startswith("run 'sotbus doctor --probe --peer' on the other box")
-        assert {check.status for check in checks[1:]} == {SKIPPED}
+        assert {check.status for check in checks[1:]} == {CheckStatus.SKIPPED}
     assert left_in(shared) == []
 
 
@@ -221,7 +223,7 @@ def test_a_clones_run_is_a_partner_and_told_to_change_its_machine_id(
     places = [place_of(shared, "box-a", A) for _ in range(2)]
     places[1].box.boot_id = "another"
     for checks in runs_of(*places):
-        assert [check.name for check in checks if check.status == FAULT] == ["peer-names"]
+        assert [check.name for check in checks if check.status == CheckStatus.FAULT] == ["peer-names"]
         assert "one is a clone of the other" in checks[1].text
 
 
@@ -290,8 +292,10 @@ def test_a_box_without_a_lock_manager_is_named_and_what_needs_no_lock_is_proved(
     assert one == other
     assert faults(one) == ["peer-lock-manager"]
     assert "box-b has an unknown lock manager (unknown mount)" in one["peer-lock-manager"].text
-    assert one["peer-append"] == Check("peer-append", SKIPPED, "box-b has no lock manager (see lock-manager)")
-    assert one["peer-rename"].status == OK
+    assert one["peer-append"] == Check(
+        "peer-append", CheckStatus.SKIPPED, "box-b has no lock manager (see lock-manager)"
+    )
+    assert one["peer-rename"].status == CheckStatus.OK
 
 
 @pytest.mark.parametrize(
@@ -382,9 +386,9 @@ def test_a_mount_that_hangs_is_a_fault_within_the_bound_and_the_rest_is_skipped(
     monkeypatch.setattr(probe, "STEP_S", 2)
     one, other = runs_of(place_of(shared, "box-a", A, Hanging("nfs4 srv:/x")), place_of(shared, "box-b", B))
     let_go.set()
-    assert [check.name for check in one if check.status == FAULT] == ["peer-exclusion"]
+    assert [check.name for check in one if check.status == CheckStatus.FAULT] == ["peer-exclusion"]
     assert one[4].text.startswith("timed out after 2s; the file system may not be responding")
-    assert one[-1] == Check("peer-death", SKIPPED, "not run, because peer-exclusion timed out")
+    assert one[-1] == Check("peer-death", CheckStatus.SKIPPED, "not run, because peer-exclusion timed out")
     assert "could not verify" in peer.verdict(one)
     assert "could not verify" in peer.verdict(other)
     assert left_in(shared) == []
@@ -392,7 +396,7 @@ def test_a_mount_that_hangs_is_a_fault_within_the_bound_and_the_rest_is_skipped(
 
 def test_without_a_folder_nothing_is_probed_or_created(world: World) -> None:
     [checks] = runs_of(place_of(world, "box-a", A))
-    assert {check.status for check in checks} == {SKIPPED}
+    assert {check.status for check in checks} == {CheckStatus.SKIPPED}
     assert peer.verdict(checks) == "verdict: inconclusive: there is no comm folder (see folder)"
     assert not world.home.exists()
 
@@ -412,11 +416,11 @@ def pair_of_two(shared: World) -> Pair:
 @pytest.mark.parametrize(
     ("change", "status", "text"),
     [
-        ({}, OK, f"box-a is machine {A}, box-b is {B}"),
-        ({"boot": "box-a"}, OK, "they share a kernel"),
-        ({"machine": A}, FAULT, f"both boxes have the machine ID {A}"),
-        ({"host": "box-a"}, FAULT, "both boxes have the host name box-a"),
-        ({"client": "box-a"}, FAULT, "both boxes' NFS clients have the same name (box-a)"),
+        ({}, CheckStatus.OK, f"box-a is machine {A}, box-b is {B}"),
+        ({"boot": "box-a"}, CheckStatus.OK, "they share a kernel"),
+        ({"machine": A}, CheckStatus.FAULT, f"both boxes have the machine ID {A}"),
+        ({"host": "box-a"}, CheckStatus.FAULT, "both boxes have the host name box-a"),
+        ({"client": "box-a"}, CheckStatus.FAULT, "both boxes' NFS clients have the same name (box-a)"),
     ],
 )
 def test_boxes_that_have_one_name_are_told_what_to_change(
@@ -455,7 +459,7 @@ def test_the_remedy_gives_mount_instructions(pair_of_two: Pair, change: dict[str
     first, second = pair_of_two.parties
     pair_of_two.parties = [first, replace(second, **change)]  # type: ignore[arg-type]
     assert peer.mount_advice(pair_of_two.parties, pair_of_two.labels) == remedy
-    assert peer.lock_managers(pair_of_two).status == (FAULT if change else OK)
+    assert peer.lock_managers(pair_of_two).status == (CheckStatus.FAULT if change else CheckStatus.OK)
 
 
 @pytest.mark.parametrize(
@@ -513,7 +517,7 @@ def test_the_command_on_two_boxes_says_the_same_and_ends_with_the_verdict(joined
     rows = json.loads(listed)
     assert [row["name"] for row in rows][-len(NAMES) :] == NAMES
     assert [row["name"] for row in rows][-len(NAMES) - 1] == "probe-clock"
-    assert [(row["name"], row["text"]) for row in rows if row["status"] == FAULT] == []
+    assert [(row["name"], row["text"]) for row in rows if row["status"] == CheckStatus.FAULT] == []
     assert (a.returncode, b.returncode) == (0, 0)
     lines = shown.decode().splitlines()
     for row in rows[-len(NAMES) :]:
@@ -573,11 +577,11 @@ def test_ctrl_c_in_the_middle_ends_both_runs_and_leaves_no_file(joined: World) -
 def test_a_run_whose_other_side_is_killed_ends_with_no_verdict(joined: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pair, "MEET_S", 1.0)
     with started(joined, "box-b", "--peer") as process, closing(peer.run(place_of(joined, "box-a", A), (), 60)) as run:
-        assert next(run).status == OK
+        assert next(run).status == CheckStatus.OK
         process.kill()
-        checks = [check for check in run if check.status != OK]
+        checks = [check for check in run if check.status != CheckStatus.OK]
     assert checks[0].text == "the test did not finish: box-b did not reach the same step within 1s"
-    assert {check.status for check in checks[1:]} == {SKIPPED}
+    assert {check.status for check in checks[1:]} == {CheckStatus.SKIPPED}
     assert left_in(joined) == []
 
 

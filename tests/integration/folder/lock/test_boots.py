@@ -12,7 +12,7 @@ import pytest
 import trio
 from support.world import EXT4, MACHINE, World
 
-from sotbus.admin.doctor.check import FAULT, OK
+from sotbus.admin.doctor.check import CheckStatus
 from sotbus.admin.doctor.checks import box as box_checks
 from sotbus.admin.doctor.checks import locks as lock_checks
 from sotbus.admin.doctor.place import Place
@@ -264,26 +264,26 @@ def test_doctor_names_a_clone_and_another_machine_of_the_same_host_name(shared: 
     shared.registry(first).create()
     assert shared.registry(first).update(count_up, 0)
     files = sorted(os.listdir(shared.world.folder.state))
-    assert box_checks.one_machine(place_of(shared, first)).status == OK
+    assert box_checks.one_machine(place_of(shared, first)).status == CheckStatus.OK
 
     found = box_checks.one_machine(place_of(shared, clone))
-    assert found.status == FAULT
+    assert found.status == CheckStatus.FAULT
     assert f"the same host name (vm) and machine id ({MACHINE})" in found.text
     assert "systemd-machine-id-setup" in found.remedy
 
     namesake = box_checks.one_machine(place_of(shared, shared.machine("boot-c", machine="f" * 32)))
-    assert namesake.status == FAULT
+    assert namesake.status == CheckStatus.FAULT
     assert f"machine {MACHINE} uses this comm folder with the same host name, vm" in namesake.text
     assert "lost locks" in namesake.text
     shared.age(shared.boots(first).path, ALIVE_S + 5)
-    assert box_checks.one_machine(place_of(shared, clone)).status == OK
+    assert box_checks.one_machine(place_of(shared, clone)).status == CheckStatus.OK
     assert sorted(os.listdir(shared.world.folder.state)) == files
 
 
 def test_doctor_does_not_report_a_clones_lock_as_pre_reboot(shared: Shared) -> None:
     first, clone = shared.machine("boot-a"), shared.machine("boot-b", up_s=1800)
     with shared.lock(first).hold(0):
-        assert lock_checks.registry_lock_holder(place_of(shared, clone)).status == OK
+        assert lock_checks.registry_lock_holder(place_of(shared, clone)).status == CheckStatus.OK
         shared.age(shared.path, 3600)
         assert "has rebooted since" in lock_checks.registry_lock_holder(place_of(shared, clone)).text
 
@@ -294,10 +294,10 @@ def test_a_reinstalled_machine_is_not_taken_for_a_namesake(shared: Shared) -> No
     assert shared.registry(before).update(count_up, 0)
     shared.age(shared.boots(before).path, 120)
     found = box_checks.one_machine(place_of(shared, shared.machine("boot-b", up_s=60, machine="f" * 32)))
-    assert (found.status, found.remedy) == (OK, "")
+    assert (found.status, found.remedy) == (CheckStatus.OK, "")
     before.machine_id = "f" * 32  # without a reboot
     found = box_checks.one_machine(place_of(shared, before))
-    assert (found.status, "a new ID" in found.text) == (OK, True)
+    assert (found.status, "a new ID" in found.text) == (CheckStatus.OK, True)
 
 
 def test_a_machine_that_was_renamed_by_a_reboot_is_told_how_long_to_wait(shared: Shared) -> None:
