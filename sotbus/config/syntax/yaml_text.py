@@ -18,7 +18,7 @@ _TOKENS = re.compile(r"""(?P<comment>#[^\r\n]*)|"(?:[^"\\]|\\.)*+"|'[^']*'|[\[\]
 
 
 @dataclass
-class _Node:
+class _YamlValue:
     """The position of a value in YAML text.
 
     PyYAML's node objects cannot be used for this. They report an alias (``*name``) at the position of its anchor
@@ -32,7 +32,7 @@ class _Node:
     start: int
     end: int
     opening: int | None = None
-    children: dict[Any, _Node] = field(default_factory=dict)
+    children: dict[Any, _YamlValue] = field(default_factory=dict)
 
     @property
     def is_block(self) -> bool:
@@ -92,22 +92,22 @@ def _flow(value: Any) -> str:
     return str(yaml.safe_dump(value, default_flow_style=True, sort_keys=False, width=sys.maxsize)).strip()
 
 
-def _find(text: str, keys: Keys) -> _Node:
+def _find(text: str, keys: Keys) -> _YamlValue:
     try:
         events = iter(list(yaml.parse(text, yaml.SafeLoader)))
     except yaml.YAMLError as error:
         raise ValueError(error) from error
     first = next((event for event in events if isinstance(event, yaml.NodeEvent)), None)
-    node = _read(text, first, events) if first else _Node(0, 0, 0)
+    node = _read(text, first, events) if first else _YamlValue(0, 0, 0)
     for key in keys:
         node = node.children[key]
     return node
 
 
-def _read(text: str, event: Any, events: Iterator[Any]) -> _Node:
+def _read(text: str, event: Any, events: Iterator[Any]) -> _YamlValue:
     """Build the node for the YAML value that begins with the parser event ``event``, consuming its other events."""
     start, end = event.start_mark.index, event.end_mark.index
-    node = _Node(start, start, start + len(text[start:end].rstrip()))
+    node = _YamlValue(start, start, start + len(text[start:end].rstrip()))
     if not isinstance(event, yaml.CollectionStartEvent):
         return node
     while not isinstance(inner := next(events), yaml.CollectionEndEvent):
