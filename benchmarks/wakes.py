@@ -21,6 +21,7 @@ from benchmarks.harness import RegressionLimit, at_most, cpu_s, in_blocks, ms, r
 from benchmarks.node_place import SOTBUS, NodePlace, ask
 from sotbus.client.session import join
 from sotbus.client.session.outbox import Outbox
+from sotbus.core.wake.decision import NotWoken
 from sotbus.folder.mailbox.reader import advance, look_at
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.processes import start_ticks
@@ -159,7 +160,6 @@ def backlog(base: Path) -> None:
     idle but without a watcher, and then busy.
     """
     from sotbus.client.session.status import BUSY  # not at the top, since a release imports this module too
-    from sotbus.core.wake.history import NO_WAKER
 
     clear, loaded = NodePlace(base, "clear"), NodePlace(base, "loaded")
     with ExitStack() as stack:
@@ -175,9 +175,9 @@ def backlog(base: Path) -> None:
 
         for _ in range(UNREAD):
             _send(sock, stuck[0])
-        _until_refused(loaded, stuck[:1], NO_WAKER)
+        _until_refused(loaded, stuck[:1], NotWoken.NO_WAKER)
         compare(f"{UNREAD} unread messages of one session", 1.1)
-        for status, why, what in (("idle", NO_WAKER, "unreachable"), ("busy", BUSY, "busy")):
+        for status, why, what in (("idle", NotWoken.NO_WAKER, "unreachable"), ("busy", BUSY, "busy")):
             report_status(loaded, status)
             for address in stuck:
                 _send(sock, address)

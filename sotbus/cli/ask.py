@@ -16,17 +16,18 @@ from sotbus.cli.send import Results, build_request, choose_sender, read_text, se
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.client.asking import SentQuestion
-from sotbus.client.questions import FINISHED, UNASKED, describe_fate, has_turn_ended
+from sotbus.client.questions import FINISHED, UNASKED, describe_fate, has_turn_ended, is_fate_unknown
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import duration
 from sotbus.machine.times import MAX_WHOLE_S
+from sotbus.wire.kinds import SendOutcome
 from sotbus.wire.message import shown_text
 from sotbus.wire.operations import MUTUAL_ASK
 from sotbus.wire.questions import TURN_ENDED
-from sotbus.wire.results import HELD
+from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -143,7 +144,7 @@ def _ask(given: Namespace, waiting_for_reply: ExitStack) -> int:
         sent = _send_or_explain(client, given, text, wait_s, notes)
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
-    if sent.outcome == HELD:
+    if sent.outcome == SendOutcome.HELD:
         notes.add(f"held as {sent.id}: {sent.waits}")
     if sent.recipient is not None:
         notes.add(sent.recipient.note)
@@ -232,9 +233,10 @@ def _wait_for_reply(client: Client, given: Namespace, question: SentQuestion) ->
         pin_code()
         answer = question.block_for_answer(node, Mailer(client).send)
     except KeyboardInterrupt:
-        if fate := describe_fate(waiting.withdraw(node, question.awaited)):
+        receipt = waiting.withdraw(node, question.awaited)
+        if fate := describe_fate(receipt):
             output.err(output.shown(f"Stopped waiting for {given.targets[0]}. {fate}"))
-        if fate == UNASKED and given.sender is None:
+        if is_fate_unknown(receipt) and given.sender is None:
             output.err(output.shown(f"hint: run 'sotbus message {question.sent.id}' later"))
         raise
     except SotbusError as error:
@@ -271,7 +273,9 @@ def report_turn_end(client: Client, given: Namespace, name: str, sent: SendResul
     last_words.report_finished(name, words)
     if given.json:
         fields |= {"last_words": words} if words else {}
-        output.json_error(Refused(f"{name} {FINISHED}.", TURN_ENDED), id=sent.id, state=TURN_ENDED, **fields)
+        output.json_error(
+            Refused(f"{name} {FINISHED}.", TURN_ENDED), id=sent.id, state=ReceiptState.TURN_ENDED, **fields
+        )
 
 
 def advise_after_silence(given: Namespace) -> str:

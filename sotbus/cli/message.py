@@ -18,7 +18,7 @@ from sotbus.machine.text import bounded
 from sotbus.machine.times import local_stamp
 from sotbus.wire.message import shown_text, stamp
 from sotbus.wire.operations import MessageRequest
-from sotbus.wire.results import WILL_NOT_RUN
+from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ def _print_message(client: Client, given: Namespace) -> int:
         found = waiting.wait_for(make_node_client(client), awaited, given.wait, given.within or float("inf"))
         if found is None:
             status = EX_TRY_AGAIN
-        elif found.state == WILL_NOT_RUN:
+        elif found.state == ReceiptState.WILL_NOT_RUN:
             status = EX_FAILED
     found = found or make_node_client(client).call(MessageRequest(given.id))
     if given.json:

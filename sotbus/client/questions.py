@@ -37,21 +37,25 @@ def is_paused(receipt: Receipt | None) -> bool:
     return receipt is not None and any(fact.state == ReceiptState.SERVICE_PAUSED for fact in receipt.facts)
 
 
+def is_fate_unknown(receipt: Receipt | None) -> bool:
+    """Check whether a service may still begin a withdrawn question, since its box may not have learnt of that."""
+    if receipt is None or receipt.state == ReceiptState.UNKNOWN:
+        return True
+    return receipt.state == ReceiptState.HELD and receipt.facts[0].reason == ReceiptState.MAY_HAVE_BEGUN
+
+
 def describe_fate(receipt: Receipt | None) -> str:
     """Say what became of a withdrawn question. Return ``""`` if it still stands, as one to an agent does.
 
     :param receipt: the result of the withdrawal, or None if that has failed.
     """
-    if receipt is None or receipt.state == "unknown":
+    if receipt is None or is_fate_unknown(receipt):
         return UNASKED
     if is_paused(receipt) and receipt.state in VERDICTS:
         return f"It is paused by its user. {VERDICTS[receipt.state]}"
     if receipt.state != ReceiptState.HELD:
         return VERDICTS.get(receipt.state, "")
-    reason = receipt.facts[0].reason
-    if reason == ReceiptState.WILL_NOT_RUN:
-        return STILL_HELD
-    return UNASKED if reason == ReceiptState.MAY_HAVE_BEGUN else ""
+    return STILL_HELD if receipt.facts[0].reason == ReceiptState.WILL_NOT_RUN else ""
 
 
 def build_not_run_reply(receipt: Receipt) -> str:

@@ -273,9 +273,9 @@ def first_reply(node: NodeClient, receipt: Receipt, sender: str | None = None) -
     """
     if sender is not None:
         return _fetch(lambda: node.call(FirstReplyRequest(receipt.id, sender=sender))).line
-    by = next(fact.by for fact in receipt.facts if fact.state == "replied")
+    reply_id = next(fact.reply for fact in receipt.facts if fact.state == ReceiptState.REPLIED)
     for line in _fetch(lambda: node.thread(receipt.id)):
-        if StoredMessage.parse_or_empty(line.encode()).filing_id == by.partition(", kept here")[0]:
+        if StoredMessage.parse_or_empty(line.encode()).filing_id == reply_id:
             return line
     return ""
 

@@ -36,7 +36,6 @@ if TYPE_CHECKING:
 
     TakeListings = Callable[[list["Listing"]], object]
 
-OK, UNREACHABLE, TIMEOUT = "ok", "unreachable", "timeout"
 
 MAX_ROWS = 10_000
 """Maximum number of recipients accepted from one node. A longer list counts as a failure."""

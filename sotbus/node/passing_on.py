@@ -18,11 +18,13 @@ import trio
 
 from sotbus.errors import Refused, SotbusError
 from sotbus.machine.threads import run_in_thread
-from sotbus.state.values import ANONYMOUS, Outgoing
+from sotbus.state.values import Outgoing
 from sotbus.supervision.notices import MOVES
 from sotbus.wire import message, quotations
 from sotbus.wire.address import Address
+from sotbus.wire.kinds import Proof, SenderKind
 from sotbus.wire.message_fields import QUOTED_FIELDS, SENT_FIELDS, pick_fields
+from sotbus.wire.notices import NoticeKind
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -33,9 +35,6 @@ if TYPE_CHECKING:
     from sotbus.state.sessions.person import PersonInbox
     from sotbus.state.values import Dispatch
     from sotbus.supervision.notices import Notices
-
-RECALL = "recall"
-"""The kind of notice which says that a passed-on message was read on its first box. It is not filed."""
 
 
 class PassingOn:
@@ -57,7 +56,7 @@ class PassingOn:
         *Durability*: synced when this returns. *Errors*: those of ``file``; Refused, outcome unknown.
         """
         notice: Any = new.fields.get("notice", {})
-        if notice.get("kind") == RECALL and new.fields.get("same_user"):
+        if notice.get("kind") == NoticeKind.RECALL and new.fields.get("same_user"):
             await run_in_thread(partial(self._mark_read, str(notice.get("recalls")), new.sender.node), self._thread)
             return sent
         sent = await file(new, sent)
@@ -103,7 +102,7 @@ class PassingOn:
     async def recall_read(self) -> None:
         """Have the inbox mark as read what the person has read here. After a failure, the next call does so."""
         text = f"You have read an answer on {self._receipts.node} that it had passed on."
-        recall = partial(self._notices.recall_read, text, {"kind": RECALL, message.NOTIFIED: True})
+        recall = partial(self._notices.recall_read, text, {"kind": NoticeKind.RECALL, message.NOTIFIED: True})
         with suppress(SotbusError):
             await run_in_thread(recall, self._thread)
         self._notices.look_now()
@@ -119,7 +118,7 @@ class PassingOn:
         Return None for any other message. *Errors*: SotbusError.
         """
         notice = reply.replied_to
-        if notice is None or reply.sender.proof != message.PERSON:
+        if notice is None or reply.sender.proof != Proof.PERSON:
             return None
         if (notice.sender, notice.node) != (message.NOTICE_SENDER, self._receipts.node):
             return None
@@ -152,9 +151,9 @@ def _quote(new: Outgoing) -> tuple[str, dict[str, object]]:
     sender = new.sender
     name = sender.label or sender.handle or sender.remote_handle or str(sender.recipient)
     fields = pick_fields(new.fields, QUOTED_FIELDS)
-    fields.update(kind=quotations.ANSWER, name=name)
-    if sender.kind != ANONYMOUS:
+    fields.update(kind=NoticeKind.ANSWER, name=name)
+    if sender.kind != SenderKind.ANONYMOUS:
         fields["author"] = str(Address(sender.recipient, sender.node))
         fields["same_user"] = not sender.is_remote or new.fields.get("same_user") is True
-    who = sender.name if sender.kind == ANONYMOUS else f"{name}@{sender.node}"
+    who = sender.name if sender.kind == SenderKind.ANONYMOUS else f"{name}@{sender.node}"
     return quotations.quote(f"{who} {'answered' if new.replied_to else 'wrote to'} you:", new.text), fields

@@ -36,10 +36,6 @@ if TYPE_CHECKING:
     from sotbus.wire.resolve.local import ResolvedTarget
 
 
-ANONYMOUS = "anonymous"
-"""The sender kind of a script that is in no session, or that sends over HTTP without a token."""
-
-
 SENDERS_KEPT = 256
 
 R = TypeVar("R")

@@ -32,7 +32,7 @@ from sotbus.client.session.status import (
     judge_service,
 )
 from sotbus.core.wake.backlog import Backlog
-from sotbus.core.wake.history import NO_WAKER
+from sotbus.core.wake.decision import NotWoken
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox.reader import UnlockedMailbox
 from sotbus.folder.mailbox.withdrawals import Withdrawals
@@ -478,6 +478,6 @@ def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
         return "about to be woken", ""
     if facts.refusal in (BUSY, *IN_TURN.values()) and status.doing in IN_TURN:
         return f"not woken: {IN_TURN[status.doing]}", BUSY_HINTS[status.doing] if facts.is_agent else ""
-    if facts.refusal == NO_WAKER and not facts.is_agent:
+    if facts.refusal == NotWoken.NO_WAKER and not facts.is_agent:
         return "not woken: not an agent", "it reads its mail with 'sotbus poll'"
     return f"not woken: {facts.refusal}", ""

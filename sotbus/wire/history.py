@@ -8,10 +8,6 @@ from enum import StrEnum
 
 from sotbus.wire.fields import Request, Result
 
-AWAY, KEPT = "away", "kept"
-"""The kinds of mail in the node's store: copies of mail sent to other nodes, and replies that have no mailbox."""
-
-
 NO_END = 1e18
 """A position after all stored mail, and the end of a period that has not ended."""
 

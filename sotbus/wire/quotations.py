@@ -6,10 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from sotbus.wire.message_fields import QUOTED_FIELDS, SENT_FIELDS, pick_fields
+from sotbus.wire.notices import NoticeKind
 from sotbus.wire.stored_message import StoredMessage
-
-ANSWER = "answer"
-"""The kind of notice that quotes a message. Its fields ``author``, ``name`` and ``same_user`` describe the sender."""
 
 QUOTE = "> "
 
@@ -33,7 +31,7 @@ def unquote_text(quotation: str) -> str:
 
 def is_quotation(notice: object) -> bool:
     """Check whether a notice with these structured fields quotes a message."""
-    return isinstance(notice, dict) and notice.get("kind") == ANSWER
+    return isinstance(notice, dict) and notice.get("kind") == NoticeKind.ANSWER
 
 
 def pack_fields(fields: Mapping[str, object]) -> dict[str, object]:

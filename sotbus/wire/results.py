@@ -17,9 +17,6 @@ HELD, RETURNED = "held", "returned"
 ``HELD`` is also the outcome of a send. ``RETURNED`` is also the kind of a notice, and an error code.
 """
 
-WILL_NOT_RUN, MAY_HAVE_BEGUN = "will not run", "may have begun"
-"""The states of an unanswered request whose time has ended. The first is certain."""
-
 
 class HeldSummary(Result):
     """The mail that waits for a peer or for nodes behind it. ``why`` is the last reason for which the oldest waits."""
@@ -514,12 +511,14 @@ class Fact(Result):
     """An entry of a receipt. ``by`` is for people. ``reason`` tells programs why it is ``returned`` or ``unknown``.
 
     For a question that is ``held`` beyond its wait, ``reason`` is the state that it has if its recipient is a service.
+    ``reply`` is the ID of the reply, if the state is ``replied``.
     """
 
     state: str
     at: str
     by: str
     reason: str = ""
+    reply: str = ""
 
 
 class RecipientState(Result):

@@ -113,6 +113,97 @@ def test_only_sot_comms_errors_are_told_apart_by_their_words():
     assert {(module, use) for module, path in own.items() for use in searches_of_errors(path.read_text())} == set()
 
 
+SENTENCE = re.compile(r"[a-z]+[,;:]? [a-z]+")
+
+STRING_METHODS = set(dir(str))
+
+WORDS_OF_OTHERS = {
+    "sotbus.admin.doctor.checks.node_start",  # loginctl's error
+    "sotbus.agents.hook.call",  # the prompt that an agent reports
+    "sotbus.bus.jobs.interpreters",  # a command line
+    "sotbus.cli.init",  # the mark in a file that the user may have replaced
+    "sotbus.cli.parser",  # argparse's errors
+    "sotbus.cli.watchdog",  # the name of a frozen module
+    "sotbus.client.connection",  # an error of sot-comm, to which it adds words
+    "sotbus.machine.times",  # what the user types
+    "sotbus.node.systemd",  # a mark in a file
+    "sotbus.plugin.installer",  # a mark in a file
+    "sotbus.wire.sot_comm_errors",
+}
+
+KNOWN_SEARCHES_OF_WORDS = {
+    "sotbus.folder.registry.reclaim": {"MAYBE_A_CLONE"},
+    "sotbus.links.name_hints": {"LIST_HINT"},  # a default that it may replace, and that may come from a peer
+    "sotbus.links.routing": {"LIST_HINT"},
+    "sotbus.supervision.overview_rows": {"BUSY"},
+}
+
+
+def is_sentence(node):
+    return isinstance(node, ast.Constant) and isinstance(node.value, str) and bool(SENTENCE.search(node.value))
+
+
+def sentence_constants(tree):
+    """The names to which a module assigns words for people."""
+    assignments = (node for node in tree.body if isinstance(node, ast.Assign) and is_sentence(node.value))
+    return {ast.unparse(node.targets[0]) for node in assignments}
+
+
+def operands(node):
+    """An expression and its parts, except for those of a call that is no method of a string."""
+    yield node
+    if not isinstance(node, ast.Call) or getattr(node.func, "attr", "") in STRING_METHODS:
+        for child in ast.iter_child_nodes(node):
+            yield from operands(child)
+
+
+def searches_of_words(tree, constants):
+    """The sentences, and the names of ``constants``, that are part of a comparison or of a search in a string."""
+    for node in ast.walk(tree):
+        is_search = isinstance(node, ast.Call) and getattr(node.func, "attr", "") in ("startswith", "endswith", "find")
+        if is_search or isinstance(node, ast.Compare):
+            for part in operands(node):
+                if is_sentence(part) or (isinstance(part, ast.Name) and part.id in constants):
+                    yield ast.unparse(part)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        'found == fact.by.partition(", kept here")[0]', 'note.startswith("it is")', '"not read" in detail',
+        'why != "no waker"', "advice == AFTER_JOB", 'hint in ("", AFTER_JOB)',
+    ],
+)  # fmt: skip
+def test_a_decision_by_words_is_recognised(code):
+    assert list(searches_of_words(ast.parse(code), {"AFTER_JOB"}))
+
+
+def test_nothing_decides_by_its_own_words():
+    """A text can be reworded. Decide by a field or an enum that goes with it."""
+    trees = {module: ast.parse(path.read_text()) for module, path in SOURCES.items() if package_of(module)}
+    defined = {module: sentence_constants(tree) for module, tree in trees.items()}
+    found = set()
+    for module, tree in trees.items():
+        if module in WORDS_OF_OTHERS or package_of(module) == "testing":
+            continue
+        constants = set(defined[module])
+        for node in ast.walk(tree):
+            if isinstance(node, ast.ImportFrom):
+                constants |= {alias.name for alias in node.names} & defined.get(node.module, set())
+        uses = set(searches_of_words(tree, constants)) - KNOWN_SEARCHES_OF_WORDS.get(module, set())
+        found |= {(module, use) for use in uses}
+    assert found == set()
+
+
+def test_the_enums_of_the_wire_are_not_compared_by_identity():
+    """A value from a stored line, a database or a peer is a plain string, which only ``==`` finds equal."""
+    of_wire = "".join(path.read_text() for module, path in SOURCES.items() if package_of(module) == "wire")
+    names = "|".join(re.findall(r"^class (\w+)\(StrEnum\)", of_wire, re.MULTILINE))
+    assert "ReceiptState" in names
+    identity = re.compile(rf"\bis (not )?({names})\.[A-Z]")
+    assert {module for module, path in SOURCES.items() if identity.search(path.read_text())} == set()
+
+
 PLATFORM_NAMES = re.compile(
     r"IS_MACOS|sys\.platform|platform\.system|.*\.sysname|.*inotify_\w+|.*pidfd_\w+|.*\.(epoll|kqueue)"
     r"|(time\.)?CLOCK_(BOOTTIME|MONOTONIC)|.*(SO_PEERCRED|F_FULLFSYNC|fdatasync|SC_CLK_TCK)|psutil(\..*)?"

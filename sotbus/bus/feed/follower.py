@@ -18,7 +18,7 @@ from sotbus.client.watch import FolderWatch
 from sotbus.errors import InboxBusy, SotbusError
 from sotbus.folder.mailbox.blocks import end_of_last_line, line_before, lines_between
 from sotbus.wire import message
-from sotbus.wire.history import AWAY, KEPT, NO_END, StoredMailRequest
+from sotbus.wire.history import NO_END, StoredKind, StoredMailRequest
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class FeedFollower:
     def __init__(self, reader: BoxReader, position: dict[str, Any] | None = None) -> None:
         self._sources: list[_FolderTail | _StoreTail] = [_FolderTail(reader, each, position) for each in reader.folders]
         # The store is last, since it has the questions to replies.
-        self._sources += [_StoreTail(reader, kind, position) for kind in (KEPT, AWAY)]
+        self._sources += [_StoreTail(reader, kind, position) for kind in (StoredKind.KEPT, StoredKind.AWAY)]
         self._seen: dict[str, None] = {}
 
     def take_changes(self) -> dict[str, Any]:

@@ -16,9 +16,6 @@ if TYPE_CHECKING:
     from sotbus.client.session.record import Record
     from sotbus.folder.registry.entry import Entry
 
-HANDLE, INSTANCE, SERVICE = "handle", "instance", "service"
-"""The kinds of mailbox, by the kind of recipient."""
-
 
 def list_mailboxes(
     record: Record,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.session.status import PAUSED
@@ -24,9 +25,14 @@ AGAIN_S = 600.0
 It is also how long a waker that has typed a prompt into a terminal may take to press Enter.
 """
 
-DEFERRED = "its last turn failed, and the next attempt is not due"
-BACKLOG = "mail that was held is still arriving"
-LEFT_TO_SOTD = "it runs in a row of sot-comm's daemon, which does the waking"
+
+class NotWoken(StrEnum):
+    """The node's own reasons for not waking a session. Each value is shown to the user."""
+
+    DEFERRED = "its last turn failed, and the next attempt is not due"
+    BACKLOG = "mail that was held is still arriving"
+    LEFT_TO_SOTD = "it runs in a row of sot-comm's daemon, which does the waking"
+    NO_WAKER = "no waker can reach it"
 
 
 class WakeFacts(NamedTuple):
@@ -119,18 +125,18 @@ def decide(facts: WakeFacts) -> Decision:
         return Delay(PAUSED, facts.unread)
     mail = facts.waking
     if mail is None:
-        return Delay(DEFERRED, facts.unread, until=status.defer_until)
+        return Delay(NotWoken.DEFERRED, facts.unread, until=status.defer_until)
     due_at = _next_wake_at(facts, mail, attempt_at=status.again_at)
     if facts.now < due_at:
         return AlreadyWoken(due_at)
     if facts.backlog_until:
-        return Delay(BACKLOG, mail, until=facts.backlog_until)
+        return Delay(NotWoken.BACKLOG, mail, until=facts.backlog_until)
     if status.delay:
         until = status.recheck_at or math.inf
         is_polled = not status.recheck_at
         return Delay(status.delay, mail, until=until, file=facts.own_file, is_polled=is_polled, is_busy=True)
     if _is_left_to_sotd(facts):
-        return Delay(LEFT_TO_SOTD, mail, is_polled=True)
+        return Delay(NotWoken.LEFT_TO_SOTD, mail, is_polled=True)
 
     follows_failed_turn = bool(status.again_at)  # such wakes have their own schedule
     last = facts.last

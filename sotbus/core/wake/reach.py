@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 
 from sotbus.client.session.status import NO_WATCHER
-from sotbus.core.wake.history import NO_WAKER
+from sotbus.core.wake.decision import NotWoken
 from sotbus.core.wake.wakers import COMMAND, HOOK, wake_key
 from sotbus.core.wake.watchers import RETURN_S, watcher_key
 from sotbus.errors import SotbusError
@@ -94,7 +94,7 @@ class WakerReach:
         answer = self._answers.get(wake_key(session))
         if answer is None:
             return
-        if answer.waker and facts.refusal != NO_WAKER:
+        if answer.waker and facts.refusal != NotWoken.NO_WAKER:
             facts.waker = answer.waker
             facts.is_waker_untested = answer.waker == COMMAND
         else:

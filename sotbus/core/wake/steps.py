@@ -5,8 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from sotbus.core.wake.decision import WakeNow, decide
-from sotbus.core.wake.history import NO_WAKER
+from sotbus.core.wake.decision import NotWoken, WakeNow, decide
 from sotbus.core.wake.recording import Completed, Failed, PromptTyped, Unfinished
 from sotbus.core.wake.wakers import describe
 from sotbus.errors import PluginError, SotbusError
@@ -72,7 +71,7 @@ class WakeSteps:
         wakers = self._wakers.allowed(session)
         if decision.begun_by:  # only the waker that typed the prompt may press Enter
             wakers = [(name, waker) for name, waker in wakers if name == decision.begun_by]
-        why = NO_WAKER
+        why: str = NotWoken.NO_WAKER
         for position, (name, waker) in enumerate(wakers):
             is_fallback = position > 0
             if is_fallback and await self._has_read_its_mail(session, facts):

@@ -13,6 +13,7 @@ import os
 import select
 import threading
 import time
+from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import CannotAppend, FilingFailed
@@ -37,23 +38,25 @@ REPLACED = "replaced"
 LEFT = "left"
 """The result of :func:`establish` on a machine that does not own the comm folder, and so writes no lock record."""
 
-MOUNT_ALIKE = (
-    "if the folder belongs to another machine, mount it here as that machine does (same server name, export and "
-    "options)"
-)
-"""The advice in the error for a machine whose way of locking differs from the recorded one.
-
-It is given if no hub is configured, because a file server may then be taking the folder from its own clients.
-"""
-
-AS_FILE_SERVER = (
-    "if other boxes use the folder, this box is their file server and must keep the record: see 'Adding the file "
-    "server' in the manual's lab.md"
-)
-"""The advice instead of ``MOUNT_ALIKE`` for a machine that has the folder on its own disk."""
 
 RECENT_S = 0.2
 """How long :class:`WriterGate` reuses its result unchecked, in seconds: a tenth of the inbox lock's timeout."""
+
+
+class NoHubAdvice(StrEnum):
+    """The advice for a machine whose way of locking differs from the recorded one, if no hub is configured.
+
+    A file server may then be taking the folder from its own clients.
+    """
+
+    MOUNT_ALIKE = (
+        "if the folder belongs to another machine, mount it here as that machine does (same server name, export and "
+        "options)"
+    )
+    AS_FILE_SERVER = (  # for a machine that has the folder on its own disk
+        "if other boxes use the folder, this box is their file server and must keep the record: see 'Adding the file "
+        "server' in the manual's lab.md"
+    )
 
 
 class ManagerRecord(NamedTuple):
@@ -200,7 +203,9 @@ def refusal_hint(folder: Folder, box: Box, own: str | None, record: ManagerRecor
         return ""
     if cause := mismatch.changed_machine_id(folder, box, own, record.manager):
         return cause
-    return "" if topology.configured else AS_FILE_SERVER if mounts.of_lock(own).own_disk else MOUNT_ALIKE
+    if topology.configured:
+        return ""
+    return NoHubAdvice.AS_FILE_SERVER if mounts.of_lock(own).own_disk else NoHubAdvice.MOUNT_ALIKE
 
 
 def refusal(
@@ -358,7 +363,7 @@ def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord
         if box.machine_id and record.writer == box.machine_id:
             return reason + "; or run 'sotbus init'"
         hint = refusal_hint(folder, box, own, record, topology)
-        if hint in (MOUNT_ALIKE, AS_FILE_SERVER):  # this box might not be the hub, which alone may delete the record
+        if isinstance(hint, NoHubAdvice):  # this box might not be the hub, which alone may delete the record
             return f"{hint}. Otherwise: {reason}"
         if hint:
             return f"{reason}. Here, {hint}"

@@ -201,7 +201,7 @@ class RegistryLock:
         """
         if self._link():
             return
-        from sotbus.folder.registry.reclaim import UNFINISHED, GoneError, LockObstacle, LockRemedy
+        from sotbus.folder.registry.reclaim import GoneError, LockObstacle, LockRemedy
 
         reclaim = self._reclaim()
         obstacle: LockObstacle | None = None
@@ -223,7 +223,7 @@ class RegistryLock:
                 continue
             if obstacle is not None and found.holder != obstacle.holder:
                 deadline = renewed()
-            if obstacle is None or found.why != UNFINISHED:
+            if obstacle is None or not found.is_unfinished:
                 obstacle = found  # otherwise keep the earlier, more informative reason
             left = deadline - time.monotonic()
             if left <= 0:

@@ -50,7 +50,7 @@ class LockObstacle(NamedTuple):
 
     ``holder`` is the process that holds the lock. ``blocker`` is the process that prevents the lock's removal: the
     holder, which is the default, or another process that began to remove the lock. ``may_be_clone`` is true if the
-    blocker may run on another machine with this one's names.
+    blocker may run on another machine with this one's names, and ``is_unfinished`` if the search for it was cut short.
     """
 
     remedy: LockRemedy
@@ -58,6 +58,7 @@ class LockObstacle(NamedTuple):
     holder: Holder | None = None
     blocker: Holder | None = None
     may_be_clone: bool = False
+    is_unfinished: bool = False
 
     def failure(self, path: str) -> RegistryLockFailed:
         """Build the error for the lock at ``path``, in the same words as the sot-comm scripts."""
@@ -134,7 +135,7 @@ class Reclaim:
             if len(chain) > 1 and self._is_me(latest):
                 return self._remove(chain)
             if len(chain) > 1 and time.monotonic() > deadline:
-                return LockObstacle(LockRemedy.HELD, UNFINISHED, holder, latest)
+                return LockObstacle(LockRemedy.HELD, UNFINISHED, holder, latest, is_unfinished=True)
             state, why = self._state_of_last(chain)
             if state != HolderState.DEAD:
                 if len(chain) == 1 and self._mount_doubt is not None:

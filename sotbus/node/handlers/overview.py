@@ -17,7 +17,6 @@ from sotbus.client.session.mail import filed_at
 from sotbus.errors import FILE_HINT, BadRequest, NotHere
 from sotbus.folder.mailbox import reader
 from sotbus.folder.settings import LINK
-from sotbus.links.listing import OK
 from sotbus.links.spokes import ALSO_MISSING
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.needs import in_order
@@ -27,6 +26,7 @@ from sotbus.state.values import GRACE_S, in_thread
 from sotbus.supervision.overview_remote import with_remote, with_work
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import LIVE, Filter
 from sotbus.wire.peer_operations import NOT_LIVE
 from sotbus.wire.resolve.errors import NotFound, Unavailable, UnknownNode
@@ -332,7 +332,7 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
             )
             hint = link.hint or link.advice or f"if that box is online, {remedy}"
             problem += f"; {ALSO_MISSING}" if link.node == hub else ""
-        elif not problem and link.node in listed and (answer := listed[link.node].answer).status != OK:
+        elif not problem and link.node in listed and (answer := listed[link.node].answer).status != QueryStatus.OK:
             problem, hint = f"sessions not listed: {answer.detail}", "run 'sotbus peers' to see its state and rights"
         elif not problem and link.node in listed:
             problem, hint = answer.detail, "run 'sotbus top' there to see every box"
@@ -341,7 +341,7 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
         if link.held is not None:
             yield Event(code="link", subject=link.node, detail=link.held.describe(), hint="run 'sotbus held'")
     for node in sorted(listed.keys() - {link.node for link in status.links} - set(away)):
-        if (answer := listed[node].answer).status != OK:
+        if (answer := listed[node].answer).status != QueryStatus.OK:
             hint = "run 'sotbus peers' on the hub to see its state and rights"
             yield Event(code="link", subject=node, detail=f"sessions not listed: {answer.detail}", hint=hint)
     if away:

@@ -294,6 +294,7 @@ class PeerService:
         for fact in found.facts:
             if fact.state not in public.FACTS_FOR_SENDER:
                 fact["by"] = f"on {self._node}"
+                fact.pop("reply", None)
         if with_recipient:
             with suppress(SotbusError):  # the receipt is still worth having
                 found["recipient"] = await self._asks.describe_for_peer(given["id"], peer, CHECK_S)

@@ -75,6 +75,11 @@ def _fact(state: str, at: str, by: str) -> Fact:
     return Fact(state=state, at=at, by=by)
 
 
+def _replied(reply_id: str, at: str, where: str = "") -> Fact:
+    """Build the entry for a reply. ``where`` follows its ID in the description."""
+    return Fact(state=ReceiptState.REPLIED, at=at, by=reply_id + where, reply=reply_id)
+
+
 class Receipts:
     """The delivery states of messages, their acknowledgements, and the replies whose recipient has no mailbox.
 
@@ -283,10 +288,9 @@ class Receipts:
         sent = self.crossings.replies_to(entry.message_id) if entry.node != self.node else []
         found = [_fact(ReceiptState.ACKED, message.stamp(at), note) for at, note in acks]
         replies = (*self.index.replies_to(*names), *(reply.indexed() for reply in sent))
-        found += [_fact(ReceiptState.REPLIED, reply.ts, reply.message_id) for reply in replies]
+        found += [_replied(reply.message_id, reply.ts) for reply in replies]
         return found + [
-            _fact(ReceiptState.REPLIED, message.stamp(at), f"{reply}, stored on this node: {_why_kept(entry)}")
-            for at, reply in kept
+            _replied(reply, message.stamp(at), f", stored on this node: {_why_kept(entry)}") for at, reply in kept
         ]
 
     def _folder(self, entry: Indexed) -> Folder:

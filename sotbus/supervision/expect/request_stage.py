@@ -9,6 +9,7 @@ from sotbus.folder.mailbox import served
 from sotbus.folder.mailbox.results import ResultFolder
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.receipts import RequestStage
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -17,13 +18,11 @@ if TYPE_CHECKING:
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.values import Indexed
 
-QUEUED, RUNNING, INTERRUPTED, FINISHED, EXPIRED = "queued", "running", "interrupted", "finished", "expired"
-"""The stages that a service's record shows. An ``EXPIRED`` request has never begun, and never will."""
 
 UNFINISHED, TAKEN = "unfinished", "taken"
 """The stages if only the read position is known, as for a service that polls."""
 
-BEGUN = (RUNNING, INTERRUPTED, FINISHED, TAKEN)
+BEGUN = (RequestStage.RUNNING, RequestStage.INTERRUPTED, RequestStage.FINISHED, RequestStage.TAKEN)
 
 RECORDED_AS_BEGUN = (served.RUNNING, served.LEFT, served.SUSPECT)
 
@@ -42,21 +41,21 @@ def find_stage(receipts: Receipts, request: Indexed, *, is_up: bool, sees_record
     withdrawals = Withdrawals(folder, request.mailbox)
     stored = StoredMessage.parse(receipts.index.line_of(request) or b"")
     if stored is not None and withdrawals.is_not_run(stored):
-        return EXPIRED
+        return RequestStage.EXPIRED
     has_ended = stored is not None and withdrawals.has_ended(stored)  # first, as the service records before it checks
     refresh_folder(folder.state)
     steps = served.read(folder, request.mailbox)
     results = ResultFolder(folder, request.mailbox).list_times()
     if any(name.partition("-")[0].lstrip("0") == str(request.number) for name in results):
-        return FINISHED
+        return RequestStage.FINISHED
     state = find_recorded_state(steps, request.number)
     if state == served.DONE or receipts.was_shown(request):
-        return TAKEN
+        return RequestStage.TAKEN
     may_poll = request.kind == RecipientKind.SERVICE and not steps
     if may_poll or not sees_record:
-        return UNFINISHED
+        return RequestStage.UNFINISHED
     if state == served.RUNNING and is_up:
-        return RUNNING
+        return RequestStage.RUNNING
     if state in RECORDED_AS_BEGUN:
-        return INTERRUPTED
-    return EXPIRED if has_ended else QUEUED
+        return RequestStage.INTERRUPTED
+    return RequestStage.EXPIRED if has_ended else RequestStage.QUEUED

@@ -86,6 +86,14 @@ class Reading(NamedTuple):
     detail: str = ""
 
 
+class Outlook(NamedTuple):
+    """The part of a notice that says what the recipient is doing, and what the asker can do."""
+
+    doing: str
+    advice: str
+    names_jobs: bool = False
+
+
 def excerpt(text: str) -> str:
     """Return the start of a text as one printable line."""
     return _line(text, EXCERPT_CHARACTERS)
@@ -111,10 +119,10 @@ def describe(
     node = _node(expected)
     waited_s = max(0, round(now_s - expected.at))
     reading = _describe_reading(facts, recipient)
-    doing, advice = _describe_recipient(expected, recipient, state, is_read=reading.is_read)
-    if reason == ReceiptState.TURN_ENDED:
-        doing = "It ended its turn without replying."
-        advice = AFTER_TURN
+    if reason == UnansweredReason.TURN_ENDED:
+        outlook = Outlook("It ended its turn without replying.", AFTER_TURN)
+    else:
+        outlook = _describe_recipient(expected, recipient, state, is_read=reading.is_read)
     stage = RequestStage.EXPIRED if reason == UnansweredReason.NOT_RUN else recipient.request
     if stage in request_stage.BEGUN:
         reading = reading._replace(is_read=True)
@@ -128,22 +136,20 @@ def describe(
     elif stage in REQUEST_STAGES:
         text = f"{headline}\n{_describe_request(recipient)}\n{_advise_on_request(recipient)} {LATER}"
     elif reading.is_read is None:
-        text = f"{headline}\n{reading.sentence} {doing} {MAY_STILL_ACT}\n{advice} {LATER}"
+        text = f"{headline}\n{reading.sentence} {outlook.doing} {MAY_STILL_ACT}\n{outlook.advice} {LATER}"
     else:
-        text = f"{headline}\n{reading.sentence} {doing}\n{advice} {LATER}"
+        text = f"{headline}\n{reading.sentence} {outlook.doing}\n{outlook.advice} {LATER}"
 
     # Only a text that has nothing from a peer or a job may come with a wake.
-    may_name_successor = (state == CLEARED and expected.kind != RecipientKind.HANDLE) or bool(
-        _survivor_address(expected, recipient)
-    )
+    has_new_id = state == CLEARED and expected.kind != RecipientKind.HANDLE
+    may_name_successor = has_new_id or bool(_survivor_address(expected, recipient))
     has_name_from_peer = node != here and (not expected.name or may_name_successor)
-    has_foreign_detail = reading.detail not in ("", NO_RECEIPT)
-    has_job_names = advice == AFTER_JOB
-    if not (has_name_from_peer or has_foreign_detail or has_job_names):
+    has_foreign_detail = receipt is not None and bool(reading.detail)
+    if not (has_name_from_peer or has_foreign_detail or outlook.names_jobs):
         text = OwnWords(text)
 
     fields: dict[str, object] = {
-        "kind": "unanswered",
+        "kind": NoticeKind.UNANSWERED,
         "message": expected.message_id,
         "to": expected.address,
         "reason": reason,
@@ -217,27 +223,27 @@ def _describe_reading(facts: Mapping[str, str], recipient: RecipientState) -> Re
 
 def _describe_recipient(
     expected: Expectation, recipient: RecipientState, state: str, *, is_read: bool | None
-) -> tuple[str, str]:
-    """Return a sentence on what the recipient is doing, and the advice for the asker.
+) -> Outlook:
+    """Say what the recipient is doing, and advise the asker.
 
     :param state: the recipient's state if it is one of ``STATES``, or else ``UNKNOWN``.
     """
     if survivor := _survivor_address(expected, recipient):
         doing = "Its process has ended, but its conversation continues in another."
-        return doing, _advice(CLEARED, is_read, survivor)
+        return Outlook(doing, _advice(CLEARED, is_read, survivor))
     status = read_status(state, recipient.status)
     usual_advice = _advice(state, is_read, _resend_address(expected, recipient))
     if status.obstacle == DIED:
-        return f"It {status.sentence()}, and only its user can resume it.", usual_advice
+        return Outlook(f"It {status.sentence()}, and only its user can resume it.", usual_advice)
     if status.obstacle and recipient.obstacle not in SHARED:  # the state alone does not show this obstacle
-        return f"It {status.sentence()}.", _advice_for(status)
+        return Outlook(f"It {status.sentence()}.", _advice_for(status))
     if recipient.jobs and state == IDLE:
         noun = "jobs" if len(recipient.jobs) > 1 else "job"
         jobs = ", ".join(excerpt(job) for job in recipient.jobs[:LISTED_JOBS])
-        return f"It is waiting for its {noun} {jobs}.", AFTER_JOB
+        return Outlook(f"It is waiting for its {noun} {jobs}.", AFTER_JOB, names_jobs=True)
     if state == ReceiptState.UNKNOWN:
-        return "What it is doing is unknown.", usual_advice
-    return f"It is {STATES[state]}.", usual_advice
+        return Outlook("What it is doing is unknown.", usual_advice)
+    return Outlook(f"It is {STATES[state]}.", usual_advice)
 
 
 def _explain_hold(node: str, *, needs_person: bool) -> str:

@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from sotbus.machine.processes import ProcessId
     from sotbus.protocols import JobStatus, Submitter
 
-RUN = "run"
-PID = "pid"
-"""The kinds of job that need no scheduler: a command under a supervisor, and a process that was already running."""
 
 MAX_NAME = 80
 """Maximum length of a job's name or state, after escaping."""

@@ -13,8 +13,6 @@ from sotbus.wire.message import as_written, shown_line, to_valid_unicode
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-BLOCKED, PAUSED, STALLED, MAIL = "blocked", "paused", "stalled", "mail"
-
 
 MAX_LINES = 5
 """Maximum number of lines for each kind of event. Further events are only counted."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.budget import PAUSE_REASONS
-from sotbus.client.session.states import PauseReason
+from sotbus.client.session.states import Activity, PauseReason
 from sotbus.machine.text import bounded
-from sotbus.supervision.notify.digest import BLOCKED, MAIL, PAUSED, STALLED, Alert, make_alert
+from sotbus.supervision.notify.digest import Alert, AlertKind, make_alert
 from sotbus.wire.kinds import SenderKind
 from sotbus.wire.message import shown
 from sotbus.wire.notices import NoticeKind
@@ -24,7 +24,7 @@ MAX_WHY = 200
 MAX_SUBJECT = 100
 """Maximum length of the name in another node's notice, in characters. A longer one could push the node's name out."""
 
-EVENTS = {BLOCKED: BLOCKED, PauseReason.SPENT: PAUSED}
+EVENTS: dict[str, AlertKind] = {Activity.BLOCKED: AlertKind.BLOCKED, PauseReason.SPENT: AlertKind.PAUSED}
 """The causes of a stall that have their own kind of event."""
 
 OUTCOMES = {"succeeded": "succeeded", "failed": "failed", "cancelled": "was cancelled"}
@@ -34,7 +34,7 @@ JOB_NEWS = {"job_late": "is taking longer than expected", "job_stuck": "cannot s
 
 def stall(cause: str, name: str, why: str) -> Alert:
     """Build the alert for a stall."""
-    return make_alert(EVENTS.get(cause, STALLED), name, why)
+    return make_alert(EVENTS.get(cause, AlertKind.STALLED), name, why)
 
 
 def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: bool) -> Alert:
@@ -46,9 +46,9 @@ def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: boo
     """
     kind = str(notice.get("kind"))
     name = f"{str(notice.get('name'))[:MAX_SUBJECT]} on {sender.node}"
-    if kind == PAUSED:
+    if kind == NoticeKind.PAUSED:
         return stall(PauseReason.SPENT, name, f"is {PAUSE_REASONS[PauseReason.SPENT]}")
-    if kind == STALLED:
+    if kind == NoticeKind.STALLED:
         count, why = notice.get("count"), shown(str(notice.get("why"))[:MAX_WHY])
         others = f" (and {count - 1} more)" if isinstance(count, int) and count > 1 else ""
         return stall(str(notice.get("cause")), name, why + others)
@@ -68,7 +68,7 @@ def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: boo
             why += f"; {bounded(str(notice.get('copy_for_name') or 'its recipient'))} has not read the notice"
     else:
         who, why = sender.name, f"sent you a notice ({bounded(kind)})"
-    return make_alert(MAIL, who, shown(why), text)
+    return make_alert(AlertKind.MAIL, who, shown(why), text)
 
 
 def _event(kind: str, notice: Mapping[str, object], *, with_text: bool) -> tuple[str, str] | None:

@@ -41,7 +41,7 @@ from sotbus.supervision.expect.request_stage import RECORDED_AS_BEGUN, find_reco
 from sotbus.supervision.stalls.replies import UnsentReplies
 from sotbus.supervision.stalls.stall import Stall
 from sotbus.supervision.stalls.unread import filed_at
-from sotbus.supervision.stalls.wording import INTERRUPTED, UNSENT_REPLY, list_counts
+from sotbus.supervision.stalls.wording import WorkKind, list_counts
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import DOWN
@@ -312,7 +312,11 @@ def _build_stall(
     mark: float,
 ) -> Stall:
     interrupted = sum(request.has_begun for request in waiting)
-    counts = {"request": len(waiting) - interrupted, INTERRUPTED: interrupted, UNSENT_REPLY: len(replies)}
+    counts = {
+        "request": len(waiting) - interrupted,
+        WorkKind.INTERRUPTED: interrupted,
+        WorkKind.UNSENT_REPLY: len(replies),
+    }
     waits = [list_counts(counts), *(f"mail that {node} holds" for node in sorted(holders))]
     return Stall(
         subject=service_subject(service.name),

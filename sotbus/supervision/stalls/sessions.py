@@ -16,9 +16,8 @@ from sotbus.client.session.status import NEVER
 from sotbus.errors import SotbusError
 from sotbus.machine.threads import run_in_thread
 from sotbus.state.tasks import Step
-from sotbus.supervision.stalls import rules
 from sotbus.supervision.stalls.inspector import WatchedSession
-from sotbus.supervision.stalls.stall import Stall
+from sotbus.supervision.stalls.stall import Stall, StallFamily
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -104,7 +103,9 @@ class SessionStalls:
         sessions = self._watchlist.sessions.values()
         troubled = [watched for watched in sessions if watched.stalls]
         self._stalls = [stall for watched in troubled for stall in watched.stalls]
-        self._with_stuck_mail = [watched.session for watched in troubled if watched.stalls[-1].family == rules.MAIL]
+        self._with_stuck_mail = [
+            watched.session for watched in troubled if watched.stalls[-1].family == StallFamily.MAIL
+        ]
         self._check_at = min((watched.check_at for watched in sessions), default=NEVER)
         if is_sweep:
             self._sweep_at = now + SWEEP_S

@@ -15,7 +15,7 @@ from sotbus.protocols import JobOutcome
 from sotbus.state.messages.passed import make_token
 from sotbus.supervision.expect.answers import make_awaited_check
 from sotbus.supervision.jobs.wording import KINDS as JOB_KINDS
-from sotbus.supervision.stalls.wording import REPLY
+from sotbus.supervision.stalls.wording import WorkKind
 from sotbus.wire import message
 from sotbus.wire.notices import NoticeKind
 from sotbus.wire.stored_message import StoredMessage
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 # The kinds of unread mail, besides REPLY. Each is the noun that a report uses.
 RESULT = "job result"
 PERSONS = "message from you"
-OTHER = "unread message"
 
 
 class _Letter(NamedTuple):
@@ -82,14 +81,14 @@ class Unread:
         at = filed_at(letter.stored.ts)
         self.counts[kind] += 1
         self.first[kind] = min(self.first.get(kind, at), at)
-        if kind == REPLY and not self.reply:
+        if kind == WorkKind.REPLY and not self.reply:
             self.reply = letter.stored.text
 
         is_missed_deadline = letter.notice.get("kind") == "unanswered"
         is_own_job = letter.notice.get("own") is True
         if not is_missed_deadline:
             self.news.setdefault(kind, {})[letter.token] = at
-        if kind == REPLY or is_own_job or is_missed_deadline:
+        if kind == WorkKind.REPLY or is_own_job or is_missed_deadline:
             self.outcome_at = max(self.outcome_at, at)
 
 
@@ -166,15 +165,15 @@ def _classify(letter: _Letter, is_awaited: Callable[[StoredMessage], bool], *, w
     if notice_kind == NoticeKind.TURN_FAILED:
         return None
     if notice_kind in JOB_KINDS:
-        return RESULT
+        return WorkKind.RESULT
     if not letter.notice and is_awaited(letter.stored):
-        return REPLY
+        return WorkKind.REPLY
     if letter.stored.is_from_person:
-        return PERSONS
+        return WorkKind.PERSONS_MAIL
     is_reply = bool(letter.stored.re)
     if is_reply and not with_all_replies:
         return None
-    return OTHER
+    return WorkKind.OTHER_MAIL
 
 
 def _without_dropped_jobs(letters: list[_Letter], is_forgotten: Callable[[str, int], bool]) -> list[_Letter]:

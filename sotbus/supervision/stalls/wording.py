@@ -26,8 +26,6 @@ MAX_DETAIL = 400
 
 REPLY, UNSENT_REPLY = "awaited reply", "unsent reply"
 
-INTERRUPTED = "interrupted request that may have partly run"
-
 
 class WorkKind(StrEnum):
     """A kind of work that waits. Each value is the noun that a report uses."""

@@ -11,7 +11,7 @@ from support import sot07
 from support.paths import SUPPORT
 from support.sot07.stop_hook import HOLD
 
-from sotbus.core.wake.decision import LEFT_TO_SOTD
+from sotbus.core.wake.decision import NotWoken
 
 ROW = "ws-project-1a2b"
 
@@ -68,7 +68,9 @@ def check_agents(box, row):
     assert text in inside.read_mail()  # left unread, it would wake the agent during the next step
     inside.end_turn()
     text = box.send_plain(handle)
-    wait_until(lambda: box.json("node")["not_woken"].get(inside.id) == LEFT_TO_SOTD, "the wake is left to the daemon")
+    wait_until(
+        lambda: box.json("node")["not_woken"].get(inside.id) == NotWoken.LEFT_TO_SOTD, "the wake is left to the daemon"
+    )
     assert text in inside.check_wake(inside.id)
     inside.check_reply(target=inside.id)
     inside.quit()

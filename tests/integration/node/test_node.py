@@ -25,7 +25,7 @@ from support.world import until
 import sotbus
 from sotbus.cli.node import format_status
 from sotbus.config.peers import clash
-from sotbus.folder.lock.gate import MOUNT_ALIKE
+from sotbus.folder.lock.gate import NoHubAdvice
 from sotbus.machine import system
 from sotbus.wire.results import NodeStatus
 
@@ -231,7 +231,7 @@ def test_serve_check_reports_each_fault(nodes: NodeWorld) -> None:
     assert faults(checked) == ["socket", "state"]
     assert "record     WARNING: " in checked.stdout, "a start serves all the same, and its filings are FAILED"
     on_disk = "if other boxes use the folder, this box is their file server"
-    assert f"hint: {on_disk if system.SHARES_FOLDERS else MOUNT_ALIKE}" in checked.stdout
+    assert f"hint: {on_disk if system.SHARES_FOLDERS else NoHubAdvice.MOUNT_ALIKE}" in checked.stdout
     assert f"chmod 700 {state}" in checked.stdout
     assert f"hint: chmod 700 {nodes.socket.parent}\n" in checked.stdout
     assert checked.stderr == ""

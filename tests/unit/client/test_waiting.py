@@ -31,7 +31,8 @@ class FailingNode(NodeClient):
             raise self.make_error()
         if request.op == "thread":
             return Thread(thread="m1", lines=[REPLY], more=False)
-        return Receipt(id="m1", state="replied", address="b", facts=[Fact(state="replied", at="", by="r1")])
+        fact = Fact(state="replied", at="", by="r1, stored on this node: the sender is gone", reply="r1")
+        return Receipt(id="m1", state="replied", address="b", facts=[fact])
 
 
 @pytest.fixture(params=["blocking", "trio"])

@@ -10,6 +10,7 @@ from sotbus.links import public
 from sotbus.state.values import Outgoing, anonymous
 from sotbus.wire import message_fields, quotations
 from sotbus.wire.message_fields import FIELDS, REPEATED_FIELDS, REQUEST_FIELDS, SENT_FIELDS
+from sotbus.wire.notices import NoticeKind
 from sotbus.wire.sending import SEND_OPTIONS, SendKeywords, SendRequest
 
 PRIVATE_FIELDS = {"notified": "only a node of the same user acts on it"}
@@ -60,6 +61,6 @@ def test_a_repeated_field_is_compared_by_its_value(monkeypatch):
 
 def test_a_nested_field_is_passed_on_beside_the_flat_notice(monkeypatch):
     monkeypatch.setattr(quotations, "SENT_FIELDS", (*SENT_FIELDS, "files"))
-    notice = {"kind": quotations.ANSWER, "quiet": True}
+    notice = {"kind": NoticeKind.ANSWER, "quiet": True}
     stored = notice | quotations.pack_fields({"quiet": True, "files": [{"name": "a"}]})
     assert quotations.unpack_fields(stored) == {"notice": notice, "quiet": True, "files": [{"name": "a"}]}

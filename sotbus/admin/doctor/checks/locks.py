@@ -152,7 +152,7 @@ def record_manager(place: Place) -> Check:
     if place.topology.configured:
         return fault(differs, renewal)
     if file_systems.of_lock(own).own_disk:
-        return fault(differs, f"{gate.AS_FILE_SERVER}. Otherwise {renewal}")
+        return fault(differs, f"{gate.NoHubAdvice.AS_FILE_SERVER}. Otherwise {renewal}")
     return fault(differs, f"if this box owns the folder: {renewal}; otherwise mount it the same way as that machine")
 
 

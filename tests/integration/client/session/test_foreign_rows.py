@@ -16,7 +16,7 @@ from sotbus.client.session import former_hosts, join
 from sotbus.client.session.mail import own_mailboxes
 from sotbus.client.session.outbox import Outbox
 from sotbus.client.session.spawn import Spawn
-from sotbus.core.wake.decision import LEFT_TO_SOTD
+from sotbus.core.wake.decision import NotWoken
 from sotbus.core.wake.foreign_rows import is_woken_by_sotd
 from sotbus.errors import NotJoined, SlotTaken
 from sotbus.folder.registry.entry import Entry
@@ -354,7 +354,7 @@ def test_an_agent_in_a_row_is_woken_only_for_mail_that_no_running_sotd_watches(d
         def expect_no_wake(text):
             inside.watch()
             desk.send(f"@{H}", text)
-            until(lambda: nodes.state()["not_woken"].get(U) == LEFT_TO_SOTD)
+            until(lambda: nodes.state()["not_woken"].get(U) == NotWoken.LEFT_TO_SOTD)
             assert not inside.take_wake()
 
         expect_no_wake("theirs")

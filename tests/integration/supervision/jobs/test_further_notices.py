@@ -25,7 +25,7 @@ from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.manager import Plugins
 from sotbus.protocols import DialError, JobStatus
 from sotbus.supervision.jobs import table as table_module
-from sotbus.supervision.jobs.job import PID, RUN, TrackedJob, describe
+from sotbus.supervision.jobs.job import JobKind, TrackedJob, describe
 from sotbus.testing import FakeScheduler
 from sotbus.wire.resolve.errors import Unavailable
 from sotbus.wire.stored_message import StoredMessage
@@ -123,7 +123,9 @@ class Lab:
 
     def command_ends(self, output="", *, ran_s=0.1, may_submit=False, **changes):
         """Act as the supervisor of a command that has succeeded."""
-        job = self.track(RUN, JobStatus(""), process=self.jobs.local.find_process(str(os.getpid()))[0], **changes)
+        job = self.track(
+            JobKind.RUN, JobStatus(""), process=self.jobs.local.find_process(str(os.getpid()))[0], **changes
+        )
         times = {"began": time.time() - ran_s, "ended": time.time(), "duration_s": ran_s, "may_submit": may_submit}
         written = {"returncode": 0, "cancelled": False, "output": output, "pid": SESSION, **times}
         Path(self.jobs.local.folder.status(job.id)).write_text(json.dumps(written))
@@ -513,7 +515,7 @@ async def test_a_submission_that_its_cluster_has_yet_to_confirm_counts_as_a_job_
 async def test_the_time_of_a_local_job_stands_still_while_the_machine_sleeps(lab, mock_clock):
     async with lab.running():
         process, status = lab.jobs.local.find_process(str(os.getpid()))
-        lab.track(PID, status, process=process, expect_s=10 * MINUTE)
+        lab.track(JobKind.PID, status, process=process, expect_s=10 * MINUTE)
         await lab.wait(5 * MINUTE, 30)
         lab.night.slept_s += 8 * HOUR
         assert await lab.wait(MINUTE, 30) == []

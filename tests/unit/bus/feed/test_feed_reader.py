@@ -15,7 +15,7 @@ from sotbus.bus.feed.reader import BoxReader
 from sotbus.client.state_folder import StateMail
 from sotbus.wire import message
 from sotbus.wire.feed import FeedQuery
-from sotbus.wire.history import AWAY, StoredLine, StoredPage
+from sotbus.wire.history import StoredKind, StoredLine, StoredPage
 
 START_S = int(datetime.fromisoformat("2020-01-01T00:00:00Z").timestamp())
 
@@ -42,7 +42,7 @@ class Box:
     def read_store(self, request):
         if not self.is_up:
             return None
-        rows = list(enumerate(self.rows, 1)) if request.kind == AWAY else []
+        rows = list(enumerate(self.rows, 1)) if request.kind == StoredKind.AWAY else []
         rows = rows[::-1] if request.backwards else [row for row in rows if row[0] > request.position]
         lines = [json.dumps({"msg": text, "ts": message.stamp(), "sotbus": {"id": text}}) for _, text in rows if text]
         return StoredPage(

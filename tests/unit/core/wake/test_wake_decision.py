@@ -8,12 +8,10 @@ from sotbus.client.session.record import IDLE
 from sotbus.client.session.status import PAUSED, Status
 from sotbus.core.wake.decision import (
     AGAIN_S,
-    BACKLOG,
-    DEFERRED,
-    LEFT_TO_SOTD,
     AlreadyWoken,
     Delay,
     NoMail,
+    NotWoken,
     WakeFacts,
     WakeNow,
     decide,
@@ -51,10 +49,10 @@ CASES = {
     "prompt typed": (facts(OLD, woken(1, by="tmux")), WakeNow(OLD, begun_by="tmux")),
     "prompt typed long ago": (facts(OLD, woken(AGAIN_S, by="tmux")), WakeNow(OLD, is_repeat=True)),
     "paused": (facts(NEW, passes_pause=False, waking=None), Delay(PAUSED, NEW)),
-    "turn failed": (facts(NEW, status=status(defer_until=LATER), waking=None), Delay(DEFERRED, NEW, LATER)),
+    "turn failed": (facts(NEW, status=status(defer_until=LATER), waking=None), Delay(NotWoken.DEFERRED, NEW, LATER)),
     "attempt due": (facts(OLD, woken(9), status=status(again_at=NOW)), WakeNow(OLD, is_repeat=True)),
     "attempt made": (facts(OLD, woken(1), status=status(again_at=NOW - 2)), AlreadyWoken(math.inf)),
-    "held mail arriving": (facts(NEW, backlog_until=LATER), Delay(BACKLOG, NEW, LATER)),
+    "held mail arriving": (facts(NEW, backlog_until=LATER), Delay(NotWoken.BACKLOG, NEW, LATER)),
     "busy": (
         facts(NEW, status=status(delay="busy", recheck_at=LATER), own_file="status.json"),
         Delay("busy", NEW, LATER, file="status.json", is_busy=True),
@@ -64,11 +62,11 @@ CASES = {
         Delay("busy", NEW, is_polled=True, is_busy=True),
     ),
     "busy with this mail": (facts(OLD, woken(0), status=status(delay="busy")), AlreadyWoken(NOW + AGAIN_S)),
-    "sotd sees all mail": (facts(NEW, is_woken_by_sotd=True), Delay(LEFT_TO_SOTD, NEW, is_polled=True)),
+    "sotd sees all mail": (facts(NEW, is_woken_by_sotd=True), Delay(NotWoken.LEFT_TO_SOTD, NEW, is_polled=True)),
     "sotd misses new mail": (facts(NEW, woken(1), is_woken_by_sotd=True, unseen_by_sotd=NEW), WakeNow(NEW)),
     "sotd misses only old mail": (
         facts(NEW, woken(1), is_woken_by_sotd=True, unseen_by_sotd=OLD),
-        Delay(LEFT_TO_SOTD, NEW, is_polled=True),
+        Delay(NotWoken.LEFT_TO_SOTD, NEW, is_polled=True),
     ),
 }
 

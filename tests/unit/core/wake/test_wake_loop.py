@@ -21,8 +21,8 @@ from sotbus.client.session.record import IDLE, Record
 from sotbus.client.session.states import PauseReason
 from sotbus.core.wake import loop as wake_loop
 from sotbus.core.wake import recording, schedule
-from sotbus.core.wake.decision import AGAIN_S
-from sotbus.core.wake.history import NO_WAKER, Refusal, WakeHistory
+from sotbus.core.wake.decision import AGAIN_S, NotWoken
+from sotbus.core.wake.history import Refusal, WakeHistory
 from sotbus.core.wake.loop import WakeLoop, build_wake_loop
 from sotbus.core.wake.mail import Waiting, holds
 from sotbus.core.wake.reach import WakerReach
@@ -470,7 +470,7 @@ async def test_a_stream_of_mail_to_a_program_that_nothing_wakes_costs_only_the_f
         for session.total in range(1, 91):
             await trio.sleep(wake_loop.LOOK_S / 20)
             loop.schedule.filed(None, filed_for("a"))
-        assert (session.since_last.call_count, loop.schedule.not_woken()) == (5, {X: NO_WAKER})
+        assert (session.since_last.call_count, loop.schedule.not_woken()) == (5, {X: NotWoken.NO_WAKER})
 
 
 @pytest.mark.parametrize("is_program", [False, True])
@@ -531,7 +531,7 @@ async def test_no_waker_on_the_host_acts_for_a_session_in_a_container(state, aut
     session.total = 1
     async with session.watched() as loop:
         await trio.sleep(10)
-        assert (waker.asked, loop.schedule.not_woken()) == ([], {X: NO_WAKER})
+        assert (waker.asked, loop.schedule.not_woken()) == ([], {X: NotWoken.NO_WAKER})
 
 
 async def test_a_session_in_a_container_is_woken_by_its_watcher_whatever_the_hosts_files_say(state, autojump_clock):
@@ -565,7 +565,7 @@ async def test_an_unreachable_session_is_tried_seldom_but_at_once_when_its_watch
     async with session.watched() as loop:
         await trio.sleep(601)
         assert len(waker.asked) < 30
-        assert (loop.schedule.not_woken(), session.charged) == ({X: NO_WAKER}, [])
+        assert (loop.schedule.not_woken(), session.charged) == ({X: NotWoken.NO_WAKER}, [])
         waker.outcomes.clear()
         loop.schedule.changed(session.known)
         await trio.sleep(0.01)
