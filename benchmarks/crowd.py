@@ -16,6 +16,7 @@ from sotbus.client.session import record as records
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
 from sotbus.state.sessions.registry_view import RECENT_S
+from sotbus.wire.activity import Activity
 from sotbus.wire.frame_lines import PROTOCOLS
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ def crowd(
             pid, instance = forker.stdout.readline().split(maxsplit=1)
             record, handle, root = records.Record(), f"worker-{number}", f"/home/u/project/{number}"
             record.harness, record.instance, record.budget.sees_person = harness, instance.strip(), True
-            record.conversation, record.since, record.turn.activity = record.instance, time.time(), records.IDLE
+            record.conversation, record.since, record.turn.activity = record.instance, time.time(), Activity.IDLE
             record.process = processes.named(int(pid), int(start_ticks(pid) or 0))
             record.handle = record.handles[root] = handle
             records.write(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
 from sotbus.client.session.autostart import make_node_client
-from sotbus.client.session.status import CLOSED, ENDED
+from sotbus.client.session.status import EndingKind
 from sotbus.config.key import NAME_CHARACTERS
 from sotbus.wire.listing import ALL, LIVE, PERSON, UP, recipient_kind, recipient_status, with_handles
 from sotbus.wire.results import Listed
@@ -99,7 +99,8 @@ def _remarks(item: Listed, held: list[Listed]) -> str:
     remarks += (f"@{handle}" for handle in handles if handle != typed)
     if item.topics:
         remarks.append(f"topics: {' / '.join(item.topics)}")
-    if item.status is not None and item.status.obstacle not in (item.state, CLOSED, ENDED):  # the state says as much
+    # For these obstacles, the state says as much.
+    if item.status is not None and item.status.obstacle not in (item.state, EndingKind.CLOSED, EndingKind.ENDED):
         remarks.append(output.shown(item.status.text))
     if waiting := [box for box in (item, *held) if box.unread]:
         remarks.append(f"{sum(box.unread for box in waiting)} unread since {min(box.unread_since for box in waiting)}")

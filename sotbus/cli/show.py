@@ -16,14 +16,14 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.client.own_boxes import ask_box
 from sotbus.client.session.autostart import ensure_node, make_node_client
-from sotbus.client.session.record import BLOCKED
-from sotbus.client.session.status import SETTLE_S
+from sotbus.client.session.status import SETTLE_S, ObstacleKind
 from sotbus.client.show import Found, find
 from sotbus.client.waiting import is_temporary
 from sotbus.errors import EX_TRY_AGAIN, SotbusError
 from sotbus.machine.terminals import attach_command
 from sotbus.machine.text import counted, duration
 from sotbus.state.status_fields import read_status
+from sotbus.wire.activity import Activity
 from sotbus.wire.boxes import command_on, is_plain_word
 from sotbus.wire.listing import PARKED
 from sotbus.wire.message import shown as escaped
@@ -125,12 +125,12 @@ def _describe(found: Found) -> Iterator[str]:
         yield f"summary: {shown_line(shown.summary)}"
     if shown.request:
         yield f"asks {shown_line(shown.request)}"
-    is_dialog = shown.status is not None and shown.status.obstacle == BLOCKED
+    is_dialog = shown.status is not None and shown.status.obstacle == ObstacleKind.BLOCKED
     if shown.status is not None and not is_dialog:
         yield escaped(f"it {shown.status.text}")
         if hint := _remedy(found):
             yield escaped(f"hint: {hint}")
-    needs_answer = shown.state == BLOCKED or (shown.status is not None and shown.status.menu)
+    needs_answer = shown.state == Activity.BLOCKED or (shown.status is not None and shown.status.menu)
     yield from _describe_places(found, "to answer" if needs_answer else "terminal")
     if shown.unread:
         oldest = f", the oldest for {age(shown.oldest_s)}" if shown.oldest_s else ""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.client.session.status import CLOSED
+from sotbus.client.session.status import EndingKind
 from sotbus.config.peers import LIST
 from sotbus.errors import NotHere, Refused, SotbusError
 from sotbus.folder.registry.entry import Entry
@@ -221,7 +221,7 @@ class NameHints:
         conversation = session.instance.uuid
         age = ago(int(self._store.clock() - bearer.until))
         ending = self._endings.get(session)
-        how = "was closed" if ending is not None and ending.how == CLOSED else "ended"
+        how = "was closed" if ending is not None and ending.how == EndingKind.CLOSED else "ended"
         parts = [f"{_at(name, box)} {how} {age}"]
         if try_resolve(Instance(conversation), self._recipients.directory(agents, self._router.is_live)):
             parts.append(f"to leave mail for it, send to {_at(conversation, box)}")

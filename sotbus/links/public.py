@@ -11,10 +11,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sotbus.client.session.record import BLOCKED
-from sotbus.client.session.status import CLEARED, ENDED, PAUSED, SUSPENDED
 from sotbus.errors import Busy, ConfigError, Refused, SotbusError
 from sotbus.wire import subcodes
+from sotbus.wire.activity import Activity
 from sotbus.wire.listing import Filter
 from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.resolve.errors import NotFound, Unavailable
@@ -28,7 +27,7 @@ if TYPE_CHECKING:
 WITHHELD = "its owner can see why"
 """The words that take the place of a private reason."""
 
-SHARED = (ENDED, CLEARED, BLOCKED, SUSPENDED, PAUSED)
+SHARED = (Activity.ENDED, Activity.CLEARED, Activity.BLOCKED, Activity.SUSPENDED, Activity.PAUSED)
 """The obstacles that are states too, and so are public."""
 
 FACTS_FOR_SENDER = (

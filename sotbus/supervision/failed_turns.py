@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.client.session.record import BLOCKED, WORKING
 from sotbus.client.session.status import judge
 from sotbus.core.wake.attempts import CAUSES, STAGGER_S, Attempts, Run
 from sotbus.core.wake.wakers import wake_key
@@ -23,6 +22,7 @@ from sotbus.machine.times import local_minute
 from sotbus.state.standstill import JUMP_S
 from sotbus.state.tasks import Step
 from sotbus.supervision.notices import OwnWords
+from sotbus.wire.activity import Activity
 from sotbus.wire.message import stamp
 from sotbus.wire.notices import NoticeKind
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
     from sotbus.client.session.record import Record
-    from sotbus.client.session.status import Failure
+    from sotbus.client.session.status import TurnFailure
     from sotbus.core.wake.status import Statuses
     from sotbus.state.sessions.instances import Instances
     from sotbus.state.store.store import Store
@@ -192,7 +192,7 @@ class FailedTurns:
         saved = self._attempts.runs[key] = self._store.change(write)
         return saved
 
-    def _add_notice(self, session: RegisteredSession, failure: Failure, database: sqlite3.Connection) -> int:
+    def _add_notice(self, session: RegisteredSession, failure: TurnFailure, database: sqlite3.Connection) -> int:
         text = (
             f"Your turn failed at {local_minute(failure.since)} because of {CAUSES[failure.kind]}, so its work may be "
             "unfinished. Check what was already done before you repeat any step, and then go on."
@@ -205,7 +205,7 @@ class FailedTurns:
 
         Two checks must agree. An attempt that is just beginning or failing can look like one that was interrupted.
         """
-        if doing in (WORKING, BLOCKED):
+        if doing in (Activity.WORKING, Activity.BLOCKED):
             self._ending.discard(key)
             self._failed[key] = session, 0.0
         elif key in self._ending:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.record import IDLE, WORKING
+from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import PARKED, UP
 from sotbus.wire.results import Session
@@ -28,7 +28,9 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
     for remote in listed:
         name, _, node = remote.address.partition("@")
         by_status = (
-            UP if remote.kind == RecipientKind.SERVICE else {True: WORKING, False: IDLE, None: "live"}[remote.busy]
+            UP
+            if remote.kind == RecipientKind.SERVICE
+            else {True: Activity.WORKING, False: Activity.IDLE, None: "live"}[remote.busy]
         )
         state = remote.state or by_status
         row = Session(kind=remote.kind, address=remote.address, box=box_of(node), state=state, harness=remote.harness)

@@ -12,19 +12,13 @@ import trio
 from sotbus.client.session import service_mark
 from sotbus.client.session.budget import PAUSE_REASONS
 from sotbus.client.session.mail import Mailbox
-from sotbus.client.session.record import BLOCKED, WORKING
 from sotbus.client.session.starting import judge_spawn
 from sotbus.client.session.status import (
-    BUDGET,
     BUSY,
-    CLOSED,
-    ENDED,
     IN_TURN,
-    PAUSED,
-    STARTING,
-    SUSPENDED,
-    UNWAKEABLE,
+    EndingKind,
     Facts,
+    ObstacleKind,
     ServiceRun,
     Status,
     declared_state,
@@ -44,6 +38,7 @@ from sotbus.state.sessions.names import name_in_commands
 from sotbus.state.status_fields import add_status
 from sotbus.state.values import in_thread
 from sotbus.supervision.overview_jobs import JobsBySession
+from sotbus.wire.activity import Activity
 from sotbus.wire.deadline import FOR_SERVICE
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
@@ -79,9 +74,9 @@ PARKED_S = 30.0
 The check is rare because there may be thousands of closed conversations.
 """
 
-BUSY_HINTS = {
-    WORKING: "it is told of its mail after a tool call, or when its turn ends",
-    BLOCKED: "answer it in its own terminal",
+BUSY_HINTS: dict[str, str] = {
+    Activity.WORKING: "it is told of its mail after a tool call, or when its turn ends",
+    Activity.BLOCKED: "answer it in its own terminal",
 }
 
 MAX_REQUESTS = 1000
@@ -235,7 +230,7 @@ class LocalSessions:
                 handle = directory.handles.get(name)
                 if handle is not None and (handle.live or handle.parked or entry.is_service):
                     status = self.handle_status(name, entry)
-                    if status.doing != ENDED:
+                    if status.doing != Activity.ENDED:
                         found.append(self.handle_row(name, entry, status, host))
         person = recipients.person
         has_rest = jobs.give_rest_to(person.own_address, (local.row for local in found), recipients.node)
@@ -320,7 +315,7 @@ class LocalSessions:
         }
 
     def _has_died(self, session: RegisteredSession) -> bool:
-        return (ending := self._endings.get(session)) is not None and ending.how != CLOSED
+        return (ending := self._endings.get(session)) is not None and ending.how != EndingKind.CLOSED
 
     def has_copy(self, row: Listed) -> bool:
         """Check whether a row is that of a closed conversation which has gone on in a copy."""
@@ -371,7 +366,7 @@ class LocalSessions:
             row, [box for box in self._mail.mailboxes(session, agents) if box.client is not services]
         )
         _add_pause(row, status)
-        if status.obstacle in (BUDGET, PAUSED):
+        if status.obstacle in (ObstacleKind.BUDGET, ObstacleKind.PAUSED):
             row["why"] = PAUSE_REASONS.get(status.pause, "paused")
             row["hint"] = status.remedy(row.handle or row.id)
         elif facts.is_alive and row.unread and not row.why:
@@ -414,7 +409,7 @@ class LocalSessions:
             row["why"] = _why_request_waits(status)
         elif status.doing == PARKED:
             row["why"] = NEXT_RUN
-        elif status.doing == STARTING:
+        elif status.doing == Activity.STARTING:
             row.update(why=f"it {status.sentence()}", hint=status.remedy(name))
         boxes = [Mailbox(self._mail.clients[RecipientKind.HANDLE], name)]
         if entry.is_service and self._instances.with_id(entry.instance):
@@ -451,21 +446,21 @@ def _add_pause(row: Session, status: Status) -> None:
 
 
 def _why_request_waits(status: Status) -> str:
-    if status.obstacle == PAUSED:
+    if status.obstacle == ObstacleKind.PAUSED:
         return PAUSE_REASONS[status.pause]
     return "a service reads its own mail" if status.doing == UP else "the service is down"
 
 
 def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
     """Word the reason why a running session has not read mail that would wake it, and a hint, which may be empty."""
-    if status.obstacle == SUSPENDED:
+    if status.obstacle == ObstacleKind.SUSPENDED:
         return "its process is suspended", status.remedy(name)
     if status.doing in SERVICE_STATES:
         return _why_request_waits(status), status.remedy(name)
-    if status.obstacle == UNWAKEABLE:
+    if status.obstacle == ObstacleKind.UNWAKEABLE:
         return f"not woken: {status.detail}", status.remedy(name)
-    if status.obstacle == BLOCKED:
-        return f"not woken: {IN_TURN[BLOCKED]}", status.remedy(name)
+    if status.obstacle == ObstacleKind.BLOCKED:
+        return f"not woken: {IN_TURN[Activity.BLOCKED]}", status.remedy(name)
     if status.obstacle:
         return f"it {status.sentence()}", status.remedy(name)
     if not facts.refusal:

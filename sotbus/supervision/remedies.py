@@ -7,41 +7,29 @@ from __future__ import annotations
 
 import re
 
-from sotbus.client.session.record import BLOCKED
-from sotbus.client.session.status import (
-    ASLEEP,
-    BUDGET,
-    ENDINGS,
-    FAILED,
-    FAILURES,
-    LIMIT,
-    LOGIN,
-    OBSTACLES,
-    OUTAGE,
-    PAUSED,
-    SERVICE_OBSTACLES,
-    SILENT,
-    SUSPENDED,
-    UNJOINED,
-    UNREAD,
-)
+from sotbus.client.session.states import FailureKind
+from sotbus.client.session.status import ENDINGS, FAILURES, OBSTACLES, SERVICE_OBSTACLES, ObstacleKind
 from sotbus.wire.boxes import command_on, is_plain_word
 from sotbus.wire.needs import JobCause, NeedKind, StallCause
 from sotbus.wire.results import Need
 
-BY_NAME = {**dict.fromkeys(ENDINGS, "spawn --resume"), BUDGET: "resume", PAUSED: "resume"}
+BY_NAME: dict[str, str] = {
+    **dict.fromkeys(ENDINGS, "spawn --resume"),
+    ObstacleKind.BUDGET: "resume",
+    ObstacleKind.PAUSED: "resume",
+}
 """The command that removes an obstacle, given the session's name."""
 
-BY_MAIL = {
-    LIMIT: "wake it once the limit has reset",
-    OUTAGE: "wake it once the model is back",
-    LOGIN: "check its login and billing, then wake it",
-    FAILED: "read the error in its terminal, then wake it",
-    UNREAD: "wake it, or look at its terminal",
+BY_MAIL: dict[str, str] = {
+    FailureKind.LIMIT: "wake it once the limit has reset",
+    FailureKind.OUTAGE: "wake it once the model is back",
+    FailureKind.LOGIN: "check its login and billing, then wake it",
+    FailureKind.FAILED: "read the error in its terminal, then wake it",
+    ObstacleKind.UNREAD: "wake it, or look at its terminal",
 }
 """The obstacles after which the person's mail starts a turn, and the advice that goes with that command."""
 
-IN_TERMINAL = (BLOCKED, SUSPENDED, SILENT, ASLEEP)
+IN_TERMINAL = (ObstacleKind.BLOCKED, ObstacleKind.SUSPENDED, ObstacleKind.SILENT, ObstacleKind.ASLEEP)
 
 MAX_DISMISSED = 50
 """The most names or job numbers in one command."""
@@ -52,7 +40,7 @@ def dismissal(need: Need, box: str, prefix: str) -> str:
 
     :param prefix: the text before the number in the IDs of that box's jobs.
     """
-    if need.cause == UNJOINED and is_plain_word(need.target):
+    if need.cause == ObstacleKind.UNJOINED and is_plain_word(need.target):
         return command_on(box, f"despawn {need.target}")
     words = need.dismiss_by[:MAX_DISMISSED]
     if words and need.kind == NeedKind.JOB and all(re.fullmatch("[0-9]{1,15}", word) for word in words):
@@ -88,7 +76,7 @@ def remedy(need: Need, *, can_send: bool, is_local: bool, is_overseen: bool = Fa
     if need.kind == NeedKind.MAIL:
         return "", command_on(box, "human")  # unlike poll, it works in a joined terminal too
     if need.kind == NeedKind.STALL and target and need.cause in BY_NAME:
-        if need.cause in (BUDGET, PAUSED) and is_overseen and is_plain_word(box):
+        if need.cause in (ObstacleKind.BUDGET, ObstacleKind.PAUSED) and is_overseen and is_plain_word(box):
             return "", command_on("", f"resume {target}@{box}")
         return "", command_on(box, f"{BY_NAME[need.cause]} {target}")
     if need.kind == NeedKind.STALL and target and need.cause in BY_MAIL and can_send and is_plain_word(need.node):
@@ -97,7 +85,7 @@ def remedy(need: Need, *, can_send: bool, is_local: bool, is_overseen: bool = Fa
         return f"if it returns, see '{command_on(box, 'doctor')}'", command_on(box, "node restart")
     if is_local and need.advice and need.cause != StallCause.TASK_FAILS:
         return need.advice, ""
-    if need.cause in (UNJOINED, BUDGET) or (need.cause in FAILURES and not need.target):
+    if need.cause in (ObstacleKind.UNJOINED, ObstacleKind.BUDGET) or (need.cause in FAILURES and not need.target):
         return "it needs you at its terminal; its own box says more", command_on(box, "top --once")
     if need.cause in (*IN_TERMINAL, *BY_MAIL, *SERVICE_OBSTACLES):
         return OBSTACLES[need.cause].remedy, ""

@@ -37,6 +37,8 @@ def convert(kind: Any, value: Any) -> Any:
     """Convert a JSON value to the type ``kind``, which has no enum in it. *Errors*: ValueError."""
     if type(value) is kind or (kind is float and type(value) is int):
         return value
+    if kind is str and isinstance(value, StrEnum):  # a node also reads results that it has built itself
+        return value.value
     inner: tuple[Any, ...] = getattr(kind, "__args__", ())
     if NoneType in inner:  # X | None
         return None if value is None else convert(inner[0], value)

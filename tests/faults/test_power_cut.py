@@ -12,6 +12,7 @@ from support.paths import TESTS
 from support.world import WAIT_S
 
 from sotbus.client.session import record as records
+from sotbus.wire.activity import Activity
 
 pytestmark = [pytest.mark.faults, pytest.mark.never_rerun]
 
@@ -123,7 +124,7 @@ def test_a_record_still_tells_that_its_agent_was_in_a_turn(loop_disk):
     record.harness = "claude"
     records.write(path, record)
     loop_disk.sync()
-    record.turn.activity = records.WORKING
+    record.turn.activity = Activity.WORKING
     records.write(path, record)
     loop_disk.commit_journal()
     loop_disk.cut_power()

@@ -27,6 +27,7 @@ from sotbus.state.filing.writer import Workers
 from sotbus.state.store.store import Store
 from sotbus.supervision.jobs.job import TrackedJob
 from sotbus.wire import message
+from sotbus.wire.activity import Activity
 from support.address_node import Folder
 from support.agent_world import conversation
 from support.records import update_record
@@ -145,7 +146,7 @@ class Agent:
         record.harness, record.instance, record.conversation, record.names.label = harness, self.id, self.id, name
         record.since, record.folder = time.time(), "/"
         self._path = records.Records(night.client.folder, night.client.box).path(f"{harness}-{pid}")
-        self.hook(records.IDLE)
+        self.hook(Activity.IDLE)
 
     def hook(self, activity=None, **fields):
         update_record(

@@ -15,12 +15,12 @@ from sotbus.client.session.autostart import ensure_node
 from sotbus.client.session.client import Client
 from sotbus.client.session.record import OwnRecordEditor, load_own_record
 from sotbus.client.session.session import Project
-from sotbus.client.session.states import Activity
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.folder.folder import Folder
 from sotbus.machine.files import has_no_reader
 from sotbus.machine.processes import SUBAGENT_COMMENT
 from sotbus.plugin.assembly import assemble
+from sotbus.wire.activity import Activity
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:

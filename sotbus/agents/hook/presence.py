@@ -10,7 +10,6 @@ import os
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.record import BLOCKED, IDLE, WORKING
 from sotbus.config.loader import cache_folder
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import make_folders, remove_quietly, replace_file
@@ -18,6 +17,7 @@ from sotbus.folder.registry.entry import Entry
 from sotbus.machine.times import local_stamp
 from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
+from sotbus.wire.activity import Activity
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
@@ -171,13 +171,13 @@ class Presence:
         If a hook had marked the session as blocked by a dialog, also set it back to working. *Errors*: NotJoined.
         """
         saved = self._saved_state()
-        was_blocked = saved == BLOCKED
+        was_blocked = saved == Activity.BLOCKED
         if not was_blocked:
             self._save_state(saved)
 
         def change(entry: Entry, now: str) -> bool:
-            if was_blocked and entry.state == BLOCKED and not client.session.is_guest_in(entry):
-                entry.set_state(WORKING, now)
+            if was_blocked and entry.state == Activity.BLOCKED and not client.session.is_guest_in(entry):
+                entry.set_state(Activity.WORKING, now)
                 return True
             last = entry.last_seen
             if message.is_stamp(last) and last > message.stamp(self._clock() - KEPT_S):
@@ -187,21 +187,21 @@ class Presence:
 
         changed = self._change(client, change, BLOCKED_WAIT_S if was_blocked else 0)
         if was_blocked and changed is not None:
-            self._save_state(WORKING if changed else "")
+            self._save_state(Activity.WORKING if changed else "")
 
     def block(self, client: Client) -> None:
         """Mark the session as blocked, that is, waiting for the user. Its summary is kept. *Errors*: NotJoined."""
         # If the agent itself declared "blocked", the hooks must not end that state later.
-        if self._enter(client, BLOCKED, lambda entry: entry.state != BLOCKED):
-            self._save_state(BLOCKED)
+        if self._enter(client, Activity.BLOCKED, lambda entry: entry.state != Activity.BLOCKED):
+            self._save_state(Activity.BLOCKED)
 
     def work(self, client: Client) -> None:
         """Mark the session as working at the start of a turn, unless the agent has declared another state.
 
         *Errors*: NotJoined.
         """
-        if self._enter(client, WORKING, lambda entry: entry.state in ("", IDLE)):
-            self._save_state(WORKING)
+        if self._enter(client, Activity.WORKING, lambda entry: entry.state in ("", Activity.IDLE)):
+            self._save_state(Activity.WORKING)
 
     def rest(self, client: Client) -> None:
         """Set the session's work state to idle at the end of a turn, if a hook set the current state.
@@ -214,9 +214,9 @@ class Presence:
         saved = self._saved_state()
 
         def is_ours(entry: Entry) -> bool:
-            return entry.state == saved and not (saved == WORKING and entry.summary)
+            return entry.state == saved and not (saved == Activity.WORKING and entry.summary)
 
-        if saved and self._enter(client, IDLE, is_ours) is not None:
+        if saved and self._enter(client, Activity.IDLE, is_ours) is not None:
             self._save_state()
 
     def forget(self) -> None:
@@ -230,7 +230,7 @@ class Presence:
         """Return the work state that the hooks last set for the session, or ``""`` if none is in effect."""
         try:
             with open(self._path, "rb", buffering=0) as file:
-                return file.read(len(BLOCKED)).decode("ascii")
+                return file.read(len(Activity.BLOCKED)).decode("ascii")
         except (OSError, UnicodeDecodeError):
             return ""
 
@@ -240,7 +240,7 @@ class Presence:
         The tool hook is skipped until the refresh is due. For ``blocked`` it is due at once, so that the next hook call
         can set the session back to working. Errors are ignored.
         """
-        due_s = self._clock() + (0 if state == BLOCKED else REFRESH_EVERY_S)
+        due_s = self._clock() + (0 if state == Activity.BLOCKED else REFRESH_EVERY_S)
         try:
             make_folders(os.path.dirname(self._path))
             replace_file(self._path, state.encode(), syncs=False)
@@ -248,7 +248,7 @@ class Presence:
         except OSError:
             return
 
-    def _enter(self, client: Client, state: str, applies: Callable[[Entry], bool]) -> bool | None:
+    def _enter(self, client: Client, state: Activity, applies: Callable[[Entry], bool]) -> bool | None:
         """Set the work state in the session's registry entry, if ``applies`` returns true for that entry.
 
         The work state in a row's entry that another program wrote is left to that program's hooks.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from sotbus.agents.hook import session
 from sotbus.agents.hook.record_update import open_update
 from sotbus.client.session.record import OwnRecordEditor, is_current, is_replaced
-from sotbus.client.session.states import Activity
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall

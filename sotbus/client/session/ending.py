@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.resume_prompt import resume_prompt
-from sotbus.client.session.status import CLOSED, DIED, ENDED, Ending
+from sotbus.client.session.status import EndingKind, SessionEnding
 from sotbus.machine import harnesses
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from sotbus.client.session.record import Record
 
 
-def find_ending(record: Record, found_at: float, *, is_local: bool) -> Ending:
+def find_ending(record: Record, found_at: float, *, is_local: bool) -> SessionEnding:
     """Work out how the session of a record ended. The caller knows that it is not running.
 
     :param found_at: when that was found out. It is the time of an ending that no hook reported.
@@ -23,12 +23,17 @@ def find_ending(record: Record, found_at: float, *, is_local: bool) -> Ending:
     at = min(record.since, found_at) if record.ended else found_at
     is_in_turn = record.turn.is_running
     if record.closed or (not record.interactive and (record.ended or not is_in_turn)):
-        return Ending(CLOSED, at)
+        return SessionEnding(EndingKind.CLOSED, at)
     kind = harnesses.named(record.harness)
     if is_in_turn and is_local and kind is not None and record.transcript:  # no hook reports Esc in some agents
         is_in_turn = kind.harness.was_busy(record.transcript, record.process.pid) is not False
     has_died = not record.ended and bool(record.turn.activity) and kind is not None and kind.harness.reports_exit
-    return Ending(DIED if has_died else ENDED, at, was_in_turn=is_in_turn, was_woken=is_in_turn and record.turn.woken)
+    return SessionEnding(
+        EndingKind.DIED if has_died else EndingKind.ENDED,
+        at,
+        was_in_turn=is_in_turn,
+        was_woken=is_in_turn and record.turn.woken,
+    )
 
 
 def resume_command(record: Record, given: Sequence[str] = (), *, is_local: bool) -> tuple[list[str], str]:

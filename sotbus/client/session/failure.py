@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.record import WORKING
 from sotbus.client.session.states import FailureKind, OwnRetry
-from sotbus.client.session.status import FAILURES, Failure
+from sotbus.client.session.status import FAILURES, TurnFailure
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -76,23 +76,25 @@ class TurnEvent:
         self.resets_at += 0.0
 
 
-def recorded_failure(record: Record | None) -> Failure | None:
+def recorded_failure(record: Record | None) -> TurnFailure | None:
     """Return the run of failed turns in a session's record, or None if there is none."""
     return None if record is None else _describe(record.failure)
 
 
-def _describe(run: FailureRun) -> Failure | None:
+def _describe(run: FailureRun) -> TurnFailure | None:
     if run.kind not in FAILURES or not 0 < run.since <= run.at < MAX_TIME:
         return None
     resets_at = run.resets_at if 0 < run.resets_at - run.at < MAX_RESET_S else 0.0
-    failure = Failure(run.kind, run.since, run.at, resets_at)
+    failure = TurnFailure(run.kind, run.since, run.at, resets_at)
     failure.had_output = run.has_work
     failure.continues = run.own_retry == OwnRetry.WAITING
     failure.is_cancelled = run.own_retry == OwnRetry.CANCELLED
     return failure
 
 
-def find_failure(record: Record, events: Iterable[TurnEvent], now: float, *, is_busy: bool | None) -> Failure | None:
+def find_failure(
+    record: Record, events: Iterable[TurnEvent], now: float, *, is_busy: bool | None
+) -> TurnFailure | None:
     """Return a session's run of failed turns, or None if there is none.
 
     :param events: those of its transcript, newest first. Only the new ones are read.
@@ -108,7 +110,7 @@ def find_failure(record: Record, events: Iterable[TurnEvent], now: float, *, is_
 
 def is_in_attempt(record: Record) -> bool:
     """Check whether a turn has begun since the last failed one, and nothing has reported its end."""
-    return record.turn.activity == WORKING and record.turn.active_at > record.failure.at
+    return record.turn.activity == Activity.WORKING and record.turn.active_at > record.failure.at
 
 
 def catch_up(run: FailureRun, events: Iterable[TurnEvent]) -> bool:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.mail import SERVICE_VARIABLE
-from sotbus.client.session.record import IDLE, Record, RecordReader, Records, own_record_path
+from sotbus.client.session.record import Record, RecordReader, Records, own_record_path
 from sotbus.errors import NotJoined
 from sotbus.machine import harnesses
 from sotbus.machine.processes import has_exited
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -115,7 +116,7 @@ class Foreground:
         record = self._load_record()
         if subagent := self._client.session.subagent:  # the record's activity is that of its parent
             return subagent in self._first.subagents.finished or subagent not in record.subagents.finished
-        return record.turn.active_at < self._began + (0 if record.turn.activity == IDLE else LATE_HOOK_S)
+        return record.turn.active_at < self._began + (0 if record.turn.activity == Activity.IDLE else LATE_HOOK_S)
 
     def _may_be_in_background(self) -> bool:
         waited_s = self._client.clock() - self._began

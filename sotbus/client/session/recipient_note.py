@@ -10,26 +10,20 @@ from sotbus.client.session.node_note import ask_node
 from sotbus.client.session.node_presence import NodePresence, is_contained
 from sotbus.client.session.session import agent_key, namespace_mark
 from sotbus.client.session.status import (
-    BUDGET,
-    CLOSED,
-    DIED,
-    DONE,
-    ENDED,
     ENDINGS,
     FAILURES,
     IN_TURN,
     NO_WATCHER,
-    PARKED,
-    PAUSED,
-    SUSPENDED,
-    UNWAKEABLE,
+    EndingKind,
     Facts,
+    ObstacleKind,
     Status,
     describe_state,
     judge,
 )
 from sotbus.machine import harnesses
 from sotbus.machine.processes import is_stopped
+from sotbus.wire.activity import Activity
 from sotbus.wire.listing import DOWN, SERVICE_STATES
 from sotbus.wire.message import shown
 
@@ -51,7 +45,7 @@ def describe(
     """
     wakes = status.is_woken_by(is_person=by_person, is_quiet=is_quiet)
     start = f"{name} {_condition(status)}"
-    if status.obstacle in (DIED, ENDED):
+    if status.obstacle in (EndingKind.DIED, EndingKind.ENDED):
         return f"{start}, and reads no mail until it is resumed"
     if status.pause and status.doing in SERVICE_STATES and has_deadline:
         return f"{start}, and runs your request only if it is resumed in time"
@@ -61,7 +55,7 @@ def describe(
         return f"{start}, and runs your request only if it starts again in time"
     if status.doing == DOWN:
         return f"{start}. Your message is stored, and is handled when the service starts again; {ONCE}"
-    if status.doing == SUSPENDED:
+    if status.doing == Activity.SUSPENDED:
         return start
     if status.has_menu:
         return f"{start}. Your message is stored, but no mail wakes it until its user has answered the menu; {ONCE}"
@@ -71,13 +65,13 @@ def describe(
             f"{start}, and {when}nothing can wake it: {status.unwakeable}. Your message is stored, and is "
             f"read when the session is next active; {ONCE}"
         )
-    if status.obstacle in (records.BLOCKED, CLOSED):
+    if status.obstacle in (ObstacleKind.BLOCKED, EndingKind.CLOSED):
         return start
     if status.pause or status.obstacle:
         return f"{start}. {_outlook(status, by_person=by_person, wakes=wakes)}"
     if status.sleeps_until and wakes:
         return f"{name} is asleep, and is being woken to read it"
-    is_idle = status.doing in (records.IDLE, DONE)
+    is_idle = status.doing in (Activity.IDLE, Activity.DONE)
     if is_idle and is_quiet:
         return f"{start}, and a quiet message does not wake it"
     if is_idle and wakes:
@@ -88,9 +82,10 @@ def describe(
 def _condition(status: Status) -> str:
     """Name a recipient's obstacle or else its state, and its pause, in words that follow its name."""
     pause = PAUSE_REASONS.get(status.pause)
-    if pause and (status.state == PAUSED or status.obstacle in (BUDGET, PAUSED)):
+    if pause and (status.state == Activity.PAUSED or status.obstacle in (ObstacleKind.BUDGET, ObstacleKind.PAUSED)):
         return f"is {pause}"
-    if status.obstacle in (SUSPENDED, CLOSED, UNWAKEABLE):  # its state tells a sender more
+    # For these obstacles, its state tells a sender more.
+    if status.obstacle in (ObstacleKind.SUSPENDED, EndingKind.CLOSED, ObstacleKind.UNWAKEABLE):
         text = f"is {describe_state(status.doing)}"
     else:
         text = status.sentence()
@@ -144,7 +139,7 @@ def judge_holder(client: Client, handle: str, entry: Entry) -> Status:
 
         facts.service = read_run(entry, client.session, client.clock())
     elif entry.has_exited(client.session):
-        return Status(PARKED)
+        return Status(Activity.PARKED)
     if facts.is_alive is False and facts.record is not None:
         from sotbus.client.session.ending import find_ending
 

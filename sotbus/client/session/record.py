@@ -31,13 +31,14 @@ from sotbus.client.session.record_parts import (
     TurnState,
     WakeBudget,
 )
-from sotbus.client.session.states import Activity, FailureKind, OwnRetry, PauseReason, Restricted
+from sotbus.client.session.states import FailureKind, OwnRetry, PauseReason, Restricted
 from sotbus.client.state_folder import find_state_folder
 from sotbus.errors import RegistryUnreadable
 from sotbus.folder.folder import make_folders, open_regular, read_file, remove_quietly, replace_file
 from sotbus.folder.lock import flock
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.processes import ProcessId, is_alive, pid_namespace
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -64,8 +65,6 @@ if TYPE_CHECKING:
         @property
         def session(self) -> Session: ...
 
-
-IDLE, WORKING, BLOCKED = Activity.IDLE.value, Activity.WORKING.value, Activity.BLOCKED.value
 
 ENDED_KEPT_S = 86_400
 """Seconds to keep the record of an ended conversation, so that late hooks and the node see that it has ended."""

@@ -12,7 +12,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.states import Activity, FailureKind, OwnRetry, PauseReason
+from sotbus.client.session.states import FailureKind, OwnRetry, PauseReason
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterable

@@ -13,7 +13,7 @@ from sotbus.client.session import restrictions
 from sotbus.client.session.ending import find_ending, resume_command
 from sotbus.client.session.provider import find_provider
 from sotbus.client.session.record import Record, Records, paths_in, read
-from sotbus.client.session.status import DIED, RESUME_BY_HAND
+from sotbus.client.session.status import RESUME_BY_HAND, EndingKind
 from sotbus.errors import NotHere, SlotTaken, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine import harnesses
@@ -158,7 +158,7 @@ class Resumable:
         if _last_active(record) < now - RECENT_S or self._runs(record):
             return False
         ending = find_ending(record, now, is_local=not self._is_contained(record))
-        return ending.how == DIED or ending.was_woken
+        return ending.how == EndingKind.DIED or ending.was_woken
 
     def _find_running(self, record: Record) -> str:
         """Say where a conversation runs, under any of its IDs; return ``""`` if it does not."""

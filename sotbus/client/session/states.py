@@ -7,16 +7,6 @@ enums with ``==``, not with ``is``. ``NONE`` is false, as its empty string is.
 from enum import StrEnum
 
 
-class Activity(StrEnum):
-    """What a session is doing. Hooks report the first three, and a session may also declare ``DONE``."""
-
-    NONE = ""
-    IDLE = "idle"
-    WORKING = "working"
-    BLOCKED = "blocked"
-    DONE = "done"
-
-
 class PauseReason(StrEnum):
     """The reason for a session's pause."""
 

@@ -6,12 +6,14 @@ A caller with fewer facts gets a status that says less, but never something else
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from dataclasses import KW_ONLY, dataclass, field
+from enum import StrEnum
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.session.budget import PAUSE_REASONS, how_to_resume
-from sotbus.client.session.record import BLOCKED, IDLE, WORKING
-from sotbus.client.session.states import PauseReason
+from sotbus.client.session.states import FailureKind, PauseReason
 from sotbus.machine.times import local_minute
+from sotbus.wire.activity import Activity
 from sotbus.wire.listing import DOWN, INBOX, UP
 from sotbus.wire.message import stamp
 
@@ -21,49 +23,56 @@ if TYPE_CHECKING:
 
 NEVER = float("inf")
 
-DONE, SUSPENDED, PARKED, PAUSED = "done", "suspended", "parked", "paused"
-"""The activities of a session besides ``IDLE``, ``WORKING`` and ``BLOCKED``. ``PAUSED`` is only a ``state``."""
 
-LIMIT, OUTAGE, LOGIN, FAILED = FAILURES = ("limit", "outage", "login", "failed")
-"""The obstacles after a failed turn. The first two may pass by themselves."""
+class ObstacleKind(StrEnum):
+    """The obstacles of a running session or of a service, apart from a failed turn, which has a ``FailureKind``."""
 
-DIED, ENDED, CLOSED = ENDINGS = ("died", "ended", "closed")
-"""The obstacles of a session that is not running. ``ENDED``: a signal may have ended it, or nothing shows how."""
+    NONE = ""
+    BLOCKED = "blocked"
+    UNJOINED = "unjoined"  # a spawned agent is overdue to join
+    BUDGET = "budget"  # paused, because its wake budget ran out
+    PAUSED = "paused"  # by the person
+    SUSPENDED = "suspended"
+    UNWAKEABLE = "unwakeable"
+    UNREAD = "unread"
+    SILENT = "silent"
+    ASLEEP = "asleep"  # it sleeps in its turn, and no wake can end that
+    DOWN = "down"
+    DYING = "dying"
+    STUCK = "stuck"
+    UNSENT = "unsent"
 
-BUDGET, UNWAKEABLE, UNREAD, SILENT = PauseReason.SPENT, "unwakeable", "unread", "silent"
 
-ASLEEP = "asleep"
-"""The obstacle of an agent that sleeps in its turn, if no wake can end that."""
+class EndingKind(StrEnum):
+    """The obstacles of a session that is not running."""
 
-STARTING, UNJOINED = "starting", "unjoined"
-"""The state of a spawned agent that has not joined, and its obstacle once that is overdue."""
+    NONE = ""
+    DIED = "died"
+    ENDED = "ended"  # a signal may have ended it, or nothing shows how
+    CLOSED = "closed"
 
-DYING, STUCK, UNSENT = "dying", "stuck", "unsent"
-SERVICE_OBSTACLES = (DOWN, DYING, STUCK, UNSENT)
+
+AnyObstacle = ObstacleKind | FailureKind | EndingKind
+
+FAILURES = (FailureKind.LIMIT, FailureKind.OUTAGE, FailureKind.LOGIN, FailureKind.FAILED)
+ENDINGS = (EndingKind.DIED, EndingKind.ENDED, EndingKind.CLOSED)
+
+SERVICE_OBSTACLES = (ObstacleKind.DOWN, ObstacleKind.DYING, ObstacleKind.STUCK, ObstacleKind.UNSENT)
 """The obstacles of a service. Its state is ``UP`` or ``DOWN``."""
 
-RUNNING = "running"
-"""The state of a live recipient that does not report what it is doing, such as a terminal."""
-
-CLEARED = "cleared"
-"""The state of a recipient that a new conversation has replaced, as by ``/clear``."""
-
-PERSON = "person"
-"""The state of the person's inbox in the notice of an unanswered message. Elsewhere it is ``INBOX``."""
-
-STATES = {
-    IDLE: "idle",
-    WORKING: "working",
-    DONE: "done",
-    STARTING: "starting, and has not joined yet",
-    RUNNING: "running, but does not report what it is doing",
-    BLOCKED: "blocked, waiting for its user",
-    SUSPENDED: "suspended, and reads no mail until its user continues it",
-    PAUSED: "paused, and only its user can resume it",
-    PARKED: "closed, and reads no mail until it is resumed",
-    ENDED: "no longer running",
-    CLEARED: "in a new conversation, which does not know your message",
-    **dict.fromkeys((INBOX, PERSON), "a person's inbox; an answer may take hours"),
+STATES: dict[str, str] = {
+    Activity.IDLE: "idle",
+    Activity.WORKING: "working",
+    Activity.DONE: "done",
+    Activity.STARTING: "starting, and has not joined yet",
+    Activity.RUNNING: "running, but does not report what it is doing",
+    Activity.BLOCKED: "blocked, waiting for its user",
+    Activity.SUSPENDED: "suspended, and reads no mail until its user continues it",
+    Activity.PAUSED: "paused, and only its user can resume it",
+    Activity.PARKED: "closed, and reads no mail until it is resumed",
+    Activity.ENDED: "no longer running",
+    Activity.CLEARED: "in a new conversation, which does not know your message",
+    **dict.fromkeys((INBOX, Activity.PERSON), "a person's inbox; an answer may take hours"),
 }
 """The words that tell a sender each state of its recipient. They follow "is"."""
 
@@ -100,13 +109,13 @@ DYING_RUNS = 3
 CONTINUE_S = 120.0
 """Seconds after the reset of a limit in which an agent program continues by itself. Claude Code takes up to 104."""
 
-IN_TURN: dict[str, str] = {WORKING: "working", BLOCKED: "waiting for user input"}
+IN_TURN: dict[str, str] = {Activity.WORKING: "working", Activity.BLOCKED: "waiting for user input"}
 BUSY = "agent reports busy"
 
 NO_WATCHER = "no hook of it waits for mail"
 
 
-class Obstacle:
+class Obstacle(NamedTuple):
     """One reason why a session does not read its mail.
 
     :param sentence: the text that follows the session's name.
@@ -116,14 +125,11 @@ class Obstacle:
     :param early_s: after how long the sender of a message that expects an answer is told.
     """
 
-    __slots__ = ("condition", "early_s", "patience_s", "remedy", "sentence")
-
-    def __init__(self, sentence: str, remedy: str, patience_s: float, condition: str, early_s: float) -> None:
-        self.sentence = sentence
-        self.remedy = remedy
-        self.patience_s = patience_s
-        self.condition = condition
-        self.early_s = early_s
+    sentence: str
+    remedy: str
+    patience_s: float
+    condition: str
+    early_s: float
 
 
 SETTLE_S = 2.0
@@ -142,145 +148,162 @@ _DESPAWN = "run 'sotbus despawn {name}'"
 RESUME_BY_HAND = "start it again where it ran, and resume its conversation there"
 _RESUME_PAUSED = how_to_resume("{name}")
 
-OBSTACLES = {
-    BLOCKED: Obstacle(f"is {STATES[BLOCKED]}", "answer it in its own terminal", 300, "", PRESENT_S),
-    UNJOINED: Obstacle(
+OBSTACLES: dict[str, Obstacle] = {
+    ObstacleKind.BLOCKED: Obstacle(
+        f"is {STATES[Activity.BLOCKED]}", "answer it in its own terminal", 300, "", PRESENT_S
+    ),
+    ObstacleKind.UNJOINED: Obstacle(
         "has not joined since it was spawned, and probably waits at a dialog",
         f"answer it in its own terminal, or {_DESPAWN}",
         300,
         "",
         300,
     ),
-    BUDGET: Obstacle(f"is {PAUSE_REASONS[PauseReason.SPENT]}", _RESUME_PAUSED, 0, "", SETTLE_S),
-    PAUSED: Obstacle(f"is {PAUSE_REASONS[PauseReason.MANUAL]}", _RESUME_PAUSED, NEVER, "", SETTLE_S),
-    LIMIT: Obstacle("has hit a usage limit", "type a prompt into it once the limit has reset", 600, _NO_SUCCESS, 600),
-    OUTAGE: Obstacle("cannot reach its model", "type a prompt into it once the model is back", 600, _NO_SUCCESS, 600),
-    LOGIN: Obstacle(
+    ObstacleKind.BUDGET: Obstacle(f"is {PAUSE_REASONS[PauseReason.SPENT]}", _RESUME_PAUSED, 0, "", SETTLE_S),
+    ObstacleKind.PAUSED: Obstacle(f"is {PAUSE_REASONS[PauseReason.MANUAL]}", _RESUME_PAUSED, NEVER, "", SETTLE_S),
+    FailureKind.LIMIT: Obstacle(
+        "has hit a usage limit", "type a prompt into it once the limit has reset", 600, _NO_SUCCESS, 600
+    ),
+    FailureKind.OUTAGE: Obstacle(
+        "cannot reach its model", "type a prompt into it once the model is back", 600, _NO_SUCCESS, 600
+    ),
+    FailureKind.LOGIN: Obstacle(
         "was refused by its model's service",
         "check its login and billing, then type a prompt into it",
         300,
         _NOT_TYPED,
         PRESENT_S,
     ),
-    FAILED: Obstacle(
+    FailureKind.FAILED: Obstacle(
         "has stopped at an error", "read the error in its terminal, then type a prompt", 300, _NOT_TYPED, PRESENT_S
     ),
-    DIED: Obstacle(
+    EndingKind.DIED: Obstacle(
         "has died",
         _RESUME,
         60,
         f"it was in a turn, or had jobs or expectations open; after 10 minutes if {_MAIL}",
         SETTLE_S,
     ),
-    ENDED: Obstacle(
-        f"is {STATES[ENDED]}",
+    EndingKind.ENDED: Obstacle(
+        f"is {STATES[Activity.ENDED]}",
         _RESUME,
         60,
         f"it was in a turn that mail began, or had jobs or expectations open; after 10 minutes if {_MAIL}",
         SETTLE_S,
     ),
-    CLOSED: Obstacle("was closed", _RESUME, 600, "a job's result, an awaited reply or your mail waits", SETTLE_S),
-    SUSPENDED: Obstacle("is suspended", "run 'fg' in its terminal", 600, _MAIL, PRESENT_S),
-    UNWAKEABLE: Obstacle("cannot be woken", "type a prompt into it, or run 'sotbus doctor'", 600, _MAIL, PRESENT_S),
-    UNREAD: Obstacle("has not read its mail", "look at its terminal, and type a prompt into it", 600, _MAIL, 600),
-    SILENT: Obstacle(
+    EndingKind.CLOSED: Obstacle(
+        "was closed", _RESUME, 600, "a job's result, an awaited reply or your mail waits", SETTLE_S
+    ),
+    ObstacleKind.SUSPENDED: Obstacle("is suspended", "run 'fg' in its terminal", 600, _MAIL, PRESENT_S),
+    ObstacleKind.UNWAKEABLE: Obstacle(
+        "cannot be woken", "type a prompt into it, or run 'sotbus doctor'", 600, _MAIL, PRESENT_S
+    ),
+    ObstacleKind.UNREAD: Obstacle(
+        "has not read its mail", "look at its terminal, and type a prompt into it", 600, _MAIL, 600
+    ),
+    ObstacleKind.SILENT: Obstacle(
         "is working, but has shown no sign of progress for an hour",
         "look at its terminal; a command may hang",
         SILENT_S,
         _MAIL,
         SILENT_S,
     ),
-    ASLEEP: Obstacle("is asleep", "type a prompt into it, since mail cannot end its sleep", 600, _MAIL, 600),
-    DOWN: Obstacle("is down", "start the service again; it then handles what waits", DOWN_S, _WORK, SETTLE_S),
-    DYING: Obstacle("keeps dying", "read its log", DOWN_S, _REQUEST, NEVER),
-    STUCK: Obstacle(
+    ObstacleKind.ASLEEP: Obstacle(
+        "is asleep", "type a prompt into it, since mail cannot end its sleep", 600, _MAIL, 600
+    ),
+    ObstacleKind.DOWN: Obstacle(
+        "is down", "start the service again; it then handles what waits", DOWN_S, _WORK, SETTLE_S
+    ),
+    ObstacleKind.DYING: Obstacle("keeps dying", "read its log", DOWN_S, _REQUEST, NEVER),
+    ObstacleKind.STUCK: Obstacle(
         "is up, but has finished no request for an hour",
         "read its log; a handler may hang",
         STUCK_S,
         _REQUEST,
         NEVER,
     ),
-    UNSENT: Obstacle("is up, but cannot send its replies", "read its log, which says why", UNSENT_S, "", NEVER),
+    ObstacleKind.UNSENT: Obstacle(
+        "is up, but cannot send its replies", "read its log, which says why", UNSENT_S, "", NEVER
+    ),
 }
 """Every obstacle. docs/why-no-answer.md is generated from this table."""
 
 
-class Failure:
+@dataclass(eq=False)
+class TurnFailure:
     """A run of failed turns. It ends when the model answers again, or the person takes over.
 
     It never holds the error's text, which is untrusted and may contain a key.
 
-    :param kind: the last error's kind, one of ``FAILURES``.
+    :param kind: the last error's kind.
     :param since: when the first turn failed, and ``at`` when the last one did, in seconds since the epoch.
     :param resets_at: when the limit resets, or 0 if that is unknown.
     """
 
-    def __init__(self, kind: str, since: float, at: float, resets_at: float = 0.0) -> None:
-        self.kind = kind
-        self.since = since
-        self.at = at
-        self.resets_at = resets_at
-        self.had_output = False
-        """True if the model had answered in the turn that failed first, so that its work was cut short."""
-        self.continues = False
-        """True while the agent program itself waits to continue."""
-        self.is_cancelled = False
-        """True if the person has cancelled that wait."""
+    kind: FailureKind
+    since: float
+    at: float
+    resets_at: float = 0.0
+    had_output: bool = False
+    """True if the model had answered in the turn that failed first, so that its work was cut short."""
+    continues: bool = False
+    """True while the agent program itself waits to continue."""
+    is_cancelled: bool = False
+    """True if the person has cancelled that wait."""
 
 
-class Ending:
+@dataclass(eq=False)
+class SessionEnding:
     """The way in which a session stopped running.
 
-    :param how: one of ``ENDINGS``.
     :param at: when it ended, or when that was found out, in seconds since the epoch.
     :param was_in_turn: whether a turn was running, and ``was_woken`` whether mail had begun that turn.
     :param survivor: the name of the session that still runs its conversation in another process, or ``""``.
     """
 
-    def __init__(
-        self, how: str, at: float, *, was_in_turn: bool = False, was_woken: bool = False, survivor: str = ""
-    ) -> None:
-        self.how = how
-        self.at = at
-        self.was_in_turn = was_in_turn
-        self.was_woken = was_woken
-        self.survivor = survivor
+    how: EndingKind
+    at: float
+    _: KW_ONLY
+    was_in_turn: bool = False
+    was_woken: bool = False
+    survivor: str = ""
 
 
+@dataclass(eq=False)
 class Start:
     """The start of a spawned agent that has not joined.
 
     :param at: when it was spawned, in seconds since the epoch.
     """
 
-    def __init__(self, at: float) -> None:
-        self.at = at
-        self.is_awaited = False
-        """True if it should join by itself, or mail waits for it. Otherwise it may just lack its first prompt."""
-        self.attach = ""
-        """The shell command that shows its terminal."""
+    at: float
+    is_awaited: bool = False
+    """True if it should join by itself, or mail waits for it. Otherwise it may just lack its first prompt."""
+    attach: str = ""
+    """The shell command that shows its terminal."""
 
 
+@dataclass(eq=False, kw_only=True)
 class ServiceRun:
     """The facts about a service. Times are in seconds since the epoch, and 0 means unknown.
 
     :param changed_at: when it started if it is up, or else when it ended.
     """
 
-    def __init__(self, *, is_up: bool, changed_at: float = 0.0, is_paused: bool = False) -> None:
-        self.is_up = is_up
-        self.is_paused = is_paused
-        self.changed_at = changed_at
-        self.waiting_since = 0.0
-        """Since when a request has waited. One that is running does not wait."""
-        self.unsent_since = 0.0
-        """Since when it has sent none of the replies that wait."""
-        self.active_at = 0.0
-        """When it last began or finished a request."""
-        self.restarts: list[float] = []
-        """When it was seen to have restarted, since it last finished a request or ran for ``DOWN_S``."""
+    is_up: bool
+    changed_at: float = 0.0
+    is_paused: bool = False
+    waiting_since: float = 0.0
+    """Since when a request has waited. One that is running does not wait."""
+    unsent_since: float = 0.0
+    """Since when it has sent none of the replies that wait."""
+    active_at: float = 0.0
+    """When it last began or finished a request."""
+    restarts: list[float] = field(default_factory=list)
+    """When it was seen to have restarted, since it last finished a request or ran for ``DOWN_S``."""
 
 
+@dataclass(eq=False)
 class Facts:
     """A caller's knowledge of a session. Each default means unknown. Times are in seconds since the epoch.
 
@@ -289,109 +312,109 @@ class Facts:
     :param budget: the config's ``wake.budget`` on its box.
     """
 
-    def __init__(self, record: Record | None, entry: Entry | None, budget: int, *, is_agent: bool) -> None:
-        self.record = record
-        self.entry = entry
-        self.budget = budget
-        self.is_agent = is_agent
-        self.is_shared = False
-        """Whether its process runs other conversations too."""
-        self.is_alive: bool | None = None
-        self.is_stopped = False
-        self.start: Start | None = None
-        self.service: ServiceRun | None = None
-        self.ending: Ending | None = None
-        self.can_resume: bool | None = None
-        """Whether ``sotbus spawn --resume`` can bring it back."""
-        self.resume_by = ""
-        """The name to give that command, if the session's usual name now means another one."""
-        self.is_busy: bool | None = None
-        """Whether the agent program's own files show a turn, and ``has_dialog`` whether they show a dialog."""
-        self.has_dialog: bool | None = None
-        self.own_file = ""
-        """The agent program's file that changes when ``is_busy`` does."""
-        self.sleeps_until = 0.0
-        """The end of a sleep that its model has begun in the running turn."""
-        self.can_end_sleep = False
-        """Whether a wake ends that sleep."""
-        self.failure: Failure | None = None
-        self.retries = False
-        """The config's ``wake.retry``."""
-        self.retry_at = 0.0
-        """When the node tries the failed turn again. It is in the past while that attempt runs."""
-        self.waker = ""
-        """The name of a waker that reaches it now."""
-        self.is_waker_untested = False
-        """True if only an attempt can show whether that waker reaches it, as with ``wake.command``."""
-        self.unwakeable = ""
-        """The reason why none does, with its remedy in ``wake_hint``."""
-        self.wake_hint = ""
-        self.wake_error = False
-        """True if that reason is an error of a waker or a mailbox, and not the lack of a waker."""
-        self.starts_watcher = False
-        """Whether its hooks start a watcher when a turn ends. Between turns, that may take until ``watcher_by``."""
-        self.watcher_by = 0.0
-        self.mail_since = 0.0
-        """When the oldest unread message that would wake it was filed."""
-        self.skipped_s = 0.0
-        """Seconds for which the box has slept, or its clock was set forward, since that and its last activity."""
-        self.woken_at = 0.0
-        """When it was last woken for that mail."""
-        self.refusal = ""
-        """The reason why the last attempt to wake it failed."""
-        self.is_asking = False
-        """Whether it waits in ``ask``, and so reads the reply without a wake."""
+    record: Record | None
+    entry: Entry | None
+    budget: int
+    _: KW_ONLY
+    is_agent: bool
+    is_shared: bool = False
+    """Whether its process runs other conversations too."""
+    is_alive: bool | None = None
+    is_stopped: bool = False
+    start: Start | None = None
+    service: ServiceRun | None = None
+    ending: SessionEnding | None = None
+    can_resume: bool | None = None
+    """Whether ``sotbus spawn --resume`` can bring it back."""
+    resume_by: str = ""
+    """The name to give that command, if the session's usual name now means another one."""
+    is_busy: bool | None = None
+    """Whether the agent program's own files show a turn, and ``has_dialog`` whether they show a dialog."""
+    has_dialog: bool | None = None
+    own_file: str = ""
+    """The agent program's file that changes when ``is_busy`` does."""
+    sleeps_until: float = 0.0
+    """The end of a sleep that its model has begun in the running turn."""
+    can_end_sleep: bool = False
+    """Whether a wake ends that sleep."""
+    failure: TurnFailure | None = None
+    retries: bool = False
+    """The config's ``wake.retry``."""
+    retry_at: float = 0.0
+    """When the node tries the failed turn again. It is in the past while that attempt runs."""
+    waker: str = ""
+    """The name of a waker that reaches it now."""
+    is_waker_untested: bool = False
+    """True if only an attempt can show whether that waker reaches it, as with ``wake.command``."""
+    unwakeable: str = ""
+    """The reason why none does, with its remedy in ``wake_hint``."""
+    wake_hint: str = ""
+    wake_error: bool = False
+    """True if that reason is an error of a waker or a mailbox, and not the lack of a waker."""
+    starts_watcher: bool = False
+    """Whether its hooks start a watcher when a turn ends. Between turns, that may take until ``watcher_by``."""
+    watcher_by: float = 0.0
+    mail_since: float = 0.0
+    """When the oldest unread message that would wake it was filed."""
+    skipped_s: float = 0.0
+    """Seconds for which the box has slept, or its clock was set forward, since that and its last activity."""
+    woken_at: float = 0.0
+    """When it was last woken for that mail."""
+    refusal: str = ""
+    """The reason why the last attempt to wake it failed."""
+    is_asking: bool = False
+    """Whether it waits in ``ask``, and so reads the reply without a wake."""
 
 
+@dataclass(eq=False)
 class Status:
     """A session's activity, and the obstacle that keeps it from reading its mail.
 
-    :param obstacle: a key of ``OBSTACLES``, or ``""``.
+    The kinds in the status of another node's session are plain strings.
+
+    :param obstacle: a key of ``OBSTACLES``, or ``NONE``.
     :param since: when the obstacle began, in seconds since the epoch; 0 if that is unknown.
     """
 
-    def __init__(self, doing: str, obstacle: str = "", since: float = 0.0) -> None:
-        self.doing = doing
-        self.obstacle = obstacle
-        self.since = since
-        self.detail = ""
-        """The obstacle's cause, in sotbus's or a waker's words."""
-        self.hint = ""
-        """A remedy that replaces the table's."""
-        self.resume_by: str | None = ""
-        """See :attr:`Facts.resume_by`; None if ``sotbus spawn --resume`` cannot bring it back."""
-        self.mail_wakes: bool | None = None
-        """Whether ordinary mail wakes it, now or when its present turn ends; None if that is unknown."""
-        self.person_wakes: bool | None = None
-        """The same for the person's mail."""
-        self.has_menu = False
-        """Whether the agent program shows a menu about its failed turn, which no wake passes."""
-        self.is_in_turn = False
-        """Whether its hooks or the agent program show a turn. ``doing`` may also be what the session has declared."""
-        self.sleeps_until = 0.0
-        """The end of the sleep that it is in, or 0."""
-        self.shows_turns = False
-        """Whether they would show one. Otherwise ``idle`` is only the default."""
-        self.resets_at = 0.0
-        self.retry_at = 0.0
-        """When a failed turn is tried again, by the node or by the agent program; 0 if it is not."""
-        self.defer_until = 0.0
-        """The time until which only the person's mail wakes it, because a turn would probably fail again."""
-        self.again_at = 0.0
-        """When the mail for which it was woken wakes it again; 0 if the wake loop's own rule applies."""
-        self.pause: PauseReason | str = PauseReason.NONE
-        """The reason for a pause, even if another obstacle outranks it."""
-        self.is_confirmed = True
-        """False if only a hook has reported the turn or dialog, whose end can go unreported."""
-        self.unwakeable = ""
-        """The reason why nothing can wake it. That is an obstacle only between turns."""
-        self.delay = ""
-        """The reason for not waking it now, apart from a pause; ``""`` if it may be woken."""
-        self.recheck_at = NEVER
-        """When ``delay`` may end without a change of its record, its entry or the agent program's file; 0: any time."""
-
-    def __repr__(self) -> str:
-        return f"<Status {self.doing}, {self.obstacle or 'no obstacle'}>"
+    doing: Activity | str
+    obstacle: AnyObstacle | str = ObstacleKind.NONE
+    since: float = 0.0
+    _: KW_ONLY
+    detail: str = ""
+    """The obstacle's cause, in sotbus's or a waker's words."""
+    hint: str = ""
+    """A remedy that replaces the table's."""
+    resume_by: str | None = ""
+    """See :attr:`Facts.resume_by`; None if ``sotbus spawn --resume`` cannot bring it back."""
+    mail_wakes: bool | None = None
+    """Whether ordinary mail wakes it, now or when its present turn ends; None if that is unknown."""
+    person_wakes: bool | None = None
+    """The same for the person's mail."""
+    has_menu: bool = False
+    """Whether the agent program shows a menu about its failed turn, which no wake passes."""
+    is_in_turn: bool = False
+    """Whether its hooks or the agent program show a turn. ``doing`` may also be what the session has declared."""
+    sleeps_until: float = 0.0
+    """The end of the sleep that it is in, or 0."""
+    shows_turns: bool = False
+    """Whether they would show one. Otherwise ``idle`` is only the default."""
+    resets_at: float = 0.0
+    retry_at: float = 0.0
+    """When a failed turn is tried again, by the node or by the agent program; 0 if it is not."""
+    defer_until: float = 0.0
+    """The time until which only the person's mail wakes it, because a turn would probably fail again."""
+    again_at: float = 0.0
+    """When the mail for which it was woken wakes it again; 0 if the wake loop's own rule applies."""
+    pause: PauseReason | str = PauseReason.NONE
+    """The reason for a pause, even if another obstacle outranks it."""
+    is_confirmed: bool = True
+    """False if only a hook has reported the turn or dialog, whose end can go unreported."""
+    unwakeable: str = ""
+    """The reason why nothing can wake it. That is an obstacle only between turns."""
+    delay: str = ""
+    """The reason for not waking it now, apart from a pause; ``""`` if it may be woken."""
+    recheck_at: float = NEVER
+    """When ``delay`` may end without a change of its record, its entry or the agent program's file; 0: any time."""
 
     @property
     def state(self) -> str:
@@ -399,12 +422,13 @@ class Status:
 
         A service stays ``up`` or ``down``, by which listings know it. Its pause is an obstacle.
         """
-        return PAUSED if self.pause and self.doing not in (BLOCKED, SUSPENDED, PARKED, UP, DOWN) else self.doing
+        is_outranked = self.doing in (Activity.BLOCKED, Activity.SUSPENDED, Activity.PARKED, UP, DOWN)
+        return Activity.PAUSED if self.pause and not is_outranked else self.doing
 
     @property
     def needs_terminal(self) -> bool:
         """Whether the obstacle is of a kind that a command ends, but here only typing into the session can."""
-        return self.obstacle in (BUDGET, PAUSED, *FAILURES) and self.person_wakes is False
+        return self.obstacle in (ObstacleKind.BUDGET, ObstacleKind.PAUSED, *FAILURES) and self.person_wakes is False
 
     @property
     def patience_s(self) -> float:
@@ -418,7 +442,7 @@ class Status:
 
     def _limited(self, wait_s: float) -> float:
         is_final = self.obstacle in FAILURES and not self.retry_at
-        return min(wait_s, OBSTACLES[FAILED].patience_s) if is_final else wait_s
+        return min(wait_s, OBSTACLES[FailureKind.FAILED].patience_s) if is_final else wait_s
 
     def is_woken_by(self, *, is_person: bool, is_quiet: bool = False) -> bool:
         """Check whether a message is known to wake the session."""
@@ -428,12 +452,12 @@ class Status:
 
     def sentence(self, *, with_detail: bool = True) -> str:
         """Describe the session, in words that follow its name."""
-        if self.doing == PARKED and not self.obstacle:  # a terminal or program, which nobody resumes
+        if self.doing == Activity.PARKED and not self.obstacle:  # a terminal or program, which nobody resumes
             return "is not running"
         if not self.obstacle:
             return f"is {describe_state(self.doing)}"
         text = OBSTACLES[self.obstacle].sentence
-        if self.obstacle == ASLEEP and self.sleeps_until:
+        if self.obstacle == ObstacleKind.ASLEEP and self.sleeps_until:
             text += f" until {local_minute(self.sleeps_until)}"
         if self.resets_at:
             text += f", which resets at {local_minute(self.resets_at)}"
@@ -447,11 +471,11 @@ class Status:
         """Return what the person can do about the obstacle, or ``""`` if there is none."""
         if self.has_menu:
             return "answer the menu in its own terminal"
-        if self.obstacle == DOWN and self.pause:
+        if self.obstacle == ObstacleKind.DOWN and self.pause:
             return f"start the service again, and run 'sotbus resume {name}'"
-        if self.obstacle == PAUSED and self.doing == UP:
+        if self.obstacle == ObstacleKind.PAUSED and self.doing == UP:
             return f"run 'sotbus resume {name}'"
-        if self.needs_terminal and self.obstacle in (BUDGET, PAUSED):
+        if self.needs_terminal and self.obstacle in (ObstacleKind.BUDGET, ObstacleKind.PAUSED):
             return f"run 'sotbus resume {name}', and type a prompt into it, since no mail can wake it"
         if self.retry_at and not self.hint:
             return f"wait, or run 'sotbus pause {name}' to stop the attempts"
@@ -466,7 +490,11 @@ def describe_state(state: str) -> str:
 
 def declared_state(entry: Entry | None) -> str:
     """Return the work state in a registry entry, or ``idle`` if it has no valid one."""
-    return entry.state if entry is not None and entry.state in (WORKING, BLOCKED, DONE) else IDLE
+    return (
+        entry.state
+        if entry is not None and entry.state in (Activity.WORKING, Activity.BLOCKED, Activity.DONE)
+        else Activity.IDLE
+    )
 
 
 def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
@@ -481,11 +509,11 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
         return _judge_down(facts.service, now)
     if facts.is_alive is False or (facts.record is not None and facts.record.ended):
         return _judge_ended(facts)
-    status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
+    status = Status(Activity.SUSPENDED if facts.is_stopped else _doing(facts))
     status.is_in_turn = _is_in_turn(facts)
     status.shows_turns = facts.is_busy is not None or bool(facts.record and facts.record.turn.activity)
-    status.is_confirmed = (facts.has_dialog if status.doing == BLOCKED else facts.is_busy) is not None
-    if status.doing == WORKING and now < facts.sleeps_until:
+    status.is_confirmed = (facts.has_dialog if status.doing == Activity.BLOCKED else facts.is_busy) is not None
+    if status.doing == Activity.WORKING and now < facts.sleeps_until:
         status.sleeps_until = facts.sleeps_until
     status.pause = _find_pause(facts)
     gets_watcher = facts.starts_watcher and (status.is_in_turn or now < facts.watcher_by)
@@ -528,42 +556,42 @@ def _judge_down(service: ServiceRun, now: float) -> Status:
     return status
 
 
-def _service_obstacle(service: ServiceRun, now: float) -> tuple[str, float]:
+def _service_obstacle(service: ServiceRun, now: float) -> tuple[AnyObstacle, float]:
     """Return the obstacle of a service, and when it began."""
     restarts = service.restarts
     is_restarting = len(restarts) >= DYING_RUNS and now - restarts[-1] < DOWN_S
     # A short burst of restarts may have ended in a run that is busy with a long request.
     if is_restarting and restarts[-1] - restarts[0] >= DOWN_S - PRESENT_S:
-        return DYING, restarts[0]
+        return ObstacleKind.DYING, restarts[0]
     if not service.is_up:
-        return DOWN, restarts[0] if is_restarting else service.changed_at
+        return ObstacleKind.DOWN, restarts[0] if is_restarting else service.changed_at
     if service.unsent_since:
-        return UNSENT, service.unsent_since
+        return ObstacleKind.UNSENT, service.unsent_since
     if service.is_paused:
-        return PAUSED, 0.0
+        return ObstacleKind.PAUSED, 0.0
     quiet_since = max(service.waiting_since, service.active_at, service.changed_at)
     if service.waiting_since and now - quiet_since >= STUCK_S:
-        return STUCK, quiet_since
-    return "", 0.0
+        return ObstacleKind.STUCK, quiet_since
+    return ObstacleKind.NONE, 0.0
 
 
 def _judge_start(facts: Facts, start: Start, now: float) -> Status:
     if facts.is_alive is False:  # it has no conversation to resume
-        status = Status(ENDED)
+        status = Status(Activity.ENDED)
     elif start.is_awaited and now - start.at >= JOIN_S:
-        status = Status(STARTING, UNJOINED, start.at)
+        status = Status(Activity.STARTING, ObstacleKind.UNJOINED, start.at)
         if start.attach:
             status.hint = f"run '{start.attach}' and answer it, or {_DESPAWN}"
     else:
-        status = Status(STARTING)
+        status = Status(Activity.STARTING)
     status.mail_wakes = False
     status.person_wakes = False
     return status
 
 
 def _judge_ended(facts: Facts) -> Status:
-    ending = facts.ending or Ending(ENDED, 0.0)
-    status = Status(PARKED, ending.how, ending.at)
+    ending = facts.ending or SessionEnding(EndingKind.ENDED, 0.0)
+    status = Status(Activity.PARKED, ending.how, ending.at)
     status.delay = "conversation ended"
     status.mail_wakes = False
     status.person_wakes = False
@@ -582,18 +610,18 @@ def _judge_ended(facts: Facts) -> Status:
 
 def _explain_obstacle(status: Status, facts: Facts) -> None:
     """Add the obstacle's cause, and a remedy if the table's would not help."""
-    if status.obstacle == UNWAKEABLE:
+    if status.obstacle == ObstacleKind.UNWAKEABLE:
         status.detail = facts.unwakeable
         status.hint = facts.wake_hint
-    elif status.obstacle == UNREAD and facts.refusal:
+    elif status.obstacle == ObstacleKind.UNREAD and facts.refusal:
         status.detail = facts.refusal
-    elif status.obstacle == UNREAD and facts.woken_at:
+    elif status.obstacle == ObstacleKind.UNREAD and facts.woken_at:
         status.detail = f"it was woken at {local_minute(facts.woken_at)}"
     elif status.obstacle in FAILURES and facts.failure is not None:
         _add_next_attempt(status, facts.failure, facts)
 
 
-def _add_next_attempt(status: Status, failure: Failure, facts: Facts) -> None:
+def _add_next_attempt(status: Status, failure: TurnFailure, facts: Facts) -> None:
     status.resets_at = failure.resets_at
     status.has_menu = _has_dialog(facts, status.doing)
     if failure.continues:
@@ -606,10 +634,11 @@ def _add_next_attempt(status: Status, failure: Failure, facts: Facts) -> None:
 def _person_wakes(facts: Facts, status: Status) -> bool | None:
     """Decide whether the person's mail, which passes pauses and failed turns, wakes a running session."""
     is_one_shot = facts.record is not None and not facts.record.interactive
-    waits_for_user = _has_dialog(facts, status.doing) or status.delay == IN_TURN[BLOCKED]
+    waits_for_user = _has_dialog(facts, status.doing) or status.delay == IN_TURN[Activity.BLOCKED]
     if is_one_shot or waits_for_user or facts.is_stopped or status.unwakeable:
         return False
-    if status.obstacle in (UNREAD, SILENT):  # earlier mail has not woken it, for an unknown reason
+    # earlier mail has not woken it, for an unknown reason
+    if status.obstacle in (ObstacleKind.UNREAD, ObstacleKind.SILENT):
         return None
     if not facts.waker or facts.is_waker_untested:
         return None
@@ -626,14 +655,15 @@ def _doing(facts: Facts) -> str:
     declared = declared_state(facts.entry)
     reported = (facts.record.turn.activity if facts.record is not None else "") or declared
     if facts.has_dialog:
-        return BLOCKED
-    if facts.is_busy and facts.has_dialog is False and reported == BLOCKED:  # no hook reports an answered dialog
-        return WORKING
+        return Activity.BLOCKED
+    # no hook reports an answered dialog
+    if facts.is_busy and facts.has_dialog is False and reported == Activity.BLOCKED:
+        return Activity.WORKING
     if facts.is_busy is False and reported in IN_TURN:  # nor an interrupted turn
-        return IDLE
+        return Activity.IDLE
     if facts.is_busy or reported in IN_TURN:
-        return BLOCKED if BLOCKED in (reported, declared) else WORKING
-    return IDLE if declared == WORKING else declared
+        return Activity.BLOCKED if Activity.BLOCKED in (reported, declared) else Activity.WORKING
+    return Activity.IDLE if declared == Activity.WORKING else declared
 
 
 def _is_in_turn(facts: Facts) -> bool:
@@ -648,12 +678,12 @@ def _delay(facts: Facts, status: Status, now: float) -> tuple[str, float]:
     if record is not None and not record.interactive:
         return "non-interactive run", NEVER
     if facts.is_stopped:
-        return SUSPENDED, 0.0
+        return Activity.SUSPENDED.value, 0.0
     if status.sleeps_until and facts.can_end_sleep:
         return "", NEVER
     if facts.is_busy is not None:
         # An agent program counts background subagents as work, even though the main agent is at its prompt.
-        only_subagents = record is not None and record.turn.activity == IDLE and bool(record.subagents.running)
+        only_subagents = record is not None and record.turn.activity == Activity.IDLE and bool(record.subagents.running)
         if facts.is_busy and not only_subagents:
             return BUSY, NEVER if facts.own_file else 0.0
     elif record is not None and record.turn.activity:
@@ -671,36 +701,41 @@ def _has_dialog(facts: Facts, doing: str) -> bool:
     """Check whether the agent program waits for an answer. A ``blocked`` that the agent has declared is no dialog."""
     if facts.has_dialog:
         return True
-    return doing == BLOCKED and facts.record is not None and facts.record.turn.activity == BLOCKED
+    return doing == Activity.BLOCKED and facts.record is not None and facts.record.turn.activity == Activity.BLOCKED
 
 
-def _obstacle(facts: Facts, status: Status, now: float, *, waits_for_wake: bool) -> tuple[str, float]:
+def _obstacle(facts: Facts, status: Status, now: float, *, waits_for_wake: bool) -> tuple[AnyObstacle, float]:
     """Return the obstacle of a running session that the person would have to remove first, and when it began."""
     record = facts.record
-    activity, active_at = (record.turn.activity, record.turn.active_at) if record is not None else ("", 0.0)
+    activity, active_at = (record.turn.activity, record.turn.active_at) if record is not None else (Activity.NONE, 0.0)
     if facts.is_stopped:
-        return SUSPENDED, 0.0
+        return ObstacleKind.SUSPENDED, 0.0
     if facts.service is not None:
         return _service_obstacle(facts.service, now)
     if _has_dialog(facts, status.doing):
         if facts.failure is not None:  # the agent program's menu about the failure
             return facts.failure.kind, facts.failure.since
-        return BLOCKED, active_at if activity == BLOCKED else 0.0
+        return ObstacleKind.BLOCKED, active_at if activity == Activity.BLOCKED else 0.0
     if status.pause and record is not None:
-        return BUDGET if status.pause == PauseReason.SPENT else PAUSED, record.budget.paused_at
+        kind = ObstacleKind.BUDGET if status.pause == PauseReason.SPENT else ObstacleKind.PAUSED
+        return kind, record.budget.paused_at
     if facts.failure is not None:
         return facts.failure.kind, facts.failure.since
     if not facts.is_agent or facts.is_asking or (record is not None and not record.interactive):
-        return "", 0.0
+        return ObstacleKind.NONE, 0.0
     if status.sleeps_until and not facts.can_end_sleep:
-        return ASLEEP, active_at
+        return ObstacleKind.ASLEEP, active_at
     # A time far in the future is from before the clock was set back.
     quiet_since = max(active_at if active_at < now + READ_S else 0.0, facts.mail_since) + facts.skipped_s
     if _is_in_turn(facts) and not status.sleeps_until:
-        return (SILENT, quiet_since) if facts.mail_since and now - quiet_since >= SILENT_S else ("", 0.0)
+        return (
+            (ObstacleKind.SILENT, quiet_since)
+            if facts.mail_since and now - quiet_since >= SILENT_S
+            else (ObstacleKind.NONE, 0.0)
+        )
     if status.unwakeable:
-        return UNWAKEABLE, 0.0
+        return ObstacleKind.UNWAKEABLE, 0.0
     if waits_for_wake:
         quiet_since = max(quiet_since, facts.woken_at)
     is_late = facts.mail_since and now - quiet_since >= READ_S
-    return (UNREAD, facts.mail_since) if is_late else ("", 0.0)
+    return (ObstacleKind.UNREAD, facts.mail_since) if is_late else (ObstacleKind.NONE, 0.0)

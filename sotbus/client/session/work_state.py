@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING
 from sotbus.errors import BadRequest, NotJoined, TooLarge
 from sotbus.folder.registry.entry import Entry
 from sotbus.wire import message
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.client.session.client import Client
 
-STATES = ("working", "blocked", "idle", "done")
+STATES = tuple(state.value for state in (Activity.WORKING, Activity.BLOCKED, Activity.IDLE, Activity.DONE))
 """The states that a session may declare; ``done`` becomes ``idle`` once a person has seen it."""
 
 MAX_SUMMARY_CHARACTERS = 500

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.client.session.record import BLOCKED
-from sotbus.client.session.status import LIMIT, OUTAGE
+from sotbus.client.session.states import FailureKind
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
-    from sotbus.client.session.status import Facts, Failure
+    from sotbus.client.session.status import Facts, TurnFailure
     from sotbus.state.store.store import Store
 
 DELAYS_S = (120.0, 240.0, 480.0, 960.0, 1800.0)
@@ -27,7 +27,7 @@ GIVE_UP_S = 12 * 3600.0
 STAGGER_S = 4.0
 """Minimum seconds between the attempts of two sessions. They usually share an account, and so fail together."""
 
-CAUSES = {LIMIT: "a usage limit", OUTAGE: "an outage of the model's service"}
+CAUSES = {FailureKind.LIMIT: "a usage limit", FailureKind.OUTAGE: "an outage of the model's service"}
 """The kinds of failure that may pass by themselves."""
 
 
@@ -62,7 +62,7 @@ class Attempts:
         rows = store.read(f"SELECT session, {', '.join(Run._fields)} FROM failed_turns")
         self.runs = {key: Run(*values) for key, *values in rows}
 
-    def find(self, key: str, failure: Failure) -> Run:
+    def find(self, key: str, failure: TurnFailure) -> Run:
         """Return the stored run to which a session's failure belongs, or else a new run, which is not stored."""
         run = self.runs.get(key)
         if run is not None and run.since == failure.since:
@@ -107,7 +107,7 @@ class Attempts:
             return 0.0
         return max(due_at, now + STAGGER_S)
 
-    def _may_retry(self, failure: Failure, facts: Facts) -> bool:
+    def _may_retry(self, failure: TurnFailure, facts: Facts) -> bool:
         """Check whether the config, the kind of failure and the session's state allow further attempts."""
         if not self.is_on or failure.kind not in CAUSES:
             return False
@@ -118,7 +118,7 @@ class Attempts:
             return False
         has_dialog = facts.has_dialog
         if has_dialog is None:  # the agent program's own files do not say
-            has_dialog = record.turn.activity == BLOCKED
+            has_dialog = record.turn.activity == Activity.BLOCKED
         if has_dialog:
             return False
         return not record.budget.pause_reason(facts.budget)

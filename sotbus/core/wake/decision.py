@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.client.session.status import PAUSED
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -122,7 +122,7 @@ def decide(facts: WakeFacts) -> Decision:
     if facts.unread is None or status is None:
         return NoMail()
     if not facts.passes_pause:
-        return Delay(PAUSED, facts.unread)
+        return Delay(Activity.PAUSED.value, facts.unread)
     mail = facts.waking
     if mail is None:
         return Delay(NotWoken.DEFERRED, facts.unread, until=status.defer_until)

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import service_mark
 from sotbus.client.session.failure import find_failure
-from sotbus.client.session.record import IDLE
 from sotbus.client.session.status import Facts, Status, judge
 from sotbus.core.wake.mail import holds
 from sotbus.core.wake.wakers import wake_key
@@ -19,6 +18,7 @@ from sotbus.machine import system
 from sotbus.machine.processes import is_stopped
 from sotbus.state.sessions.directory import own_entry
 from sotbus.state.standstill import PastTimes, Skips
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -203,7 +203,7 @@ class TurnFacts:
 
     def _is_turn_of_earlier_run(self, record: Record) -> bool:
         """Check whether the unfinished turn in a transcript is one that was killed before the session was resumed."""
-        if record.turn.activity != IDLE:
+        if record.turn.activity != Activity.IDLE:
             return False
         try:
             written_at = os.stat(record.transcript).st_mtime

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import trio
 
 from sotbus.client.session.recipient_note import describe, judge_holder
-from sotbus.client.session.record import WORKING
-from sotbus.client.session.status import PARKED, UNWAKEABLE, ServiceRun, Status, judge, judge_service
+from sotbus.client.session.status import ObstacleKind, ServiceRun, Status, judge, judge_service
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.shared_thread import SharedThread
@@ -21,6 +20,7 @@ from sotbus.state.sessions.names import name_in_commands
 from sotbus.state.sessions.successors import is_same_conversation
 from sotbus.state.status_fields import add_status, read_status
 from sotbus.state.values import hung, in_thread
+from sotbus.wire.activity import Activity
 from sotbus.wire.deadline import UNTIL
 from sotbus.wire.kinds import Proof, RecipientKind, SenderKind
 from sotbus.wire.label import clean
@@ -161,7 +161,7 @@ class RecipientNotes:
             parent, _, agent_id = sent.mailbox.partition("/")
             session = self._session(parent)
             named = self._router.recipients.children.named(session.instance, agent_id) if session else ()
-            return _Recipient(next((child.name for child in named), ""), Status(WORKING))
+            return _Recipient(next((child.name for child in named), ""), Status(Activity.WORKING))
         if sent.kind == RecipientKind.HANDLE:
             entry = Entry.find_or_empty(agents, sent.mailbox)
             name = sent.to_name or sent.mailbox
@@ -179,7 +179,7 @@ class RecipientNotes:
         else:
             return None
         if not (session.harness or self._instances.is_live(session)):
-            return _Recipient(name, Status(PARKED), public_name=public_name)
+            return _Recipient(name, Status(Activity.PARKED), public_name=public_name)
         found = await self._describe(name, session, agents)
         return found._replace(public_name=public_name)
 
@@ -240,7 +240,8 @@ def _build_note(
     )
     if found.public_name is not None:
         note["public_name"] = clean(found.public_name) or ""
-    if found.awaits and status.obstacle in ("", UNWAKEABLE):  # its wait has just ended, and it needs no wake
+    # its wait has just ended, and it needs no wake
+    if found.awaits and status.obstacle in ("", ObstacleKind.UNWAKEABLE):
         note.update(unwakeable="", note=f"{shown_name} was waiting for this reply, and has it now")
         return note
     note["unwakeable"] = status.unwakeable

@@ -16,8 +16,7 @@ import trio
 
 from sotbus.client.session import record as records
 from sotbus.client.session.agent_text import read_last_words, read_request
-from sotbus.client.session.record import BLOCKED, IDLE, WORKING
-from sotbus.client.session.status import DONE, PARKED, PAUSED, STARTING, judge
+from sotbus.client.session.status import judge
 from sotbus.errors import BadRequest
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.routing import RunsElsewhere
@@ -26,6 +25,7 @@ from sotbus.machine.text import bounded
 from sotbus.node.handlers.overview import escape_surrogates
 from sotbus.node.handlers.show_places import find_places
 from sotbus.state.values import in_thread
+from sotbus.wire.activity import Activity
 from sotbus.wire.address import AtHandle, Instance, Name, parse, parse_target
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.errors import Ambiguous, NotFound
@@ -167,7 +167,9 @@ class ShowService:
             return None
         status = self._rows.handle_status(name, entry)
         shown = self._begin(self._rows.handle_row(name, entry, status, self._router.host))
-        shown.update(folder=entry.root, since=status.since, at_work=status.doing in (WORKING, STARTING))
+        shown.update(
+            folder=entry.root, since=status.since, at_work=status.doing in (Activity.WORKING, Activity.STARTING)
+        )
         return shown
 
     def _find_session(self, instance: str) -> RegisteredSession | None:
@@ -192,7 +194,7 @@ class ShowService:
             shown["folder"] = record.folder or session.cwd
             if last_words := read_last_words(self._client, record):
                 shown.update(last_words=last_words, said_at=record.turn.words_at)
-            if status.doing == BLOCKED and (request := read_request(self._client, record)):
+            if status.doing == Activity.BLOCKED and (request := read_request(self._client, record)):
                 shown["request"] = request
             elif facts.is_alive and facts.record is not None and (question := _read_question(facts.record)):
                 shown["request"] = question
@@ -224,10 +226,10 @@ def _first_line(text: str) -> str:
 
 
 def _is_at_work(facts: Facts, status: Status) -> bool:
-    if status.doing == WORKING:
+    if status.doing == Activity.WORKING:
         return facts.failure is None or bool(facts.is_busy)
     is_woken_soon = bool(facts.mail_since) and facts.is_agent and status.mail_wakes is not False
-    return status.doing in (IDLE, DONE) and is_woken_soon and not status.obstacle
+    return status.doing in (Activity.IDLE, Activity.DONE) and is_woken_soon and not status.obstacle
 
 
 def _find_since(facts: Facts, status: Status) -> float:
@@ -235,15 +237,15 @@ def _find_since(facts: Facts, status: Status) -> float:
     record = facts.record
     if facts.service is not None:
         return facts.service.changed_at
-    if status.state == PARKED or record is None:
+    if status.state == Activity.PARKED or record is None:
         return status.since
-    if status.state == PAUSED:
+    if status.state == Activity.PAUSED:
         return record.budget.paused_at
-    if status.doing == BLOCKED and record.turn.dialog_at:
+    if status.doing == Activity.BLOCKED and record.turn.dialog_at:
         return record.turn.dialog_at
-    if status.doing == record.turn.activity or (status.doing, record.turn.activity) == (DONE, IDLE):
+    if status.doing == record.turn.activity or (status.doing, record.turn.activity) == (Activity.DONE, Activity.IDLE):
         return record.turn.activity_since or record.turn.active_at
-    if status.doing == IDLE and facts.own_file:  # the turn has ended without a hook
+    if status.doing == Activity.IDLE and facts.own_file:  # the turn has ended without a hook
         with suppress(OSError):
             return os.stat(facts.own_file).st_mtime
     return 0.0

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.client.session import record as records
 from sotbus.client.session.ending import find_ending, resume_command
 from sotbus.client.session.record import Record
-from sotbus.client.session.status import CLOSED, DIED, ENDED, NEVER, Ending
+from sotbus.client.session.status import NEVER, EndingKind, SessionEnding
 from sotbus.machine.processes import ProcessId
 from sotbus.state.tasks import Step
 
@@ -39,7 +39,7 @@ class Run(NamedTuple):
     """The process that ran a session last, and how that ended. The other fields are empty while it runs."""
 
     process: ProcessId
-    how: str = ""
+    how: EndingKind = EndingKind.NONE
     at: float = 0.0
     was_in_turn: bool = False
     was_woken: bool = False
@@ -81,7 +81,7 @@ class Endings:
             if not run.how:
                 self._processes.note_namespace(run.process.pidns)
 
-    def get(self, session: RegisteredSession) -> Ending | None:
+    def get(self, session: RegisteredSession) -> SessionEnding | None:
         """Return how a session ended, or None if it runs, or that is not known.
 
         Its turn does not count as cut short if another process went on with the conversation. Once all have ended, the
@@ -92,13 +92,13 @@ class Endings:
         if run is None or not run.how or session.process not in (None, run.process):
             return None
         if (survivor := self._successors.find_survivor(name)) is not None:
-            return Ending(run.how, run.at, survivor=survivor.handle or str(survivor.instance))
+            return SessionEnding(run.how, run.at, survivor=survivor.handle or str(survivor.instance))
         later = self._find_later_run(name, run)
         if later is None:
-            return Ending(run.how, run.at, was_in_turn=run.was_in_turn, was_woken=run.was_woken)
+            return SessionEnding(run.how, run.at, was_in_turn=run.was_in_turn, was_woken=run.was_woken)
         if later.how and session.instance.fork == 1:
-            return Ending(later.how, later.at)
-        return Ending(run.how, run.at)
+            return SessionEnding(later.how, later.at)
+        return SessionEnding(run.how, run.at)
 
     def _find_later_run(self, name: str, run: Run) -> Run | None:
         """Return the last run of a session's conversation under another ID, if that has outlasted its own ``run``."""
@@ -128,7 +128,7 @@ class Endings:
         return {
             name
             for name, run in self._runs.items()
-            if run.was_woken or (run.was_in_turn and run.how == DIED)
+            if run.was_woken or (run.was_in_turn and run.how == EndingKind.DIED)
             if self._find_later_run(name, run) is None
         }
 
@@ -192,7 +192,9 @@ class Endings:
         for record in sorted(self._reconciler.all_cached(), key=lambda record: record.since):
             run = runs.get(record.instance)
             if run is not None and run.process == record.process:
-                if run.how not in ("", CLOSED) and (record.closed or (record.ended and run.how != ENDED)):
+                if run.how not in (EndingKind.NONE, EndingKind.CLOSED) and (
+                    record.closed or (record.ended and run.how != EndingKind.ENDED)
+                ):
                     yield record.instance, run, record
             elif (run is None or run.at < record.since) and record.folder and self._instances.with_id(record.instance):
                 yield record.instance, Run(record.process), record  # a stored record may have no folder
@@ -207,14 +209,14 @@ class Endings:
         now, is_local = run.at or self._clock(), not self._processes.is_contained(run.process)
         record = record or self._reconciler.records.last(name, run.process, self._reconciler.path_of(name, run.process))
         if self._processes.runs(run.process) and not (record and record.ended):
-            ending = Ending(CLOSED, now)  # its process has gone on to another conversation
+            ending = SessionEnding(EndingKind.CLOSED, now)  # its process has gone on to another conversation
         elif record is None:
-            ending = Ending(ENDED, now)
+            ending = SessionEnding(EndingKind.ENDED, now)
         else:
             ending = find_ending(record, now, is_local=is_local)
         is_replaced = self._successors.is_replaced(name)
         if is_replaced and not ending.was_in_turn:  # a shared process keeps a conversation open after /clear
-            ending.how = CLOSED
+            ending.how = EndingKind.CLOSED
         can_resume = record is not None and bool(resume_command(record, is_local=is_local)[0])
         return Run(run.process, ending.how, run.at or ending.at, ending.was_in_turn, ending.was_woken, can_resume)
 

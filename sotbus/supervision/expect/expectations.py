@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import trio
 
 from sotbus.client.questions import has_turn_ended
-from sotbus.client.session.status import CLEARED, ENDED, OBSTACLES, PRESENT_S, SETTLE_S
+from sotbus.client.session.status import OBSTACLES, PRESENT_S, SETTLE_S, EndingKind
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.public import SHARED
@@ -35,6 +35,7 @@ from sotbus.supervision.expect import wording
 from sotbus.supervision.expect.answers import Ends, find_ends, has_answer, note_reading
 from sotbus.supervision.expect.table import Expectation
 from sotbus.supervision.expect.wording import UnansweredReason
+from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.message import HELD_FOR, stamp
@@ -430,7 +431,7 @@ class Expectations:
         if is_warned:  # more counts as an answer, since the asker may have asked again, or asked a successor
             if expected.read_at:
                 expected.read_at = stamp(expected.at - 1)  # so that every reply since the question is late enough
-            if findings.recipient.state in (CLEARED, ENDED):
+            if findings.recipient.state in (Activity.CLEARED, Activity.ENDED):
                 is_unread = False
 
         def is_question(message_id: str) -> bool:
@@ -538,7 +539,7 @@ def notice_reason(expected: Expectation, recipient: RecipientState, now_s: float
     If an obstacle has not lasted long enough yet, the next check is brought forward to the time when it will have.
     """
     obstacle = recipient.obstacle
-    if obstacle not in (*OBSTACLES, CLEARED):  # a later release may report others
+    if obstacle not in (*OBSTACLES, Activity.CLEARED):  # a later release may report others
         obstacle = ""
     if obstacle != expected.obstacle or recipient.obstacle_s:
         expected.obstacle = obstacle
@@ -556,7 +557,7 @@ def notice_reason(expected: Expectation, recipient: RecipientState, now_s: float
 def _early_notice_at(expected: Expectation, recipient: RecipientState) -> float:
     """Return the time at which the recorded obstacle will have lasted long enough for a notice."""
     if expected.obstacle in SHARED:
-        return expected.obstacle_at + OBSTACLES.get(expected.obstacle, OBSTACLES[ENDED]).early_s
+        return expected.obstacle_at + OBSTACLES.get(expected.obstacle, OBSTACLES[EndingKind.ENDED]).early_s
     early_s = read_status(recipient.state, recipient.status).early_s
     woken_by = expected.at + PRESENT_S  # the wake for this message may yet end the obstacle
     return max(expected.obstacle_at + early_s, woken_by)

@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.client.session.other_hosts import list_other_hosts
-from sotbus.client.session.record import IDLE
 from sotbus.client.session.service_mark import service_subject
 from sotbus.client.session.starting import judge_spawn, spawn_subject
 from sotbus.client.session.states import PauseReason
-from sotbus.client.session.status import BUDGET, CLEARED, DONE, ENDED, PARKED, PAUSED, PERSON, RUNNING, UNREAD, judge
+from sotbus.client.session.status import ObstacleKind, judge
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links import folder_nodes
@@ -21,6 +20,7 @@ from sotbus.state.standstill import PastTimes
 from sotbus.state.status_fields import add_status
 from sotbus.state.values import in_thread
 from sotbus.supervision.expect import request_stage
+from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.listing import DOWN, UP
 from sotbus.wire.message import stamp
@@ -148,11 +148,11 @@ class RecipientStates:
         stage = request_stage.UNFINISHED
         if request is not None:
             with suppress(SotbusError, OSError):
-                is_up = state.state != ENDED
+                is_up = state.state != Activity.ENDED
                 stage = request_stage.find_stage(self._receipts, request, is_up=is_up, sees_record=sees_record)
         state.update(request=stage, expires=bool(filed.exp))
-        if state.obstacle == PAUSED and stage in request_stage.BEGUN:
-            state.update(state=RUNNING, obstacle="")
+        if state.obstacle == ObstacleKind.PAUSED and stage in request_stage.BEGUN:
+            state.update(state=Activity.RUNNING, obstacle="")
             state.pop("status", None)
 
     def _describe_reader(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
@@ -167,13 +167,13 @@ class RecipientStates:
     def _describe_service(self, name: str) -> RecipientState:
         """Describe a service, or the person whose inbox has this name."""
         if self._recipients.services.is_inbox(name):
-            return RecipientState(id=name, state=PERSON)
+            return RecipientState(id=name, state=Activity.PERSON)
         service = self._recipients.services.get(name)
         if service is None or not service.is_live:
-            return _gone(name, ENDED)
+            return _gone(name, Activity.ENDED)
         if service.is_paused:
-            return RecipientState(id=name, state=PAUSED, obstacle=PAUSED)
-        return RecipientState(id=name, state=RUNNING)
+            return RecipientState(id=name, state=Activity.PAUSED, obstacle=ObstacleKind.PAUSED)
+        return RecipientState(id=name, state=Activity.RUNNING)
 
     def _describe_instance(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         """Describe a session that was addressed by its ID, or its successor if that has the message too."""
@@ -190,7 +190,7 @@ class RecipientStates:
             if successor is not None:
                 return self._describe_session(successor, filed, snapshot)
         if self._successors.is_live(successor_id) and not self._successors.continues(successor_id, session_id):
-            return RecipientState(**_gone(session_id, CLEARED), successor=successor_id)
+            return RecipientState(**_gone(session_id, Activity.CLEARED), successor=successor_id)
         return self._describe_ended(session_id, snapshot)
 
     def _describe_holder(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
@@ -199,7 +199,7 @@ class RecipientStates:
         if entry is None:
             if snapshot.trouble:  # the registry could not be read, so the state is unknown
                 return RecipientState()
-            return _gone("", ENDED)
+            return _gone("", Activity.ENDED)
         spawn_status = judge_spawn(self._receipts.index.clients[RecipientKind.HANDLE], filed.mailbox, entry)
         if spawn_status:
             return _describe_spawn(spawn_status)
@@ -209,7 +209,7 @@ class RecipientStates:
             session = self._find_successor_with(filed.mailbox, entry.instance)
         if session is not None:
             if self._began_after_reading(session, filed):
-                return _gone(entry.instance, CLEARED)
+                return _gone(entry.instance, Activity.CLEARED)
             return self._describe_session(session, filed, snapshot)
 
         ran_here = entry.is_on(self._router.host) and self._instances.knows(entry.instance)
@@ -217,7 +217,7 @@ class RecipientStates:
         if has_ended or entry.is_alive(self._instances.processes) is False:
             return self._describe_ended(entry.instance, snapshot)
         is_live = self._router.is_live(filed.mailbox, entry)
-        return RecipientState(id=entry.instance, state=RUNNING if is_live else "")
+        return RecipientState(id=entry.instance, state=Activity.RUNNING if is_live else "")
 
     def _find_successor_with(self, handle: str, instance: str) -> RegisteredSession | None:
         """Return the running session that stands for another and has kept its handle. A fork has its own handle."""
@@ -250,17 +250,17 @@ class RecipientStates:
         status = judge(facts, now)
         handle = _find_plain_name(session, snapshot)
         if status.doing == DOWN:
-            return _gone(session_id, ENDED)
-        if status.doing == PARKED:
+            return _gone(session_id, Activity.ENDED)
+        if status.doing == Activity.PARKED:
             has_open_record = record is not None and not record.ended
             if has_open_record and self._instances.is_live(session):
                 return RecipientState(id=session_id, handle=handle)  # its process has an unregistered conversation
             return self._describe_ended(session_id, snapshot)
 
         state = RecipientState(id=session_id, handle=handle, state=_notice_state(status))
-        if status.obstacle in (BUDGET, PAUSED):
+        if status.obstacle in (ObstacleKind.BUDGET, ObstacleKind.PAUSED):
             if self._pause_prevents_answer(status, filed):
-                state.update(state=PAUSED, obstacle=PAUSED)
+                state.update(state=Activity.PAUSED, obstacle=ObstacleKind.PAUSED)
         elif self._has_certain_obstacle(status):
             state["obstacle"] = status.obstacle
             if status.since:
@@ -287,14 +287,14 @@ class RecipientStates:
 
     def _has_certain_obstacle(self, status: Status) -> bool:
         """Check whether a status has an obstacle. On a box that cannot write, mail may only look unread."""
-        if status.obstacle == UNREAD:
+        if status.obstacle == ObstacleKind.UNREAD:
             return self._can_write()
         return bool(status.obstacle)
 
     def _describe_ended(self, instance: str, snapshot: RegistrySnapshot) -> RecipientState:
         if self._successors.moved_to(instance):
             return RecipientState(id=instance)
-        state = _gone(instance, ENDED)
+        state = _gone(instance, Activity.ENDED)
         if (survivor := self._successors.find_survivor(instance)) is not None:
             state["successor"] = str(survivor.instance)
         sessions = self._instances.with_id(instance)
@@ -334,8 +334,8 @@ def _find_session_id(filed: Indexed, snapshot: RegistrySnapshot) -> str:
 
 
 def _describe_spawn(status: Status) -> RecipientState:
-    if status.doing == ENDED:
-        return _gone("", ENDED)
+    if status.doing == Activity.ENDED:
+        return _gone("", Activity.ENDED)
     state = RecipientState(state=status.doing)
     if status.obstacle:
         state.update(obstacle=status.obstacle, obstacle_s=time.time() - status.since)
@@ -346,10 +346,10 @@ def _describe_spawn(status: Status) -> RecipientState:
 def _notice_state(status: Status) -> str:
     """Return a running session's state as a notice names it. A notice has no ``done`` and no ``up``."""
     if status.doing == UP:
-        return RUNNING
-    if status.doing not in (IDLE, DONE):
+        return Activity.RUNNING
+    if status.doing not in (Activity.IDLE, Activity.DONE):
         return status.doing
-    return IDLE if status.shows_turns else RUNNING
+    return Activity.IDLE if status.shows_turns else Activity.RUNNING
 
 
 def _find_plain_name(session: RegisteredSession, snapshot: RegistrySnapshot) -> str:

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
-from sotbus.client.session.record import IDLE
 from sotbus.client.session.status import judge
 from sotbus.errors import SotbusError
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import tick
 from sotbus.state.tasks import Step
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -121,7 +121,7 @@ class TurnEnds:
 
     def _seems_finished(self, session: RegisteredSession, record: Record) -> bool:
         """Check, without I/O, that an agent's last turn has ended, and that nothing is open which begins another."""
-        if record.turn.activity != IDLE or record.moving:
+        if record.turn.activity != Activity.IDLE or record.moving:
             return False
         if not self._instances.is_live(session):
             return True

@@ -5,8 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.client.session.record import BLOCKED, IDLE, WORKING
-from sotbus.client.session.status import CLEARED, DIED, ENDED, PAUSED, PERSON, STATES, SUSPENDED, Status
+from sotbus.client.session.status import STATES, EndingKind, Status
 from sotbus.core.send.held import NEEDS_PERSON
 from sotbus.folder.registry.handles import is_handle
 from sotbus.links.public import SHARED
@@ -16,6 +15,7 @@ from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.status_fields import read_status
 from sotbus.supervision.expect import request_stage
 from sotbus.supervision.notices import OwnWords
+from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import shown, shown_line
 from sotbus.wire.notices import NoticeKind
@@ -58,10 +58,10 @@ REQUEST_STAGES: dict[str, str] = {
     RequestStage.TAKEN: "The service has taken the request, and may have run it or be running it",
 }
 
-SERVICE_OBSTACLES = {
-    ENDED: "The service is down.",
-    PAUSED: "The service is paused, and only its user can resume it.",
-    SUSPENDED: "The service is suspended until its user continues it.",
+SERVICE_OBSTACLES: dict[str, str] = {
+    Activity.ENDED: "The service is down.",
+    Activity.PAUSED: "The service is paused, and only its user can resume it.",
+    Activity.SUSPENDED: "The service is suspended until its user continues it.",
 }
 
 MAY_STILL_ACT = "It may still act on the message."
@@ -141,7 +141,7 @@ def describe(
         text = f"{headline}\n{reading.sentence} {outlook.doing}\n{outlook.advice} {LATER}"
 
     # Only a text that has nothing from a peer or a job may come with a wake.
-    has_new_id = state == CLEARED and expected.kind != RecipientKind.HANDLE
+    has_new_id = state == Activity.CLEARED and expected.kind != RecipientKind.HANDLE
     may_name_successor = has_new_id or bool(_survivor_address(expected, recipient))
     has_name_from_peer = node != here and (not expected.name or may_name_successor)
     has_foreign_detail = receipt is not None and bool(reading.detail)
@@ -210,7 +210,7 @@ def _describe_reading(facts: Mapping[str, str], recipient: RecipientState) -> Re
     if ReceiptState.ACKED in facts:
         return Reading("It has read and acknowledged the message.", is_read=True)
     # The hook after the recipient's current tool call will confirm that it has seen an offered message.
-    is_offered_in_turn = recipient.offered and recipient.state in (WORKING, BLOCKED)
+    is_offered_in_turn = recipient.offered and recipient.state in (Activity.WORKING, Activity.BLOCKED)
     if ReceiptState.SHOWN in facts or is_offered_in_turn:
         return Reading("It has read the message.", is_read=True)
     if ReceiptState.UNKNOWN in facts:
@@ -230,14 +230,14 @@ def _describe_recipient(
     """
     if survivor := _survivor_address(expected, recipient):
         doing = "Its process has ended, but its conversation continues in another."
-        return Outlook(doing, _advice(CLEARED, is_read, survivor))
+        return Outlook(doing, _advice(Activity.CLEARED, is_read, survivor))
     status = read_status(state, recipient.status)
     usual_advice = _advice(state, is_read, _resend_address(expected, recipient))
-    if status.obstacle == DIED:
+    if status.obstacle == EndingKind.DIED:
         return Outlook(f"It {status.sentence()}, and only its user can resume it.", usual_advice)
     if status.obstacle and recipient.obstacle not in SHARED:  # the state alone does not show this obstacle
         return Outlook(f"It {status.sentence()}.", _advice_for(status))
-    if recipient.jobs and state == IDLE:
+    if recipient.jobs and state == Activity.IDLE:
         noun = "jobs" if len(recipient.jobs) > 1 else "job"
         jobs = ", ".join(excerpt(job) for job in recipient.jobs[:LISTED_JOBS])
         return Outlook(f"It is waiting for its {noun} {jobs}.", AFTER_JOB, names_jobs=True)
@@ -275,7 +275,7 @@ def _name(expected: Expectation, recipient: RecipientState) -> str:
 
 def _resend_address(expected: Expectation, recipient: RecipientState) -> str:
     """Return the address at which to ask again. A cleared session's successor keeps its handle, but has a new ID."""
-    if recipient.state == CLEARED and expected.kind != RecipientKind.HANDLE:
+    if recipient.state == Activity.CLEARED and expected.kind != RecipientKind.HANDLE:
         successor = parse_instance(recipient.successor)
         if successor:
             return f"{successor}@{_node(expected)}"
@@ -284,7 +284,7 @@ def _resend_address(expected: Expectation, recipient: RecipientState) -> str:
 
 def _survivor_address(expected: Expectation, recipient: RecipientState) -> str:
     """Return the address of the process that still runs an ended recipient's conversation, or ``""``."""
-    survivor = parse_instance(recipient.successor) if recipient.state == ENDED else None
+    survivor = parse_instance(recipient.successor) if recipient.state == Activity.ENDED else None
     if survivor is None:
         return ""
     is_at_handle = expected.address.startswith("@")  # it names no node
@@ -293,17 +293,17 @@ def _survivor_address(expected: Expectation, recipient: RecipientState) -> str:
 
 def _advice(state: str, is_read: bool | None, address: str) -> str:
     """Say what the asker can do next."""
-    if state == CLEARED:
+    if state == Activity.CLEARED:
         return f"If you still need the answer, send the whole question again to {address}, with --expect."
-    if state == ENDED:
+    if state == Activity.ENDED:
         return "Do not wait for it: ask another session, go on without the answer, or tell your user."
-    if state in (BLOCKED, SUSPENDED, PAUSED):
+    if state in (Activity.BLOCKED, Activity.SUSPENDED, Activity.PAUSED):
         return "Do not send it again. Tell your user, ask another session, or go on without the answer."
-    if state == PERSON:
+    if state == Activity.PERSON:
         return "Do not send it again. Go on with what does not need the answer, or end your turn."
-    if state == IDLE and is_read:
+    if state == Activity.IDLE and is_read:
         return "It may have forgotten to reply: remind it once, with --expect, or go on without the answer."
-    if state == WORKING:
+    if state == Activity.WORKING:
         return "Go on with other work, or end your turn. If you need another deadline, remind it with --expect."
     return "Ask another session, go on without the answer, or tell your user."
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.budget import PAUSE_REASONS
-from sotbus.client.session.states import Activity, PauseReason
+from sotbus.client.session.states import PauseReason
 from sotbus.machine.text import bounded
 from sotbus.supervision.notify.digest import Alert, AlertKind, make_alert
+from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import SenderKind
 from sotbus.wire.message import shown
 from sotbus.wire.notices import NoticeKind

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.client.session.status import IN_TURN, NEVER, PAUSED, judge
+from sotbus.client.session.status import IN_TURN, NEVER, ObstacleKind, judge
 from sotbus.supervision.stalls import rules
 from sotbus.supervision.stalls.unread import Unread
 
@@ -135,7 +135,7 @@ class SessionInspector:
             return rules.ended_stalls(session, facts, now, unread, open_work, left_work=watched.left_work)
         if session.instance.is_program:  # its next run reads its replies
             return ()
-        if has_ended or status.obstacle == PAUSED:
+        if has_ended or status.obstacle == ObstacleKind.PAUSED:
             return rules.unread_reply(session, status, self._cached_unread(watched, agents))
         if is_agent:
             return self._running_stalls(watched, facts, agents, now)

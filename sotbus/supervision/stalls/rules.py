@@ -8,36 +8,26 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.record import BLOCKED
 from sotbus.client.session.states import PauseReason
-from sotbus.client.session.status import (
-    BUDGET,
-    CLOSED,
-    DIED,
-    ENDINGS,
-    FAILURES,
-    OBSTACLES,
-    PAUSED,
-    UNREAD,
-    Status,
-    judge,
-)
+from sotbus.client.session.status import ENDINGS, FAILURES, OBSTACLES, EndingKind, ObstacleKind, Status, judge
 from sotbus.machine.text import counted
 from sotbus.state.sessions.names import name_in_commands
 from sotbus.supervision.stalls.stall import Stall
 from sotbus.supervision.stalls.unread import PERSONS, RESULT
 from sotbus.supervision.stalls.wording import REPLY, list_counts
+from sotbus.wire.activity import Activity
+from sotbus.wire.notices import NoticeKind
 
 if TYPE_CHECKING:
     from collections import Counter
     from collections.abc import Iterator, Mapping
 
     from sotbus.client.session.record import Record
-    from sotbus.client.session.status import Ending, Facts, Failure
+    from sotbus.client.session.status import Facts, SessionEnding, TurnFailure
     from sotbus.supervision.stalls.unread import Unread
     from sotbus.wire.resolve.directory import RegisteredSession
 
-MAIL_S = OBSTACLES[UNREAD].patience_s
+MAIL_S = OBSTACLES[ObstacleKind.UNREAD].patience_s
 
 # The families of obstacles. One that turns into another of its family is not reported again.
 MAIL = "mail"
@@ -75,11 +65,11 @@ def running_stalls(
     if status.pause == PauseReason.SPENT and record is not None:
         yield _spent_budget(session, name, status, size=facts.budget, at=record.budget.paused_at, waits=waits)
 
-    if status.obstacle == BLOCKED:
+    if status.obstacle == ObstacleKind.BLOCKED:
         yield _open_dialog(stall, status, record)
     elif status.obstacle in FAILURES and failure is not None and not failure.is_cancelled:
         yield _failed_turn(session, stall, status, failure)
-    elif mail_at and status.obstacle not in ("", BUDGET, PAUSED):
+    elif mail_at and status.obstacle not in ("", ObstacleKind.BUDGET, ObstacleKind.PAUSED):
         yield _stuck_mail(stall, status, record, mail_at=mail_at, clear_at=clear_at)
     elif mail_at or failure is not None:
         yield Stall(stall.subject)  # nothing to report, but an earlier stall may not be over
@@ -113,7 +103,7 @@ def _stuck_mail(stall: Stall, status: Status, record: Record | None, *, mail_at:
     )
 
 
-def _failed_turn(session: RegisteredSession, stall: Stall, status: Status, failure: Failure) -> Stall:
+def _failed_turn(session: RegisteredSession, stall: Stall, status: Status, failure: TurnFailure) -> Stall:
     """Describe a run of failed turns. It is reported once while it is retried, and once if it no longer is."""
     if status.retry_at:
         family = RETRIED
@@ -133,15 +123,15 @@ def _failed_turn(session: RegisteredSession, stall: Stall, status: Status, failu
 
 def _spent_budget(session: RegisteredSession, name: str, status: Status, size: int, at: float, waits: str) -> Stall:
     """Describe a spent budget. If another obstacle outranks it, the remedy is for that one."""
-    stall = _stall(session, Status(doing=PAUSED, obstacle=BUDGET, since=at), waits)
+    stall = _stall(session, Status(doing=Activity.PAUSED, obstacle=ObstacleKind.BUDGET, since=at), waits)
     stall = replace(stall, name=name, remedy=status.remedy(name_in_commands(session)))
-    if status.obstacle != BUDGET:
+    if status.obstacle != ObstacleKind.BUDGET:
         stall = replace(stall, why=f"{stall.why}, and {status.sentence()}", target="")
     text = (
         f"{stall.name} is paused: mail woke it so often that its budget of {size} wakes ran out. It may be in a "
         f"loop with another agent. Its mail is still filed. To let it go on, {stall.remedy} on its box."
     )
-    fields = {"kind": PAUSED, "session": stall.subject, "name": stall.name, "reason": PauseReason.SPENT}
+    fields = {"kind": NoticeKind.PAUSED, "session": stall.subject, "name": stall.name, "reason": PauseReason.SPENT}
     return replace(stall, mark=at, notice=(text, fields))
 
 
@@ -154,7 +144,7 @@ def ended_stalls(
     :param left_work: whether any was seen to be open since it ended. Dates cannot tell if the clock was set back.
     """
     status = judge(facts, now)
-    is_closed = status.obstacle == CLOSED
+    is_closed = status.obstacle == EndingKind.CLOSED
     was_cut_short = _was_cut_short(facts.ending)
     mail_kinds = AWAITED if is_closed else ANY_KIND
 
@@ -175,11 +165,11 @@ def ended_stalls(
         yield replace(stall, patience_s=MAIL_S, since=status.since or mail_at, counts_from=max(status.since, mail_at))
 
 
-def _was_cut_short(ending: Ending | None) -> bool:
+def _was_cut_short(ending: SessionEnding | None) -> bool:
     """Check whether a session died in a turn, or was ended in one that mail had begun."""
     if ending is None or not ending.was_in_turn:
         return False
-    return ending.how == DIED or ending.was_woken
+    return ending.how == EndingKind.DIED or ending.was_woken
 
 
 def _has_late_outcome(unread: Unread, *, ended_at: float, left_work: bool) -> bool:

@@ -15,17 +15,7 @@ from sotbus.bus.values import kind_to_skip, parse_message
 from sotbus.client.session.mail import Mailbox
 from sotbus.client.session.node_presence import NodePresence
 from sotbus.client.session.service_mark import read_run, service_subject
-from sotbus.client.session.status import (
-    DOWN_S,
-    DYING_RUNS,
-    NEVER,
-    PAUSED,
-    STUCK,
-    UNSENT,
-    ServiceRun,
-    Status,
-    judge_service,
-)
+from sotbus.client.session.status import DOWN_S, DYING_RUNS, NEVER, ObstacleKind, ServiceRun, Status, judge_service
 from sotbus.core.send.held import STILL_HELD_S
 from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox import served, shown_replies, streamed
@@ -295,9 +285,9 @@ def _judge(service: _Found, watched: _Watched, holders: Mapping[str, float], now
     run.active_at = watched.active_at
     run.restarts = watched.restarts
     status = judge_service(run, now)
-    if status.obstacle in ("", PAUSED):  # its owner knows why requests wait
+    if status.obstacle in ("", ObstacleKind.PAUSED):  # its owner knows why requests wait
         return Stall(service_subject(service.name))
-    if status.obstacle == UNSENT:
+    if status.obstacle == ObstacleKind.UNSENT:
         return _build_stall(service, status, [], holders, replies, mark=min(replies.values()))
     oldest_at = min([*(request.filed_at for request in unexpired), *replies.values()], default=0.0)
     return _build_stall(service, status, waiting, holders, replies, mark=oldest_at)
@@ -328,7 +318,7 @@ def _build_stall(
         waits=", ".join(filter(None, waits)),
         since=status.since,
         counts_from=max(status.since, service.run.waiting_since) if status.since else 0.0,
-        family=status.obstacle if status.obstacle in (STUCK, UNSENT) else DOWN,
+        family=status.obstacle if status.obstacle in (ObstacleKind.STUCK, ObstacleKind.UNSENT) else DOWN,
         mark=mark,
         is_marked_by_mail=True,
         target=service.name,

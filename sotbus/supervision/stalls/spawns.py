@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.client.session.starting import judge_spawn, spawn_subject
-from sotbus.client.session.status import NEVER, UNJOINED
+from sotbus.client.session.status import NEVER, ObstacleKind
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.threads import run_in_thread
@@ -52,7 +52,7 @@ class SpawnStalls:
             if not is_ours:
                 continue
             status = judge_spawn(self._client, handle, entry)
-            if status is not None and status.obstacle == UNJOINED:
+            if status is not None and status.obstacle == ObstacleKind.UNJOINED:
                 stall = Stall(
                     subject=spawn_subject(handle),
                     cause=status.obstacle,

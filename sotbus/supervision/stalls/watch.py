@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.client.session.status import NEVER, UNREAD
+from sotbus.client.session.status import NEVER, ObstacleKind
 from sotbus.errors import Busy, SotbusError
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import tick
@@ -237,7 +237,7 @@ class StallWatch:
         if not any(episode.stall.cause == StallCause.CANNOT_WRITE for episode in self._episodes.values()):
             return
         for episode in self._episodes.values():
-            if episode.stall.family == StallFamily.GONE or episode.stall.cause == UNREAD:
+            if episode.stall.family == StallFamily.GONE or episode.stall.cause == ObstacleKind.UNREAD:
                 episode.seen_at = self._clock.now
 
     async def _gather(self, *afresh: str) -> None:

@@ -22,6 +22,7 @@ from support.world import until
 
 from sotbus.client.session import record as records
 from sotbus.machine.processes import pid_namespace, start_ticks
+from sotbus.wire.activity import Activity
 
 HOST = os.uname().nodename.partition(".")[0].lower()
 NODE = f"{getpass.getuser()}.{HOST}"
@@ -264,7 +265,7 @@ def test_the_host_uses_nothing_that_a_container_names(bare):
     worker.start()
     assert "Mail does not wake you" in codex.start()
     path, record = bare.record(f"api-{HOST}")
-    record.hooks.gate, record.turn.activity, record.turn.active_at = str(victim), records.WORKING, 1e12
+    record.hooks.gate, record.turn.activity, record.turn.active_at = str(victim), Activity.WORKING, 1e12
     records.write(str(path), record)
     before = victim.stat().st_mtime_ns
 

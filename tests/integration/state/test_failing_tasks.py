@@ -16,11 +16,11 @@ from support.phone import with_phone
 from support.stall_night import HOUR, MINUTE, night
 from support.world import until
 
-from sotbus.client.session.record import BLOCKED
 from sotbus.errors import FolderError
 from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.state.tasks import Step
 from sotbus.supervision.jobs.job import JobKind, TrackedJob
+from sotbus.wire.activity import Activity
 
 __all__ = ["night"]
 
@@ -98,7 +98,7 @@ async def test_a_full_disk_that_makes_tasks_fail_gives_only_its_own_alarm(night,
 async def test_a_session_that_crashes_the_stall_watch_hides_no_other(night, mock_clock):
     bad = night.agent("bad")
     bad.facts = None
-    night.agent("api").hook(BLOCKED)
+    night.agent("api").hook(Activity.BLOCKED)
     await night.parts.supervision.task_stalls.failures.supervise("task", lambda: night.wait(7 * MINUTE))
     assert [alert[:2] for alert in night.alerts] == [("api", "blocked")]
     assert failing(night) == [f"task (session {bad.id})"]

@@ -8,10 +8,10 @@ import pytest
 import trio
 import trio.testing
 
-from sotbus.client.session.record import IDLE, WORKING
 from sotbus.client.session.status import Status
 from sotbus.node.handlers.recipient_note import RecipientNotes
 from sotbus.state.values import Dispatch, Outgoing, anonymous
+from sotbus.wire.activity import Activity
 from sotbus.wire.address import Instance
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.operations import SendRequest
@@ -25,7 +25,7 @@ class Agents:
     """An idle agent ``X`` and a working one ``Y``, with a list of the looks at them."""
 
     def __init__(self):
-        self.states = {X: IDLE, Y: WORKING}
+        self.states = {X: Activity.IDLE, Y: Activity.WORKING}
         self.registry = {}
         self.looks = []
         self.found = []
@@ -64,23 +64,23 @@ async def test_the_messages_of_a_batch_share_one_look_at_each_recipient(agents, 
         await trio.testing.wait_all_tasks_blocked()
         nursery.start_soon(agents.notes.run)
     assert sorted(agents.looks) == [X, Y]
-    assert sorted(agents.found) == [(X, IDLE)] * 5 + [(Y, WORKING)] * 5
+    assert sorted(agents.found) == [(X, Activity.IDLE)] * 5 + [(Y, Activity.WORKING)] * 5
 
 
 async def test_a_later_message_gets_a_new_look(agents, nursery):
     nursery.start_soon(agents.notes.run)
     await agents.note(X)
-    agents.states[X] = WORKING
+    agents.states[X] = Activity.WORKING
     await agents.note(X)
-    assert agents.found == [(X, IDLE), (X, WORKING)]
+    assert agents.found == [(X, Activity.IDLE), (X, Activity.WORKING)]
 
 
 async def test_a_message_shares_no_look_that_rests_on_an_older_registry(agents, nursery):
     async with trio.open_nursery() as senders:
         senders.start_soon(agents.note, X)
         await trio.testing.wait_all_tasks_blocked()
-        agents.registry = {X: WORKING}
+        agents.registry = {X: Activity.WORKING}
         senders.start_soon(agents.note, X)
         await trio.testing.wait_all_tasks_blocked()
         nursery.start_soon(agents.notes.run)
-    assert sorted(agents.found) == [(X, IDLE), (X, WORKING)]
+    assert sorted(agents.found) == [(X, Activity.IDLE), (X, Activity.WORKING)]

@@ -8,9 +8,9 @@ from uuid import uuid4
 import pytest
 import trio
 
-from sotbus.client.session.record import IDLE, Record
-from sotbus.client.session.states import PauseReason
-from sotbus.client.session.status import FAILED, LIMIT, LOGIN, OUTAGE, Failure
+from sotbus.client.session.record import Record
+from sotbus.client.session.states import FailureKind, PauseReason
+from sotbus.client.session.status import TurnFailure
 from sotbus.core.wake import loop, recording
 from sotbus.core.wake.attempts import STAGGER_S, Attempts
 from sotbus.core.wake.history import WakeHistory
@@ -26,6 +26,7 @@ from sotbus.protocols import WakeOutcome
 from sotbus.state.store.store import Store
 from sotbus.supervision import failed_turns, pauses
 from sotbus.supervision.failed_turns import FailedTurns
+from sotbus.wire.activity import Activity
 from sotbus.wire.address import Instance
 from sotbus.wire.resolve.directory import RegisteredSession
 
@@ -41,16 +42,16 @@ class Agent:
         self.record = Record()
         self.record.instance, self.record.turn.activity, self.record.budget.sees_person = (
             str(self.session.instance),
-            IDLE,
+            Activity.IDLE,
             True,
         )
         self.mail, self.read, self.wakes = [], 0, []
-        self.error, self.resets_at, self.failure = OUTAGE, 0.0, None
+        self.error, self.resets_at, self.failure = FailureKind.OUTAGE, 0.0, None
         self.has_dialog = self.is_busy = self.hangs = False
 
     def fail(self, *, had_output=False):
         now, before = self.box.clock(), self.failure
-        self.failure = Failure(self.error, before.since if before else now, now, self.resets_at)
+        self.failure = TurnFailure(self.error, before.since if before else now, now, self.resets_at)
         self.failure.had_output = before.had_output if before else had_output
         self.record = self.record.copy()
         self.record.failure.kind = self.error
@@ -229,7 +230,7 @@ async def test_attempts_back_off_for_twelve_hours_across_a_restart_and_spend_no_
         assert node.status(agent).retry_at == agent.failure.at + 8 * MINUTE
         await trio.sleep(13 * HOUR)
         assert agent.gaps() == [2, 4, 8, 16, *[30] * 22]
-        assert (node.status(agent).obstacle, node.status(agent).retry_at) == (OUTAGE, 0)
+        assert (node.status(agent).obstacle, node.status(agent).retry_at) == (FailureKind.OUTAGE, 0)
     assert (agent.record.budget.paused, agent.record.budget.spent, node.notices) == ("", 0, [])
 
 
@@ -255,7 +256,7 @@ async def test_turns_that_fail_after_output_use_up_the_budget(node, autojump_clo
 
 async def test_during_a_known_limit_only_the_persons_mail_is_tried(node, autojump_clock):
     agent = node.start("job")
-    agent.error, agent.resets_at = LIMIT, node.clock() + HOUR
+    agent.error, agent.resets_at = FailureKind.LIMIT, node.clock() + HOUR
     async with node.run():
         for sender in ("agent", "agent", "person", "agent"):
             await trio.sleep(11 * MINUTE)
@@ -274,7 +275,7 @@ async def test_a_turn_that_was_cut_short_gets_one_notice(node, autojump_clock, m
         async with node.run():
             await trio.sleep(5 * MINUTE)
     (notice,) = node.notices
-    assert notice.fields == {"kind": "turn_failed", "reason": OUTAGE, "failed_at": "2001-09-09T01:46:40Z"}
+    assert notice.fields == {"kind": "turn_failed", "reason": FailureKind.OUTAGE, "failed_at": "2001-09-09T01:46:40Z"}
     assert "Check what was already done" in notice.text
     assert agent.gaps() == [4]
 
@@ -304,8 +305,8 @@ async def test_a_run_survives_a_failure_that_is_missing_for_a_moment(node, autoj
 
 
 OBSTACLES = {
-    "login": lambda agent: setattr(agent.failure, "kind", LOGIN),
-    "other error": lambda agent: setattr(agent.failure, "kind", FAILED),
+    "login": lambda agent: setattr(agent.failure, "kind", FailureKind.LOGIN),
+    "other error": lambda agent: setattr(agent.failure, "kind", FailureKind.FAILED),
     "reset in three days": lambda agent: setattr(agent.failure, "resets_at", agent.failure.at + 72 * HOUR),
     "wait cancelled": lambda agent: setattr(agent.failure, "is_cancelled", True),
     "menu": lambda agent: setattr(agent, "has_dialog", True),
@@ -326,7 +327,7 @@ async def test_no_attempt_is_made_or_promised(node, autojump_clock, obstacle):
 
 async def test_an_agent_program_that_continues_by_itself_is_left_alone(node, autojump_clock):
     agent = node.start("job")
-    agent.error, agent.resets_at = LIMIT, node.clock() + 5 * MINUTE
+    agent.error, agent.resets_at = FailureKind.LIMIT, node.clock() + 5 * MINUTE
     async with node.run():
         await trio.sleep(MINUTE)
         agent.failure.continues = True

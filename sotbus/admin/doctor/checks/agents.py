@@ -10,8 +10,8 @@ from sotbus.admin.doctor.check import Check, NotChecked, fault, ok, some, warnin
 from sotbus.client.session.autostart import refusal
 from sotbus.client.session.budget import PAUSE_REASONS
 from sotbus.client.session.client import Client
-from sotbus.client.session.record import BLOCKED, Record, Records
-from sotbus.client.session.status import FAILURES, SILENT, SUSPENDED, UNREAD
+from sotbus.client.session.record import Record, Records
+from sotbus.client.session.status import FAILURES, ObstacleKind
 from sotbus.client.session.unprompted import unprompted
 from sotbus.client.state_folder import FOLDERS, find_state_folder
 from sotbus.core.wake.watchers import RETURN_S
@@ -22,6 +22,7 @@ from sotbus.machine import system
 from sotbus.machine.installation import install_hint
 from sotbus.machine.processes import environ_at_start, pid_namespace
 from sotbus.plugin.harnesses import harness_named, sessions_in_all_profiles, shell_limits_in_all_profiles
+from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -130,7 +131,11 @@ def _report_problems(
     """
     problems = faults + warnings
     texts = [text for text, _ in problems]
-    stopped = [session for session in sessions if session.status and session.status.obstacle in (BLOCKED, SUSPENDED)]
+    stopped = [
+        session
+        for session in sessions
+        if session.status and session.status.obstacle in (ObstacleKind.BLOCKED, ObstacleKind.SUSPENDED)
+    ]
     texts += [_summary(session) for session in stopped]
     texts += notes
     distinct_remedies = dict.fromkeys(remedy for _, remedy in problems)
@@ -238,7 +243,7 @@ def _describe_pause(row: WakeCheck) -> Problem:
 
 
 def _other_obstacles(row: WakeCheck) -> Iterator[Problem]:
-    if row.status is not None and row.status.obstacle in (*FAILURES, UNREAD, SILENT):
+    if row.status is not None and row.status.obstacle in (*FAILURES, ObstacleKind.UNREAD, ObstacleKind.SILENT):
         yield f"{_name(row.handle, row.id)} {row.status.text}", f"{_name(row.handle, row.id)}: {row.status.remedy}"
 
 
@@ -267,10 +272,10 @@ def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
 
 
 def _summary(row: WakeCheck) -> str:
-    if row.status is not None and row.status.obstacle in (BLOCKED, SUSPENDED):
+    if row.status is not None and row.status.obstacle in (ObstacleKind.BLOCKED, ObstacleKind.SUSPENDED):
         state = row.status.text
     elif row.busy:
-        state = "is suspended" if row.busy == SUSPENDED else "is busy"
+        state = "is suspended" if row.busy == Activity.SUSPENDED else "is busy"
     elif row.unwakeable:
         state = f"must poll, because {row.unwakeable}"
     else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.admin.doctor.check import Check, NotChecked, fault, ok, warning
-from sotbus.client.session.status import BUDGET, FAILURES, SILENT, UNREAD
+from sotbus.client.session.status import FAILURES, ObstacleKind
 from sotbus.machine.times import local_stamp
 from sotbus.wire.message import shown
 from sotbus.wire.needs import StallCause
@@ -16,7 +16,10 @@ if TYPE_CHECKING:
     from sotbus.admin.doctor.place import Place
     from sotbus.wire.results import Stall
 
-EXPLAINED_BY = {**dict.fromkeys((*FAILURES, BUDGET, UNREAD, SILENT), "agents"), "scheduler-down": "jobs"}
+EXPLAINED_BY: dict[str, str] = {
+    **dict.fromkeys((*FAILURES, ObstacleKind.BUDGET, ObstacleKind.UNREAD, ObstacleKind.SILENT), "agents"),
+    "scheduler-down": "jobs",
+}
 """The causes that another check describes, with their remedy."""
 
 LISTED = 10

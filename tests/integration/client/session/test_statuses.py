@@ -19,13 +19,14 @@ from support.world import until
 
 from sotbus.client.session import record as records
 from sotbus.client.session import status
+from sotbus.client.session.status import ObstacleKind
 from sotbus.wire import message
 
 __all__ = ["desk"]
 
 pytestmark = pytest.mark.slow
 
-TESTED_ELSEWHERE = (status.UNJOINED, status.ASLEEP, *status.SERVICE_OBSTACLES)
+TESTED_ELSEWHERE = (ObstacleKind.UNJOINED, ObstacleKind.ASLEEP, *status.SERVICE_OBSTACLES)
 """See test_spawn_stalls.py, test_codex_waits.py and test_service_stalls.py."""
 
 OBSTACLES = [name for name in status.OBSTACLES if name not in TESTED_ELSEWHERE]

@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import pytest
 from support.stall_night import HOUR, MINUTE, Night
 
-from sotbus.client.session.record import WORKING
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.node.handlers.dismissals import DismissalService
 from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.supervision.expect.table import Expectation
 from sotbus.supervision.stalls.schedulers import SchedulerStalls
+from sotbus.wire.activity import Activity
 from sotbus.wire.operations import DismissRequest
 
 DAY = 24 * HOUR
@@ -150,7 +150,7 @@ async def test_a_name_must_select_one_ended_agent_of_this_box(night, mock_clock)
     for number in range(2):
         twins.append(agent := night.agent("api"))
         night.agents[number] = agent
-        agent.hook(WORKING)
+        agent.hook(Activity.WORKING)
         agent.kill()
         await night.wait(3 * MINUTE)
     assert set(await commands(night)) == {f"sotbus human dismiss {agent.id}" for agent in twins}

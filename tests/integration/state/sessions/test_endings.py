@@ -9,7 +9,7 @@ from support.records import update_record
 from sotbus.client.session import record as records
 from sotbus.client.session.client import Client
 from sotbus.client.session.spawn import Spawned
-from sotbus.client.session.status import CLOSED, DIED, ENDED
+from sotbus.client.session.status import EndingKind
 from sotbus.folder.folder import Folder
 from sotbus.folder.settings import Settings
 from sotbus.machine.box import Box
@@ -80,14 +80,14 @@ def watch(node, tmp_path):
 @pytest.mark.parametrize(
     ("harness", "last", "expected"),
     [
-        ("claude", {"woken": True}, (DIED, False, False)),
-        ("claude", {"activity": "blocked"}, (DIED, True, False)),
-        ("claude", {"activity": "working", "woken": True, "ended": True}, (ENDED, True, True)),
-        ("claude", {"activity": "working", "ended": True, "closed": True}, (CLOSED, False, False)),
-        ("claude", {"activity": "working", "ended": True, "interactive": False}, (CLOSED, False, False)),
-        ("claude", {"activity": "working", "interactive": False}, (DIED, True, False)),
-        ("claude", {"activity": ""}, (ENDED, False, False)),
-        ("antigravity", {}, (ENDED, False, False)),
+        ("claude", {"woken": True}, (EndingKind.DIED, False, False)),
+        ("claude", {"activity": "blocked"}, (EndingKind.DIED, True, False)),
+        ("claude", {"activity": "working", "woken": True, "ended": True}, (EndingKind.ENDED, True, True)),
+        ("claude", {"activity": "working", "ended": True, "closed": True}, (EndingKind.CLOSED, False, False)),
+        ("claude", {"activity": "working", "ended": True, "interactive": False}, (EndingKind.CLOSED, False, False)),
+        ("claude", {"activity": "working", "interactive": False}, (EndingKind.DIED, True, False)),
+        ("claude", {"activity": ""}, (EndingKind.ENDED, False, False)),
+        ("antigravity", {}, (EndingKind.ENDED, False, False)),
     ],
 )
 def test_the_last_record_shows_how_a_session_ended(watch, harness, last, expected):
@@ -106,10 +106,10 @@ def test_an_ending_outlives_the_node_and_the_record_until_a_resume(watch):
     watch.records.remove_old()  # as another session's start hook does
     assert not records.paths_in(watch.records.current)
     watch.start_node()
-    assert watch.look() == (DIED, True, False)
+    assert watch.look() == (EndingKind.DIED, True, False)
     at, watch.node.clock.now = watch.at, watch.at + 100
     watch.start_node()
-    assert (watch.look(), watch.at) == ((DIED, True, False), at)
+    assert (watch.look(), watch.at) == ((EndingKind.DIED, True, False), at)
     watch.start_agent()
     assert watch.look() is None
 
@@ -120,10 +120,10 @@ def test_a_reboot_is_a_death(watch):
     watch.node.processes = Processes(watch.client.box)
     watch.node.processes.boot = "the next boot"
     watch.start_node()
-    assert watch.look() == (DIED, True, False)
+    assert watch.look() == (EndingKind.DIED, True, False)
 
 
-@pytest.mark.parametrize(("folder", "expected"), [("", None), ("/api", (DIED, True, False))])
+@pytest.mark.parametrize(("folder", "expected"), [("", None), ("/api", (EndingKind.DIED, True, False))])
 def test_a_death_that_no_node_watched_counts_unless_it_preceded_the_upgrade(watch, folder, expected):
     watch.start_agent(activity="working", folder=folder)
     watch.kill()
@@ -136,7 +136,7 @@ def test_a_conversation_that_its_process_has_left_was_closed(watch):
     watch.look()
     watch.node.join(OTHER, process=watch.process)
     watch.write(instance=OTHER, conversation=OTHER)
-    assert watch.look() == (CLOSED, False, False)
+    assert watch.look() == (EndingKind.CLOSED, False, False)
 
 
 def said(role, text):
@@ -167,7 +167,7 @@ def test_the_agents_own_files_show_whether_esc_ended_the_turn(watch, tmp_path, h
             json.dumps({"sessionId": U, "status": status})
         )
     watch.kill()
-    assert watch.look() == (DIED, was_in_turn, False)
+    assert watch.look() == (EndingKind.DIED, was_in_turn, False)
 
 
 def test_a_later_holder_of_its_handle_leaves_a_session_only_its_id(watch):
@@ -190,13 +190,13 @@ def test_despawn_turns_a_death_into_a_closing(watch):
     spawned = {"host": watch.client.box.declared_host, "pid": 0, "start": "", "slot": watch.key, "self_file": ""}
     (watch.folder / "state/spawned-api").write_text(json.dumps(spawned))
     Spawned(watch.client, "api").note_closed()
-    assert (watch.look()[0], watch.endings.cut_short()) == (CLOSED, set())
+    assert (watch.look()[0], watch.endings.cut_short()) == (EndingKind.CLOSED, set())
 
 
 def test_the_ending_of_a_pruned_session_is_removed(watch):
     watch.start_agent()
     watch.kill()
-    assert watch.look()[0] == DIED
+    assert watch.look()[0] == EndingKind.DIED
     watch.node.instances.drop(watch.node.instances.with_id(U))
     watch.endings.update()
     assert watch.node.store.read("SELECT * FROM endings") == []

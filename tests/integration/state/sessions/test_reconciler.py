@@ -14,6 +14,7 @@ from sotbus.state.sessions.hand_over import HandOver
 from sotbus.state.sessions.reconciler import Reconciler
 from sotbus.state.sessions.subagents import Children
 from sotbus.state.sessions.successors import Successors
+from sotbus.wire.activity import Activity
 
 pytestmark = pytest.mark.quick
 
@@ -35,7 +36,7 @@ def test_the_mail_version_rises_only_when_mailboxes_or_partial_reads_change(node
         return reconciler.mail_version > before
 
     assert rises(instance=U)
-    assert not rises(activity=records.WORKING, spent=1.0, told={"api": 1})
+    assert not rises(activity=Activity.WORKING, spent=1.0, told={"api": 1})
     assert rises(handles={"/project": "api"})
     assert rises(former="temporary")
     assert rises(services={"ci": ""})

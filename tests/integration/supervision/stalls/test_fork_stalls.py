@@ -5,9 +5,9 @@ import time
 import pytest
 from support.stall_night import HOUR, MINUTE, night
 
-from sotbus.client.session.record import WORKING
 from sotbus.machine.processes import start_ticks
 from sotbus.protocols import JobOutcome, JobStatus
+from sotbus.wire.activity import Activity
 
 __all__ = ["night"]
 
@@ -40,7 +40,7 @@ async def test_a_death_is_not_reported_if_another_process_goes_on_with_the_conve
     pair = await start_pair(night)
     dead, survivor = pair[dies], pair[1 - dies]
     dead.start_job()
-    dead.hook(WORKING)
+    dead.hook(Activity.WORKING)
     dead.kill()
     assert await night.wait(15 * MINUTE) == []
     assert parked_rows(night) == []
@@ -61,7 +61,7 @@ async def test_the_death_of_the_last_process_is_reported_with_the_work_of_the_fi
 
 async def test_a_turn_is_reported_if_both_processes_die_together(night, mock_clock):
     first, fork = await start_pair(night)
-    first.hook(WORKING)
+    first.hook(Activity.WORKING)
     first.kill()
     fork.kill()
     assert await night.wait(3 * MINUTE) == [("api", "died")]

@@ -13,8 +13,7 @@ from support.stall_night import HOUR, MINUTE, Night
 
 from sotbus.admin.doctor.checks.stalls import summarize
 from sotbus.cli.screen.needs import pasteable_text
-from sotbus.client.session.record import BLOCKED, IDLE, WORKING
-from sotbus.client.session.status import BUDGET
+from sotbus.client.session.status import ObstacleKind
 from sotbus.config.peers import Peer
 from sotbus.errors import FilingFailed
 from sotbus.machine.network import is_online
@@ -24,6 +23,7 @@ from sotbus.supervision.expect.table import Expectation
 from sotbus.supervision.stalls.links import LinkStalls
 from sotbus.supervision.stalls.schedulers import SchedulerStalls
 from sotbus.supervision.stalls.table import StallTable
+from sotbus.wire.activity import Activity
 
 PERSON = {"kind": "service", "id": "human", "attested": True, "proof": "person"}
 
@@ -46,7 +46,7 @@ async def night(unstarted):
 
 
 def fail(agent, kind, *, ago_s=0):
-    agent.hook(IDLE, failure=kind, failed_since=time.time() - ago_s, failed_at=time.time())
+    agent.hook(Activity.IDLE, failure=kind, failed_since=time.time() - ago_s, failed_at=time.time())
 
 
 def expect(agent, to="web@u.vm"):
@@ -82,21 +82,21 @@ def suspend(agent):
 
 
 ROWS = {
-    "dialog": ("blocked", 5, lambda a: a.hook(BLOCKED)),
+    "dialog": ("blocked", 5, lambda a: a.hook(Activity.BLOCKED)),
     "login": ("login", 5, lambda a: fail(a, "login")),
     "no attempts left": ("outage", 5, lambda a: fail(a, "outage", ago_s=12 * HOUR)),
     "limit": ("limit", 10, lambda a: fail(a, "limit")),
-    "killed in a turn": ("died", 1, lambda a: (a.hook(WORKING), a.kill())),
+    "killed in a turn": ("died", 1, lambda a: (a.hook(Activity.WORKING), a.kill())),
     "killed with a job": ("died", 1, lambda a: (a.start_job(), a.kill())),
     "signal with a question": ("ended", 1, lambda a: (expect(a), a.exit(closed=False))),
-    "signal in a woken turn": ("ended", 1, lambda a: (a.hook(WORKING, woken=True), a.exit(closed=False))),
+    "signal in a woken turn": ("ended", 1, lambda a: (a.hook(Activity.WORKING, woken=True), a.exit(closed=False))),
     "dead with mail": ("died", 10, lambda a: (a.kill(), a.mail())),
     "suspended": ("suspended", 10, lambda a: (suspend(a), a.mail())),
     "unwakeable": ("unwakeable", 10, lambda a: a.mail()),
     "unread": ("unread", 10, lambda a: (a.facts.update(unwakeable=""), a.mail())),
     "woken again and again": ("unread", 10, lambda a: (a.facts.update(unwakeable="", woken_at=9e9), a.mail())),
-    "silent": ("silent", 60, lambda a: (a.hook(WORKING), a.mail())),
-    "asleep": ("asleep", 10, lambda a: (a.hook(WORKING), a.facts.update(sleeps_until=3e9), a.mail())),
+    "silent": ("silent", 60, lambda a: (a.hook(Activity.WORKING), a.mail())),
+    "asleep": ("asleep", 10, lambda a: (a.hook(Activity.WORKING), a.facts.update(sleeps_until=3e9), a.mail())),
     "closed with a reply": ("closed", 10, lambda a: (a.exit(closed=True), answered(a))),
     "closed with the person's mail": ("closed", 10, lambda a: (a.exit(closed=True), a.mail(origin=PERSON))),
     "paused with a reply": ("paused", 10, lambda a: (pause(a, "manual"), answered(a))),
@@ -129,7 +129,7 @@ async def test_each_obstacle_is_reported_once_after_its_patience_and_not_after_a
 async def test_a_report_has_the_name_the_cause_the_time_what_waits_and_one_command(night, mock_clock):
     api = night.agent("api")
     api.start_job()
-    api.hook(WORKING)
+    api.hook(Activity.WORKING)
     await night.wait(MINUTE)
     api.kill()
     await night.wait(2 * MINUTE)
@@ -259,23 +259,23 @@ async def test_a_healthy_night_gives_no_report(night, mock_clock):
     cleared = night.agent("cleared", process=old.process)
     cleared.hook(follows=old.id)
     for hour in range(4):
-        worker.hook(WORKING)
+        worker.hook(Activity.WORKING)
         worker.mail()
         guests = [night.agent(f"guest{hour}{number}") for number in range(4)]
         await night.wait(MINUTE)
         guests[0].start_job()
         guests[0].exit(closed=True)
         guests[0].mail()
-        guests[1].hook(WORKING)
+        guests[1].hook(Activity.WORKING)
         guests[1].exit(closed=False)
         guests[2].kill()
-        guests[3].hook(BLOCKED)
+        guests[3].hook(Activity.BLOCKED)
         await night.wait(4 * MINUTE)
-        guests[3].hook(IDLE)
+        guests[3].hook(Activity.IDLE)
         await night.wait(45 * MINUTE, 50)
-        worker.hook(WORKING)
+        worker.hook(Activity.WORKING)
         await night.wait(45 * MINUTE, 50)
-        worker.hook(IDLE)
+        worker.hook(Activity.IDLE)
         await night.wait(MINUTE)
         worker.read()
     for agent, ended in ((trainer, job), (cleared, inherited)):
@@ -291,7 +291,7 @@ async def test_a_healthy_night_gives_no_report(night, mock_clock):
 
 async def test_each_dialog_is_reported_and_hedged_unless_the_agent_program_shows_it(night, mock_clock):
     api = night.agent("api")
-    for activity, facts in [(BLOCKED, {}), (WORKING, {"is_busy": True, "has_dialog": True})]:
+    for activity, facts in [(Activity.BLOCKED, {}), (Activity.WORKING, {"is_busy": True, "has_dialog": True})]:
         api.hook(activity)
         api.facts = facts
         assert await night.wait(8 * MINUTE) == [("api", "blocked")]
@@ -299,7 +299,7 @@ async def test_each_dialog_is_reported_and_hedged_unless_the_agent_program_shows
         "opened a dialog 5 minutes ago, and still waits for you or for the call that you approved",
         "has waited at a dialog for 5 minutes",
     ]
-    api.hook(BLOCKED)
+    api.hook(Activity.BLOCKED)
     await night.wait(4.5 * MINUTE)
     api.facts["has_dialog"] = False  # answered, which no hook reports
     assert await night.wait(8 * MINUTE) == []
@@ -308,9 +308,9 @@ async def test_each_dialog_is_reported_and_hedged_unless_the_agent_program_shows
 @pytest.mark.promise("stalls")
 @pytest.mark.parametrize("jump_s", [8 * HOUR, -30 * MINUTE])
 async def test_time_asleep_and_a_clock_that_jumps_do_not_count(night, mock_clock, jump_s):
-    night.agent("api").hook(BLOCKED)
+    night.agent("api").hook(Activity.BLOCKED)
     await night.wait(2 * MINUTE)
-    night.agent("web").hook(BLOCKED)
+    night.agent("web").hook(Activity.BLOCKED)
     night.slept_s += jump_s
     assert await night.wait(2 * MINUTE) == []
     assert sorted(await night.wait(5 * MINUTE)) == [("api", "blocked"), ("web", "blocked")]
@@ -343,7 +343,7 @@ def test_a_pause_that_the_last_release_reported_stays_reported(tmp_path):
     with closing(Store(path := str(tmp_path / "state/node.db"), migrations=MIGRATIONS[:15])) as store:
         store.commit("INSERT INTO pauses VALUES ('id', 5)", ())
     with closing(Store(path)) as store:
-        assert StallTable(store, None, "").saved["id", BUDGET].mark == 5
+        assert StallTable(store, None, "").saved["id", ObstacleKind.BUDGET].mark == 5
 
 
 async def test_a_result_for_a_closed_session_gives_a_report_and_a_copy_but_one_alarm(night, mock_clock):
@@ -363,7 +363,7 @@ async def test_without_an_inbox_every_stall_notifies_and_is_listed(unstarted, mo
     night = unstarted
     night.text = '[human]\ninbox = "anon"\n'  # a reserved name
     await night.start()
-    night.agent("api").hook(BLOCKED)
+    night.agent("api").hook(Activity.BLOCKED)
     night.agent("web").mail()
     assert await night.wait(15 * MINUTE) == [("api", "blocked"), ("web", "unwakeable")]
     assert (night.store.read("SELECT 1 FROM notices"), len(night.stalls.open_stalls())) == ([], 2)
@@ -522,7 +522,7 @@ async def test_a_node_that_cannot_write_notifies_at_once_and_files_its_reports_l
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", full)
         night.store._writer.execute("PRAGMA query_only = 1")
-        api.hook(BLOCKED)
+        api.hook(Activity.BLOCKED)
         disk(new, FilingFailed("the append failed"))
         assert await night.wait(30) == [("the node", "cannot-write")]
         assert night.alerts[-1][2] == "cannot write (No space left on device), so mail is refused"
@@ -564,10 +564,10 @@ async def remedies(night):
 
 async def test_a_stall_needs_the_person_from_its_report_until_the_hook_that_ends_it(night, mock_clock):
     dead, refused, asking = (night.agent(name) for name in ("dead", "refused", "asking"))
-    dead.hook(WORKING)
+    dead.hook(Activity.WORKING)
     dead.kill()
     fail(refused, "login")
-    asking.hook(BLOCKED)
+    asking.hook(Activity.BLOCKED)
     assert await remedies(night) == []
     await night.wait(8 * MINUTE)
     node, resume = night.parts.state.sessions.recipients.node, f"sotbus spawn --resume {dead.id}"
@@ -575,8 +575,8 @@ async def test_a_stall_needs_the_person_from_its_report_until_the_hook_that_ends
     assert set(await remedies(night)) == expected
     await night.start()
     assert set(await remedies(night)) == expected
-    refused.hook(IDLE, failure="")
-    asking.hook(IDLE)
+    refused.hook(Activity.IDLE, failure="")
+    asking.hook(Activity.IDLE)
     await night.wait(2, step_s=2)
     assert await remedies(night) == [resume]
 
@@ -617,7 +617,7 @@ async def test_a_failed_sweep_is_counted_and_leaves_the_list_after_a_week(night)
 
 async def test_a_report_tells_a_label_apart_from_the_persons_name(night, mock_clock):
     agent = night.agent("human")
-    agent.hook(WORKING)
+    agent.hook(Activity.WORKING)
     await night.wait(MINUTE)
     agent.kill()
     await night.wait(3 * MINUTE)

@@ -13,8 +13,9 @@ from sotbus.agents.hook import failure, record_update, reports
 from sotbus.agents.hook.call import HookCall
 from sotbus.api import BaseHarness, TurnEvent, read_lines_backwards
 from sotbus.client.session.failure import OVERDUE_S, find_failure, recorded_failure
-from sotbus.client.session.record import IDLE, Record
+from sotbus.client.session.record import Record
 from sotbus.plugin.harness_guard import GuardedHarness
+from sotbus.wire.activity import Activity
 
 KEY = "sk-made-up-0123456789"
 
@@ -46,7 +47,7 @@ class Agent(BaseHarness):
         with patch.object(reports, "open_update", return_value=nullcontext(update)):
             reports.REPORTS[event](call, client)
         if event == "turn-end":
-            self.record.turn.set_activity(IDLE, now)
+            self.record.turn.set_activity(Activity.IDLE, now)
         return now
 
     def write(self, kind, resets_in=0):

@@ -7,7 +7,8 @@ from support.paths import VECTORS
 
 from sotbus.client.session import record as records
 from sotbus.client.session.record import Record
-from sotbus.client.session.states import Activity, FailureKind, PauseReason
+from sotbus.client.session.states import FailureKind, PauseReason
+from sotbus.wire.activity import Activity
 
 BLANK = (VECTORS / "records/blank.json").read_bytes()
 FULL = (VECTORS / "records/full.json").read_bytes()

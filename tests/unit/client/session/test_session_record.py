@@ -12,6 +12,7 @@ from sotbus.client.session import record as records
 from sotbus.folder.folder import Folder
 from sotbus.machine.box import Box
 from sotbus.machine.processes import pid_namespace, start_ticks
+from sotbus.wire.activity import Activity
 
 
 def store(path, **fields):
@@ -26,9 +27,9 @@ def test_a_full_disk_allows_updates_but_no_new_record(tmp_path, monkeypatch, cod
     def fail(*_, **__):
         raise OSError(code, "full")
 
-    path = store(tmp_path / "one.json", activity=records.WORKING)
+    path = store(tmp_path / "one.json", activity=Activity.WORKING)
     monkeypatch.setattr(records, "replace_file", fail)
-    for activity in (records.IDLE, records.BLOCKED):
+    for activity in (Activity.IDLE, Activity.BLOCKED):
         store(path, activity=activity)
         assert records.read(str(path)).turn.activity == activity
     with pytest.raises(OSError, match=r"\] full"):

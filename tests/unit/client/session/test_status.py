@@ -7,7 +7,7 @@ import pytest
 
 from sotbus.client.session.recipient_note import describe
 from sotbus.client.session.record import Record
-from sotbus.client.session.status import FAILURES, Facts, Failure, judge
+from sotbus.client.session.status import FAILURES, Facts, TurnFailure, judge
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.public import filter_result
 from sotbus.node.handlers.recipient_note import _build_note, _from_peer, _Recipient
@@ -35,7 +35,7 @@ def gather(*conditions, pause="manual", failure="limit"):
     if "pause" in conditions:
         record.budget.paused = pause
     if "failure" in conditions:
-        facts.failure = Failure(failure, NOW - 60, NOW - 60)
+        facts.failure = TurnFailure(failure, NOW - 60, NOW - 60)
     if "retry" in conditions:
         facts.retries = True
         facts.retry_at = NOW + 60

@@ -4,8 +4,7 @@ import math
 
 import pytest
 
-from sotbus.client.session.record import IDLE
-from sotbus.client.session.status import PAUSED, Status
+from sotbus.client.session.status import Status
 from sotbus.core.wake.decision import (
     AGAIN_S,
     AlreadyWoken,
@@ -18,6 +17,7 @@ from sotbus.core.wake.decision import (
 )
 from sotbus.core.wake.history import Wake
 from sotbus.core.wake.mail import Waiting
+from sotbus.wire.activity import Activity
 
 NOW = 10_000.0
 LATER = NOW + 5
@@ -26,7 +26,7 @@ OLD = Waiting(1, {"a": 1}, is_new=False)
 
 
 def status(**fields):
-    made = Status(IDLE)
+    made = Status(Activity.IDLE)
     vars(made).update(fields)
     return made
 
@@ -48,7 +48,7 @@ CASES = {
     "woken twice": (facts(OLD, woken(AGAIN_S, is_repeat=True)), AlreadyWoken(math.inf)),
     "prompt typed": (facts(OLD, woken(1, by="tmux")), WakeNow(OLD, begun_by="tmux")),
     "prompt typed long ago": (facts(OLD, woken(AGAIN_S, by="tmux")), WakeNow(OLD, is_repeat=True)),
-    "paused": (facts(NEW, passes_pause=False, waking=None), Delay(PAUSED, NEW)),
+    "paused": (facts(NEW, passes_pause=False, waking=None), Delay(Activity.PAUSED, NEW)),
     "turn failed": (facts(NEW, status=status(defer_until=LATER), waking=None), Delay(NotWoken.DEFERRED, NEW, LATER)),
     "attempt due": (facts(OLD, woken(9), status=status(again_at=NOW)), WakeNow(OLD, is_repeat=True)),
     "attempt made": (facts(OLD, woken(1), status=status(again_at=NOW - 2)), AlreadyWoken(math.inf)),

@@ -17,7 +17,7 @@ import trio
 import trio.testing
 from support.records import update_record
 
-from sotbus.client.session.record import IDLE, Record
+from sotbus.client.session.record import Record
 from sotbus.client.session.states import PauseReason
 from sotbus.core.wake import loop as wake_loop
 from sotbus.core.wake import recording, schedule
@@ -36,6 +36,7 @@ from sotbus.machine.processes import ProcessId
 from sotbus.protocols import HarnessSession, WakeOutcome
 from sotbus.state.store.store import Store
 from sotbus.wire import message
+from sotbus.wire.activity import Activity
 from sotbus.wire.address import Instance
 from sotbus.wire.resolve.directory import RegisteredSession
 
@@ -232,7 +233,7 @@ async def test_no_other_waker_is_tried_while_one_holds_the_wake(state, autojump_
 
 async def test_a_paused_session_is_woken_only_after_its_pause(state, autojump_clock):
     record = Record()
-    update_record(record, instance=X, activity=IDLE, paused=PauseReason.MANUAL)
+    update_record(record, instance=X, activity=Activity.IDLE, paused=PauseReason.MANUAL)
     session = Session(state, {"only": Waker()})
     session.record = lambda _: record
     async with session.watched() as loop:
