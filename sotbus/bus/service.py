@@ -30,7 +30,7 @@ from sotbus.bus.service_exit import is_death
 from sotbus.bus.service_progress import MailboxProgress, Stretch, name_result
 from sotbus.bus.service_reader import NO_MESSAGE, Ending, ServicePausedError
 from sotbus.bus.service_reply import (
-    OutgoingReply,
+    PendingReply,
     check_reply,
     describe,
     format_failure,
@@ -194,7 +194,7 @@ class Service:
         self._unreplied = unreplied
         self._settings = readers[0].client.settings
         self._writing = trio.CapacityLimiter(options.workers)
-        self._backlog: dict[OutgoingReply, MailboxProgress] = {}
+        self._backlog: dict[PendingReply, MailboxProgress] = {}
         self._settled = trio.Event()
         self._cursor_lags = trio.Event()
         self._finished = trio.Event()
@@ -443,12 +443,12 @@ class Service:
         begun.progress.set_running(begun.stretch, is_running=True)
         return True
 
-    async def _write_result(self, reply: OutgoingReply) -> None:
+    async def _write_result(self, reply: PendingReply) -> None:
         """Try to store a result before anybody can see its reply. The next save makes up for a failure."""
         with trio.move_on_after(AT_ONCE_S, shield=True), suppress(SotbusError, OSError):
             await run_briefly(reply.write, self._writing)
 
-    def _note_settled(self, reply: OutgoingReply) -> None:
+    def _note_settled(self, reply: PendingReply) -> None:
         progress = self._backlog.pop(reply, None)
         if progress is not None:
             progress.due.add(reply)
@@ -619,7 +619,7 @@ class Service:
         """Store the result of a handler that has outlasted :meth:`run`, for the next run to send. This blocks."""
         result = self._make_result(begun.request, text)
         try:
-            OutgoingReply(begun.reader.results, name_result(begun.stretch.step), result).sync()
+            PendingReply(begun.reader.results, name_result(begun.stretch.step), result).sync()
         except OSError as error:
             log.warning("%s is finished, but will count as interrupted: %s", describe(begun.request), error)
 
@@ -643,7 +643,7 @@ class Service:
     def _answer(self, begun: _Begun, result: Result) -> None:
         """Set a request's result. From now on, no stop of the service makes it run again."""
         if result.text is not None or result.report:
-            begun.stretch.reply = OutgoingReply(begun.reader.results, name_result(begun.stretch.step), result)
+            begun.stretch.reply = PendingReply(begun.reader.results, name_result(begun.stretch.step), result)
 
     async def _save(self) -> None:
         """Bring each mailbox's record and cursor up to date. *Errors*: SotbusError, OSError."""

@@ -12,7 +12,7 @@ from sotbus.folder.mailbox.served import DONE, LEFT, RUNNING, SUSPECT, WAITING, 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from sotbus.bus.service_reply import OutgoingReply
+    from sotbus.bus.service_reply import PendingReply
     from sotbus.bus.values import Message
     from sotbus.folder.mailbox.reader import Snapshot
 
@@ -34,7 +34,7 @@ class Stretch:
     is_running: bool = False
     is_resumed: bool = False
     is_suspect: bool = False
-    reply: OutgoingReply | None = None
+    reply: PendingReply | None = None
 
 
 class MailboxProgress:
@@ -54,7 +54,7 @@ class MailboxProgress:
         self.synced = 0
         self._sync_due = 0
         self.cursor_at = -math.inf
-        self.due: set[OutgoingReply] = set()
+        self.due: set[PendingReply] = set()
         self._answered = frozenset(answered)
         self._stretches = list(stretches)
 

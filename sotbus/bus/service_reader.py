@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.blocking import MailboxReader, Part, parts
 from sotbus.bus.service_progress import Stretch
-from sotbus.bus.service_reply import OutgoingReply
+from sotbus.bus.service_reply import PendingReply
 from sotbus.bus.values import Message
 from sotbus.errors import NotJoined
 from sotbus.folder.folder import refresh_folder
@@ -86,13 +86,13 @@ class ServiceReader(MailboxReader):
         """Return the names of the results whose replies an earlier run has not sent, oldest first."""
         return sorted(self.results.list_times())
 
-    def recover_reply(self, name: str) -> OutgoingReply | None:
+    def recover_reply(self, name: str) -> PendingReply | None:
         """Return the reply for a stored result. A torn one is removed."""
         result = self.results.read(name)
         if result is None:
             self.results.remove(name)
             return None
-        return OutgoingReply(self.results, name, result, is_written=True)
+        return PendingReply(self.results, name, result, is_written=True)
 
     def _restore(self, step: served.Step, span: LineSpan, fd: int) -> Stretch:
         """Rebuild a stretch from the open mailbox. Of finished lines, only the last is read."""
@@ -160,7 +160,7 @@ class ServiceReader(MailboxReader):
         self,
         steps: Sequence[served.Step],
         finished: Snapshot | None,
-        replies: Collection[OutgoingReply],
+        replies: Collection[PendingReply],
         *,
         syncs: bool = False,
     ) -> None:

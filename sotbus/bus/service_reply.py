@@ -36,7 +36,7 @@ def describe_request(message_id: str, sender: str) -> str:
     return f"a message from {bounded(sender)}"
 
 
-class OutgoingReply:
+class PendingReply:
     """A result and its file. The methods block, and any thread may call them. *Errors*: OSError.
 
     ``is_settled`` is true once nothing is left to send.

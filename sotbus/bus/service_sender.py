@@ -21,7 +21,7 @@ from sotbus.wire.operations import SendRequest
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.bus.service_reply import OutgoingReply
+    from sotbus.bus.service_reply import PendingReply
     from sotbus.folder.mailbox.results import Result
     from sotbus.machine.threads import Worker
     from sotbus.wire.fields import Request
@@ -55,7 +55,7 @@ class _Waiting:
 
     failures: int
     number: int
-    reply: OutgoingReply = field(compare=False)
+    reply: PendingReply = field(compare=False)
 
 
 @dataclass
@@ -81,7 +81,7 @@ class ReplySender:
         submit: Submit,
         disk: Worker,
         inbox: str,
-        on_settled: Callable[[OutgoingReply], object],
+        on_settled: Callable[[PendingReply], object],
     ) -> None:
         self._tasks = tasks
         self._submit = submit
@@ -91,7 +91,7 @@ class ReplySender:
         self._backlogs: dict[str, _Backlog] = {}
         self._numbers = itertools.count()
 
-    async def send(self, reply: OutgoingReply) -> None:
+    async def send(self, reply: PendingReply) -> None:
         """Send a reply now if that is possible, and otherwise later.
 
         *Cancellation*: ignored. This returns within ``AT_ONCE_S``.
@@ -104,7 +104,7 @@ class ReplySender:
         if not reply.is_settled:
             self.send_later(reply)
 
-    def send_later(self, reply: OutgoingReply) -> None:
+    def send_later(self, reply: PendingReply) -> None:
         """Add a reply to the backlog of its asker's node."""
         backlog = self._backlogs.get(reply.node)
         if backlog is None:
@@ -114,7 +114,7 @@ class ReplySender:
         heapq.heappush(backlog.waiting, _Waiting(0, next(self._numbers), reply))
         backlog.added.set()
 
-    async def _attempt_first(self, reply: OutgoingReply, attempted: trio.Event) -> None:
+    async def _attempt_first(self, reply: PendingReply, attempted: trio.Event) -> None:
         with trio.CancelScope(shield=True):  # the asker should not have to wait for the next run
             await self._attempt(reply)
         attempted.set()
@@ -139,7 +139,7 @@ class ReplySender:
             pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
         del self._backlogs[node]
 
-    async def _attempt(self, reply: OutgoingReply) -> Exception | None:
+    async def _attempt(self, reply: PendingReply) -> Exception | None:
         """Try to settle a reply. Return the failure if it must be tried again."""
         if reply.is_settled:  # by a first attempt that took long
             return None
