@@ -354,9 +354,11 @@ class Courier:
 
 
 def _rebuild(letter: HeldLetter) -> tuple[Outgoing, Dispatch]:
-    """Rebuild a held message and its destination as the pipeline first had them."""
+    """Rebuild a held message and its destination as the pipeline first had them. *Errors*: ValueError."""
     record, crossing = letter.record, letter.crossing
     stored = StoredMessage.parse_or_empty(letter.line)
+    if not (stored.can_be_refiled and stored.origin.kind):
+        raise ValueError(f"the stored line of the held message {crossing.message_id} is damaged")
     recipient = Name(ANON) if crossing.sender == ANON else parse(crossing.sender).recipient
     sender = Sender(stored.origin.kind, recipient, crossing.origin, stored.origin.label)
     new = Outgoing(sender, record.address, stored.text, stored.copy_fields(), trio.current_time() + FEDERATED_S)
