@@ -14,7 +14,7 @@ from sotbus.config.loader import config_folder
 from sotbus.config.pool import members
 from sotbus.core.send.admission import Admission, Rates
 from sotbus.core.send.counters import Counters
-from sotbus.core.send.deadlines import Deadlines
+from sotbus.core.send.deadlines import ServiceDeadlines
 from sotbus.core.send.deliveries import Deliveries
 from sotbus.core.send.held import HeldMail
 from sotbus.core.send.pipeline import Pipeline
@@ -310,7 +310,7 @@ def _build_pipeline(
         router=router,
         admission=admission,
         deliveries=deliveries,
-        deadlines=Deadlines(router, writers[RecipientKind.HANDLE].target.folder),
+        deadlines=ServiceDeadlines(router, writers[RecipientKind.HANDLE].target.folder),
         held=held,
         shared_mutes=state.shared_mutes,
         find_heir=state.sessions.successors.heir,

@@ -14,7 +14,7 @@ import trio
 
 from sotbus.client.session.client import Client
 from sotbus.core.send.admission import Admission, Rates
-from sotbus.core.send.deadlines import Deadlines
+from sotbus.core.send.deadlines import ServiceDeadlines
 from sotbus.core.send.deliveries import Deliveries
 from sotbus.core.send.pipeline import Pipeline
 from sotbus.core.send.repeats import Repeats
@@ -105,7 +105,7 @@ class AddressNode:
             router,
             Admission(self.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic)),
             Deliveries("u.vm", links, {**mailboxes, "handle": no_folder}, self.receipts, self.hand_over),
-            Deadlines(router, no_folder.target.folder),
+            ServiceDeadlines(router, no_folder.target.folder),
         )
         pipeline.subscribe(filed=self.receipts.filed)
         return pipeline

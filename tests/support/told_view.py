@@ -9,7 +9,7 @@ import trio
 
 from sotbus.api import FlockManager
 from sotbus.core.send.counters import Counters
-from sotbus.core.send.deadlines import Deadlines
+from sotbus.core.send.deadlines import ServiceDeadlines
 from sotbus.core.send.deliveries import Deliveries
 from sotbus.core.send.pipeline import Pipeline
 from sotbus.core.send.repeats import Repeats
@@ -80,7 +80,7 @@ def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lamb
     router = Router(view, links, RECIPIENTS, sees_alive)
     deliveries = Deliveries("u.vm", links, {"handle": writer}, SimpleNamespace(crossings=None), None)
     admission = SimpleNamespace(mutes=MuteLists(None, None))
-    deadlines = Deadlines(router, view.client.folder)
+    deadlines = ServiceDeadlines(router, view.client.folder)
     pipeline = Pipeline(Repeats(None, writer, None), router, admission, deliveries, deadlines)
     pipeline.subscribe(failed=Counters(warn).failed)
     return pipeline

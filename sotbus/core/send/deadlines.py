@@ -24,7 +24,7 @@ FOLDER_S = 1.0
 """Maximum seconds that a send waits here for each look at the comm folder."""
 
 
-class Deadlines:
+class ServiceDeadlines:
     """The stage that completes a message with a deadline, just before this node files it."""
 
     def __init__(self, router: Router, comm_folder: Folder) -> None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from sotbus.core.send.awaited import AwaitedReplies
-    from sotbus.core.send.deadlines import Deadlines
+    from sotbus.core.send.deadlines import ServiceDeadlines
     from sotbus.core.send.deliveries import Deliveries
     from sotbus.core.send.held import HeldMail
     from sotbus.links.routing import Router
@@ -46,7 +46,7 @@ class Dispatcher:
         self,
         router: Router,
         deliveries: Deliveries,
-        deadlines: Deadlines,
+        deadlines: ServiceDeadlines,
         awaited: AwaitedReplies,
         held: HeldMail | None,
     ) -> None:

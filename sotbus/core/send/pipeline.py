@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
     from sotbus.core.send.admission import Admission
-    from sotbus.core.send.deadlines import Deadlines
+    from sotbus.core.send.deadlines import ServiceDeadlines
     from sotbus.core.send.deliveries import Deliveries
     from sotbus.core.send.held import HeldMail
     from sotbus.core.send.repeats import Repeats
@@ -99,7 +99,7 @@ class Pipeline:
         router: Router,
         admission: Admission,
         deliveries: Deliveries,
-        deadlines: Deadlines,
+        deadlines: ServiceDeadlines,
         *,
         held: HeldMail | None = None,
         shared_mutes: SharedMutes | None = None,

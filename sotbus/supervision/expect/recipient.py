@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.client.session.status import Status
-    from sotbus.core.send.deadlines import Deadlines
+    from sotbus.core.send.deadlines import ServiceDeadlines
     from sotbus.core.wake.status import Statuses
     from sotbus.links.routing import Router
     from sotbus.state.messages.receipts import Receipts
@@ -69,7 +69,7 @@ class RecipientStates:
         awaited: Callable[[RegisteredSession], list[str]],
         is_reported: Callable[[str], bool],
         can_write: Callable[[], bool],
-        deadlines: Deadlines,
+        deadlines: ServiceDeadlines,
     ) -> None:
         self._deadlines = deadlines
         self._router = router
