@@ -6,24 +6,11 @@ import gc
 import os
 import re
 import signal
-import tempfile
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
-import pytest
 from support.world import World
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    """In memory where it can be: a killed process loses nothing that it has handed to the kernel."""
-    memory = "/dev/shm"
-    if not os.access(memory, os.W_OK):
-        yield World(tmp_path)
-        return
-    with tempfile.TemporaryDirectory(prefix="sotbus-kill-", dir=memory) as base:
-        yield World(Path(base))
 
 
 def by_another_process(*work: Callable[[], object]) -> str:

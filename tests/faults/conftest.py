@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import os
 import subprocess
+import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -12,6 +14,7 @@ import pytest
 from faults.faultfs import MountedFaultFS, is_mounted
 from faults.loop_disk import LoopDisk
 from support.tools import require_module, require_root, require_tool, skip_or_fail
+from support.world import World
 
 NEEDS = "needs /dev/fuse, fuse3 and mfusepy"
 
@@ -105,3 +108,14 @@ def loop_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LoopDi
     with _mounted(tmp_path / "disk", ["-t", kind, "-o", "loop", str(image)]) as path:
         yield LoopDisk(kind, image, path)
     image.unlink()
+
+
+@pytest.fixture
+def shm_world(tmp_path: Path) -> Iterator[World]:
+    """A ``world`` in memory where possible. A killed process loses nothing that it has handed to the kernel."""
+    memory = "/dev/shm"
+    if not os.access(memory, os.W_OK):
+        yield World(tmp_path)
+        return
+    with tempfile.TemporaryDirectory(prefix="sotbus-kill-", dir=memory) as base:
+        yield World(Path(base))

@@ -13,9 +13,7 @@ from hypothesis import strategies as st
 from hypothesis_jsonschema import from_schema
 from support.http_client import DOCUMENT, HttpClient
 from support.http_node import Place
-from support.node_world import NodeWorld, nodes
-
-__all__ = ["nodes"]
+from support.node_world import NodeWorld
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 

@@ -24,7 +24,6 @@ from typing import Any
 
 import pytest
 from faults.aftermath import by_another_process, check_what_is_left, in_order
-from faults.aftermath import world as world
 from faults.killpoints import KillPoint, answer, kill_at_each_call
 from support.world import LOCAL, MACHINE, World
 
@@ -331,13 +330,13 @@ def check_self_files(content: Mapping[str, bytes]) -> list[bool]:
     ],
 )
 def test_a_line_that_was_filed_outlives_a_kill_and_a_torn_tail_does_not(
-    world: World, name: str, before: list[str], tail: bytes | None, cut: list[str]
+    shm_world: World, name: str, before: list[str], tail: bytes | None, cut: list[str]
 ) -> None:
-    inbox = Inbox(world.folder, "b-vm", FlockManager(LOCAL))
+    inbox = Inbox(shm_world.folder, "b-vm", FlockManager(LOCAL))
     old = b"".join(line_to("b-vm", text) for text in before)
 
     def prepare() -> None:
-        lay(world, {} if tail is None else {"inbox/b-vm.jsonl": old + tail})
+        lay(shm_world, {} if tail is None else {"inbox/b-vm.jsonl": old + tail})
 
     def operation() -> str:
         inbox.append(line_to("b-vm", "killed"), BOUND_S)
@@ -345,7 +344,7 @@ def test_a_line_that_was_filed_outlives_a_kill_and_a_torn_tail_does_not(
 
     def check(point: KillPoint) -> None:
         filed = point.answered == "filed"
-        torn = check_inbox(world, "b-vm", before, "killed", filed)
+        torn = check_inbox(shm_world, "b-vm", before, "killed", filed)
         assert torn in (b"", tail)
         cut: list[int] = []
         inbox.on_cut = cut.append
@@ -354,21 +353,21 @@ def test_a_line_that_was_filed_outlives_a_kill_and_a_torn_tail_does_not(
             lambda: cut,
         )
         assert said == f"None\n{[len(torn)] if torn else []}"
-        assert check_inbox(world, "b-vm", before, "killed", filed, "again") == b""
-        check_what_lies_about(world)
+        assert check_inbox(shm_world, "b-vm", before, "killed", filed, "again") == b""
+        check_what_lies_about(shm_world)
 
     calls = ["flock", "open", *cut, "write", "fdatasync", "answer"]
     survive(name, operation, prepare=prepare, check=check, calls=calls)
 
 
-def test_a_killed_sends_result_matches_the_inbox(world: World) -> None:
+def test_a_killed_sends_result_matches_the_inbox(shm_world: World) -> None:
     """The first send on a fresh box, which makes the lock manager's record and the inbox."""
-    client = client_of(world, "a")
-    record = Path(world.folder.manager_record)
-    old = document(registry_of(world))
+    client = client_of(shm_world, "a")
+    record = Path(shm_world.folder.manager_record)
+    old = document(registry_of(shm_world))
 
     def prepare() -> None:
-        lay(world, {"registry.json": registry_of(world), "self/pin-a.txt": self_file_of(world)})
+        lay(shm_world, {"registry.json": registry_of(shm_world), "self/pin-a.txt": self_file_of(shm_world)})
 
     def send(text: str) -> str:
         Outbox(client).send("b-vm", text)
@@ -376,23 +375,23 @@ def test_a_killed_sends_result_matches_the_inbox(world: World) -> None:
 
     def check(point: KillPoint) -> None:
         filed = point.answered == "filed"
-        check_inbox(world, "b-vm", [], "killed", filed)
+        check_inbox(shm_world, "b-vm", [], "killed", filed)
         assert not record.exists() or record.read_bytes() == RECORD
         by_another_process(lambda: send("again"))
-        assert check_inbox(world, "b-vm", [], "killed", filed, "again") == b""
+        assert check_inbox(shm_world, "b-vm", [], "killed", filed, "again") == b""
         assert record.read_bytes() == RECORD
-        check_registry(world, old)
-        check_what_lies_about(world)
+        check_registry(shm_world, old)
+        check_what_lies_about(shm_world)
 
     calls = ["write", "fsync", "link", "flock", "write", "fdatasync", "answer"]
     survive("first send of all", lambda: send("killed"), prepare=prepare, check=check, calls=calls)
 
 
-def test_a_killed_broadcasts_results_match_each_inbox(world: World) -> None:
-    client = client_of(world, "a")
+def test_a_killed_broadcasts_results_match_each_inbox(shm_world: World) -> None:
+    client = client_of(shm_world, "a")
     files = {
-        "registry.json": registry_of(world),
-        "self/pin-a.txt": self_file_of(world),
+        "registry.json": registry_of(shm_world),
+        "self/pin-a.txt": self_file_of(shm_world),
         "inbox-lock-manager": RECORD,
         "inbox/b-vm.jsonl": line_to("b-vm", "one"),
     }
@@ -405,18 +404,18 @@ def test_a_killed_broadcasts_results_match_each_inbox(world: World) -> None:
 
     def check(point: KillPoint) -> None:
         filed = (point.answered or "").split()
-        check_inbox(world, "b-vm", ["one"], "killed", "b-vm" in filed)
-        check_inbox(world, "c-vm", [], "killed", "c-vm" in filed)
+        check_inbox(shm_world, "b-vm", ["one"], "killed", "b-vm" in filed)
+        check_inbox(shm_world, "c-vm", [], "killed", "c-vm" in filed)
         by_another_process(lambda: broadcast("again"))
-        assert check_inbox(world, "b-vm", ["one"], "killed", "b-vm" in filed, "again") == b""
-        assert check_inbox(world, "c-vm", [], "killed", "c-vm" in filed, "again") == b""
-        check_what_lies_about(world)
+        assert check_inbox(shm_world, "b-vm", ["one"], "killed", "b-vm" in filed, "again") == b""
+        assert check_inbox(shm_world, "c-vm", [], "killed", "c-vm" in filed, "again") == b""
+        check_what_lies_about(shm_world)
 
     calls = ["write", "fdatasync", "answer", "write", "fdatasync", "answer"]
     survive(
         "broadcast to two handles",
         lambda: broadcast("killed"),
-        prepare=lambda: lay(world, files),
+        prepare=lambda: lay(shm_world, files),
         check=check,
         calls=calls,
     )
@@ -426,26 +425,26 @@ def test_a_killed_broadcasts_results_match_each_inbox(world: World) -> None:
 
 
 @pytest.mark.spec("S17", "S22")
-def test_the_registry_is_the_old_one_or_the_new_one(world: World) -> None:
-    registry = client_of(world, "a").registry
-    old = document(registry_of(world))
+def test_the_registry_is_the_old_one_or_the_new_one(shm_world: World) -> None:
+    registry = client_of(shm_world, "a").registry
+    old = document(registry_of(shm_world))
     new = changed(old, "a-vm", summary="killed")
 
     def prepare() -> None:
-        lay(world, {"registry.json": registry_of(world)})
+        lay(shm_world, {"registry.json": registry_of(shm_world)})
 
     def operation() -> str:
         return str(set_summary(registry, "a-vm", "killed"))
 
     def check(point: KillPoint) -> None:
-        found = check_registry(world, old, new)
+        found = check_registry(shm_world, old, new)
         assert point.answered is None or found == new
-        check_lock_is_whole(world)
+        check_lock_is_whole(shm_world)
         by_another_process(lambda: set_summary(registry, "b-vm", "again"))
-        check_registry(world, changed(found, "b-vm", summary="again"))
-        assert not (world.home / "registry.json.tmp").exists()
-        check_lock_is_free(world)
-        check_what_lies_about(world)
+        check_registry(shm_world, changed(found, "b-vm", summary="again"))
+        assert not (shm_world.home / "registry.json.tmp").exists()
+        check_lock_is_free(shm_world)
+        check_what_lies_about(shm_world)
 
     calls = ["link", "read", "open", "write", "fsync", "rename", "unlink", "answer"]
     survive("registry write", operation, prepare=prepare, check=check, calls=calls)
@@ -455,9 +454,9 @@ def test_the_registry_is_the_old_one_or_the_new_one(world: World) -> None:
 
 
 @pytest.mark.spec("S24")
-def test_an_interrupted_comm_folder_creation_is_completed(world: World) -> None:
-    client = client_of(world, "a")
-    registry = world.home / "registry.json"
+def test_an_interrupted_comm_folder_creation_is_completed(shm_world: World) -> None:
+    client = client_of(shm_world, "a")
+    registry = shm_world.home / "registry.json"
 
     def create() -> str:
         client.ensure()
@@ -468,20 +467,23 @@ def test_an_interrupted_comm_folder_creation_is_completed(world: World) -> None:
         return True
 
     def check(point: KillPoint) -> None:
-        made = [folder.is_dir() for folder in (world.home, *(world.home / name for name in ("inbox", "self", "read")))]
+        made = [
+            folder.is_dir()
+            for folder in (shm_world.home, *(shm_world.home / name for name in ("inbox", "self", "read")))
+        ]
         if registry.exists():
             assert registry.read_bytes() == json_text.SKELETON
         assert point.answered is None or (all(made) and registry.exists())
         by_another_process(create)
         assert registry.read_bytes() == json_text.SKELETON
         by_another_process(lambda: client.registry.update(add, BOUND_S), create)
-        check_registry(world, document(b'{"protocol_version": 1, "agents": {"new-vm": null}}'))
-        check_lock_is_free(world)
-        check_what_lies_about(world)
-        assert sorted(path.name for path in world.home.iterdir() if path.is_dir()) == ["inbox", "read", "self"]
+        check_registry(shm_world, document(b'{"protocol_version": 1, "agents": {"new-vm": null}}'))
+        check_lock_is_free(shm_world)
+        check_what_lies_about(shm_world)
+        assert sorted(path.name for path in shm_world.home.iterdir() if path.is_dir()) == ["inbox", "read", "self"]
 
     calls = ["mkdir", "mkdir", "mkdir", "mkdir", "open", "write", "fsync", "link", "unlink", "fsync", "answer"]
-    survive("folder and registry", create, prepare=lambda: nothing_there(world), check=check, calls=calls)
+    survive("folder and registry", create, prepare=lambda: nothing_there(shm_world), check=check, calls=calls)
 
 
 @pytest.mark.spec("S62", "S66")
@@ -492,17 +494,19 @@ def test_an_interrupted_comm_folder_creation_is_completed(world: World) -> None:
         pytest.param(f"none@{MACHINE}\n{MACHINE}\n".encode(), "rename", id="lock manager's record after a remount"),
     ],
 )
-def test_the_lock_managers_record_is_whole_or_the_old_one(world: World, name: str, old: bytes | None, put: str) -> None:
-    record = Path(world.folder.manager_record)
-    box = world.box()
+def test_the_lock_managers_record_is_whole_or_the_old_one(
+    shm_world: World, name: str, old: bytes | None, put: str
+) -> None:
+    record = Path(shm_world.folder.manager_record)
+    box = shm_world.box()
 
     def establish() -> str:
-        return gate.establish(world.folder, box, replace=True)
+        return gate.establish(shm_world.folder, box, replace=True)
 
     done = gate.CREATED if old is None else gate.REPLACED
 
     def prepare() -> None:
-        lay(world, {} if old is None else {record.name: old})
+        lay(shm_world, {} if old is None else {record.name: old})
 
     def check(point: KillPoint) -> None:
         found = record.read_bytes() if record.exists() else None
@@ -510,8 +514,8 @@ def test_the_lock_managers_record_is_whole_or_the_old_one(world: World, name: st
         assert point.answered is None or (point.answered, found) == (done, RECORD)
         assert by_another_process(establish) == (gate.CURRENT if found == RECORD else done)
         assert record.read_bytes() == RECORD
-        assert gate.writer_manager(world.folder, box, Topology("far")).identity == LOCAL
-        check_what_lies_about(world)
+        assert gate.writer_manager(shm_world.folder, box, Topology("far")).identity == LOCAL
+        check_what_lies_about(shm_world)
 
     survive(name, establish, prepare=prepare, check=check, calls=["write", "fsync", put, "answer"])
 
@@ -526,25 +530,25 @@ def take_and_release(lock: RegistryLock) -> str:
 
 
 @pytest.mark.spec("S35", "S36", "S37", "S38")
-def test_a_killed_holders_lock_goes_to_the_next_process(world: World) -> None:
-    lock = client_of(world, "a").registry.lock
+def test_a_killed_holders_lock_goes_to_the_next_process(shm_world: World) -> None:
+    lock = client_of(shm_world, "a").registry.lock
     states: set[bool] = set()
 
     def check(point: KillPoint) -> None:
-        check_lock_is_whole(world)
+        check_lock_is_whole(shm_world)
         states.add(os.path.lexists(lock.path))
         assert point.answered != "held\nreleased" or not os.path.lexists(lock.path)
         by_another_process(lambda: take_and_release(lock))
-        check_lock_is_free(world)
+        check_lock_is_free(shm_world)
         with lock.hold(0):  # at once, past whatever lies about
             pass
-        check_what_lies_about(world)
+        check_what_lies_about(shm_world)
 
     calls = ["open", "write", "link", "unlink", "answer", "unlink", "answer"]
     survive(
         "registry lock, taken and released",
         lambda: take_and_release(lock),
-        prepare=lambda: lay(world, {}),
+        prepare=lambda: lay(shm_world, {}),
         check=check,
         calls=calls,
     )
@@ -560,15 +564,15 @@ def test_a_killed_holders_lock_goes_to_the_next_process(world: World) -> None:
     ],
 )
 def test_a_dead_holders_lock_is_reclaimed_though_its_reclaimer_dies_too(
-    world: World, name: str, reclaimers: int
+    shm_world: World, name: str, reclaimers: int
 ) -> None:
     """The killed process finds a lock of a dead one, and the next process then finds what the two of them left."""
-    registry = client_of(world, "a").registry
-    old = document(registry_of(world))
+    registry = client_of(shm_world, "a").registry
+    old = document(registry_of(shm_world))
     new = changed(old, "a-vm", summary="killed")
 
     def prepare() -> None:
-        lay(world, {"registry.json": registry_of(world)})
+        lay(shm_world, {"registry.json": registry_of(shm_world)})
         by_another_process(lambda: registry.lock.hold(BOUND_S))  # never released
         if reclaimers:
             by_another_process(mark)
@@ -576,22 +580,22 @@ def test_a_dead_holders_lock_is_reclaimed_though_its_reclaimer_dies_too(
     def mark() -> None:
         """What a reclaimer has done when it dies in its settle."""
         dead = Path(registry.lock.path).read_text().strip().replace(":", ".")
-        root = world.folder.root
-        assert link_record(f"{root}/.registry.lock.reclaim.{dead}", root, own_record(world.box(), fresh=True))
+        root = shm_world.folder.root
+        assert link_record(f"{root}/.registry.lock.reclaim.{dead}", root, own_record(shm_world.box(), fresh=True))
 
     def operation() -> str:
         return str(set_summary(registry, "a-vm", "killed"))
 
     def check(point: KillPoint) -> None:
-        found = check_registry(world, old, new)
+        found = check_registry(shm_world, old, new)
         assert point.answered is None or found == new
-        check_lock_is_whole(world)
+        check_lock_is_whole(shm_world)
         by_another_process(lambda: set_summary(registry, "b-vm", "again"))
-        check_registry(world, changed(found, "b-vm", summary="again"))
-        check_lock_is_free(world)
+        check_registry(shm_world, changed(found, "b-vm", summary="again"))
+        check_lock_is_free(shm_world)
         with registry.lock.hold(0):
             pass
-        check_what_lies_about(world)
+        check_what_lies_about(shm_world)
 
     calls = ["link", "link", "clock_nanosleep", "unlink", "link", "write", "fsync", "rename", "unlink", "answer"]
     survive(name, operation, prepare=prepare, check=check, calls=calls)
@@ -650,18 +654,20 @@ def mailbox(world: World, counted: int, now: float = NOW) -> dict[str, bytes]:
 
 
 @pytest.mark.spec("S68", "S72")
-def test_a_killed_poll_has_moved_no_cursor_past_what_it_showed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_killed_poll_has_moved_no_cursor_past_what_it_showed(
+    shm_world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The first poll of all, of an inbox that is long enough for an offset hint to the next poll."""
     monkeypatch.setattr(cursor, "HINT_WORTH_BYTES", 1)
-    client = client_of(world, "a")
+    client = client_of(shm_world, "a")
 
     def check(point: KillPoint) -> None:
-        check_poll(world, client, 0, (point.answered or "").split())
+        check_poll(shm_world, client, 0, (point.answered or "").split())
 
     survive(
         "first poll, of a long inbox",
         lambda: poll(client, answer),
-        prepare=lambda: lay(world, mailbox(world, 0)),
+        prepare=lambda: lay(shm_world, mailbox(shm_world, 0)),
         check=check,
         calls=["flock", "answer", "write", "rename", "mkdir", "open", "write"],
     )
@@ -671,15 +677,15 @@ def test_a_killed_poll_has_moved_no_cursor_past_what_it_showed(world: World, mon
 
 
 @pytest.fixture
-def session(world: World, monkeypatch: pytest.MonkeyPatch) -> Client:
+def session(shm_world: World, monkeypatch: pytest.MonkeyPatch) -> Client:
     """This process has the environment and the directory of the session @a-vm, which is looked up here and now."""
-    environ = world.environ({"SOT_COMM_SELF_FILE": str(world.home / "self" / "pin-a.txt")})
+    environ = shm_world.environ({"SOT_COMM_SELF_FILE": str(shm_world.home / "self" / "pin-a.txt")})
     for name in set(os.environ) - set(environ):
         monkeypatch.delenv(name)
     for name, value in environ.items():
         monkeypatch.setenv(name, value)
-    monkeypatch.chdir(world.project("a"))
-    client = client_of(world, "a")
+    monkeypatch.chdir(shm_world.project("a"))
+    client = client_of(shm_world, "a")
     client.clock = time.time
     monkeypatch.setattr("sotbus.client.session.client.session_here", lambda *_, **__: client.session)
     return client
@@ -715,44 +721,44 @@ def survive_command(
 
 
 @pytest.mark.spec("S17", "S72")
-def test_a_killed_poll_command_has_moved_no_cursor_past_what_it_printed(world: World, session: Client) -> None:
+def test_a_killed_poll_command_has_moved_no_cursor_past_what_it_printed(shm_world: World, session: Client) -> None:
     def prepare() -> None:
-        lay(world, mailbox(world, 2, time.time()))
+        lay(shm_world, mailbox(shm_world, 2, time.time()))
 
     def check(printed: bytes, done: bool) -> None:
         shown = texts(printed.splitlines())
         assert shown == ["three", "four"][: len(shown)]
         assert not done or len(shown) == 2
-        check_lock_is_whole(world)
-        check_stamp(world, printed)
-        check_poll(world, session, 2, shown)
+        check_lock_is_whole(shm_world)
+        check_stamp(shm_world, printed)
+        check_poll(shm_world, session, 2, shown)
 
     calls = ["flock", "write", "rename", "link", "write", "fsync", "rename", "unlink"]
-    survive_command(world, ["poll", "--json"], prepare=prepare, check=check, calls=calls)
+    survive_command(shm_world, ["poll", "--json"], prepare=prepare, check=check, calls=calls)
 
 
 @pytest.mark.spec("S17", "S94", "S95")
-def test_a_killed_send_command_has_filed_what_it_printed(world: World, session: Client) -> None:
+def test_a_killed_send_command_has_filed_what_it_printed(shm_world: World, session: Client) -> None:
     def prepare() -> None:
-        files = {"registry.json": registry_of(world, time.time()), "self/pin-a.txt": self_file_of(world)}
-        lay(world, files | {"inbox/b-vm.jsonl": line_to("b-vm", "one") + TORN})
+        files = {"registry.json": registry_of(shm_world, time.time()), "self/pin-a.txt": self_file_of(shm_world)}
+        lay(shm_world, files | {"inbox/b-vm.jsonl": line_to("b-vm", "one") + TORN})
 
     def check(printed: bytes, done: bool) -> None:
         filed = printed == b"  filed -> @b-vm\n"
         assert filed or (not printed and not done)
-        check_stamp(world, printed)
-        assert check_inbox(world, "b-vm", ["one"], "killed", filed) in (b"", TORN)
-        check_lock_is_whole(world)
+        check_stamp(shm_world, printed)
+        assert check_inbox(shm_world, "b-vm", ["one"], "killed", filed) in (b"", TORN)
+        check_lock_is_whole(shm_world)
         by_another_process(
             lambda: Outbox(session).send("b-vm", "again"),
             lambda: set_summary(session.registry, "a-vm", "again"),
         )
-        assert check_inbox(world, "b-vm", ["one"], "killed", filed, "again") == b""
-        check_lock_is_free(world)
-        check_what_lies_about(world)
+        assert check_inbox(shm_world, "b-vm", ["one"], "killed", filed, "again") == b""
+        check_lock_is_free(shm_world)
+        check_what_lies_about(shm_world)
 
     calls = ["link", "flock", "ftruncate", "write", "fdatasync", "write", "link", "fsync", "rename", "unlink"]
-    survive_command(world, ["send", "@b-vm", "killed"], prepare=prepare, check=check, calls=calls)
+    survive_command(shm_world, ["send", "@b-vm", "killed"], prepare=prepare, check=check, calls=calls)
 
 
 # 7. A join and a leave
@@ -785,20 +791,22 @@ def check_entry(world: World, value: Document, old: Document | None) -> bool:
         pytest.param(True, True, id="join again, with unread mail"),
     ],
 )
-def test_a_killed_join_is_completed_by_the_next(world: World, name: str, pinned: bool, there: bool) -> None:
+def test_a_killed_join_is_completed_by_the_next(shm_world: World, name: str, pinned: bool, there: bool) -> None:
     """The next join of the session takes the same handle; other entries, mail and cursor are as they were."""
-    client = client_of(world, "a", pinned=pinned)
-    registry, inbox, read = (world.home / path for path in ("registry.json", "inbox/a-vm.jsonl", "read/a-vm.cursor"))
-    files = mailbox(world, 2) if there else {}
+    client = client_of(shm_world, "a", pinned=pinned)
+    registry, inbox, read = (
+        shm_world.home / path for path in ("registry.json", "inbox/a-vm.jsonl", "read/a-vm.cursor")
+    )
+    files = mailbox(shm_world, 2) if there else {}
     old = document(files["registry.json"]) if there else None
     others = others_of(old or document(json_text.SKELETON))
-    self_files = self_files_of(world, client)
+    self_files = self_files_of(shm_world, client)
 
     def prepare() -> None:
         if there:
-            lay(world, files)
+            lay(shm_world, files)
         else:
-            nothing_there(world)
+            nothing_there(shm_world)
 
     def join_with_expertise() -> str:
         return join.join(client, expertise=["x"]).handle
@@ -808,37 +816,37 @@ def test_a_killed_join_is_completed_by_the_next(world: World, name: str, pinned:
         if there or registry.exists():
             found = document(registry.read_bytes())
             assert others_of(found) == others
-            written = check_entry(world, found, old)
+            written = check_entry(shm_world, found, old)
         files_there = check_self_files(self_files)
         assert there or written or not any(files_there)  # no self file names a handle that is not taken
         assert not there or inbox.read_bytes() == files["inbox/a-vm.jsonl"]
         assert point.answered is None or (point.answered == "a-vm" and written and all(files_there) and inbox.exists())
-        check_lock_is_whole(world)
+        check_lock_is_whole(shm_world)
         assert by_another_process(join_with_expertise) == "a-vm"
         found = document(registry.read_bytes())
         assert others_of(found) == others
-        assert check_entry(world, found, old)
+        assert check_entry(shm_world, found, old)
         assert all(check_self_files(self_files))
         assert inbox.read_bytes() == files.get("inbox/a-vm.jsonl", b"")
         assert (read.read_bytes() if there else None) == files.get("read/a-vm.cursor")
         assert texts(reader.look_at(client, "a-vm", pytest.fail).lines) == (["three", "four"] if there else [])
-        check_lock_is_free(world)
-        check_what_lies_about(world)
+        check_lock_is_free(shm_world)
+        check_what_lies_about(shm_world)
 
     calls = ["link", "write", "fsync", "rename", "unlink", "write", "rename", "open", "fsync", "answer"]
     survive(name, join_with_expertise, prepare=prepare, check=check, calls=calls)
 
 
 @pytest.mark.spec("S9")
-def test_the_next_join_finishes_tightening_a_folder_after_a_kill(world: World) -> None:
+def test_the_next_join_finishes_tightening_a_folder_after_a_kill(shm_world: World) -> None:
     """What an older release left open to others. The root is closed last, or the next join would not look inside."""
-    client = client_of(world, "a")
-    files = mailbox(world, 2)
+    client = client_of(shm_world, "a")
+    files = mailbox(shm_world, 2)
     kept = {name: data for name, data in files.items() if name != "registry.json"}
 
     def prepare() -> None:
-        lay(world, files)
-        for folder, _, names in os.walk(world.home):
+        lay(shm_world, files)
+        for folder, _, names in os.walk(shm_world.home):
             os.chmod(folder, 0o755)
             for name in names:
                 os.chmod(os.path.join(folder, name), 0o644)
@@ -846,27 +854,27 @@ def test_the_next_join_finishes_tightening_a_folder_after_a_kill(world: World) -
     def check(point: KillPoint) -> None:
         if point.answered is not None:
             assert point.answered == "None"
-            check_what_lies_about(world)
+            check_what_lies_about(shm_world)
         assert by_another_process(lambda: join.join(client).handle) == "a-vm"
-        check_what_lies_about(world)
-        assert {name: (world.home / name).read_bytes() for name in kept} == kept
-        check_lock_is_free(world)
+        check_what_lies_about(shm_world)
+        assert {name: (shm_world.home / name).read_bytes() for name in kept} == kept
+        check_lock_is_free(shm_world)
 
     survive(
         "closing of an open folder",
-        lambda: str(world.folder.tighten()),
+        lambda: str(shm_world.folder.tighten()),
         prepare=prepare,
         check=check,
         calls=[*["chmod"] * 9, "answer"],
     )
 
 
-def test_a_killed_leave_is_finished_by_the_next_and_takes_no_mail(world: World) -> None:
+def test_a_killed_leave_is_finished_by_the_next_and_takes_no_mail(shm_world: World) -> None:
     """A session outside a row, which has two self files."""
-    client = client_of(world, "a", pinned=False)
-    self_files = self_files_of(world, client)
+    client = client_of(shm_world, "a", pinned=False)
+    self_files = self_files_of(shm_world, client)
     assert len(self_files) == 2
-    files = mailbox(world, 2)
+    files = mailbox(shm_world, 2)
     del files["self/pin-a.txt"]
     files |= {f"self/{os.path.basename(path)}": data for path, data in self_files.items()}
     old = document(files["registry.json"])
@@ -879,23 +887,23 @@ def test_a_killed_leave_is_finished_by_the_next_and_takes_no_mail(world: World) 
         return handle
 
     def check(point: KillPoint) -> None:
-        found = check_registry(world, old, others_of(old))
+        found = check_registry(shm_world, old, others_of(old))
         files_there = check_self_files(self_files)
         assert all(files_there) or found != old  # a listed session still knows who it is
         assert point.answered is None or (point.answered == "a-vm" and found != old and not any(files_there))
-        check_lock_is_whole(world)
+        check_lock_is_whole(shm_world)
         by_another_process(leave, lambda: set_summary(client.registry, "b-vm", "again"))
-        check_registry(world, changed(others_of(old), "b-vm", summary="again"))
+        check_registry(shm_world, changed(others_of(old), "b-vm", summary="again"))
         assert not check_self_files(self_files)[0]
         with pytest.raises(NotJoined):  # whatever is left of the shared file, which other sessions have too
             client.identity()
         for kept in ("inbox/a-vm.jsonl", "read/a-vm.cursor"):
-            assert (world.home / kept).read_bytes() == files[kept]
-        check_lock_is_free(world)
-        check_what_lies_about(world)
+            assert (shm_world.home / kept).read_bytes() == files[kept]
+        check_lock_is_free(shm_world)
+        check_what_lies_about(shm_world)
 
     calls = ["link", "write", "fsync", "rename", "unlink", "unlink", "unlink", "answer"]
-    survive("leave", leave, prepare=lambda: lay(world, files), check=check, calls=calls)
+    survive("leave", leave, prepare=lambda: lay(shm_world, files), check=check, calls=calls)
 
 
 def test_every_operation_survived_every_kill() -> None:

@@ -11,7 +11,6 @@ import shutil
 
 import pytest
 from faults.aftermath import by_another_process
-from faults.aftermath import world as world
 from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.address_node import AddressNode
@@ -39,14 +38,14 @@ def ids(node: AddressNode) -> list[str]:
     return [line["sotbus"]["id"] for line in node.mail("instance", f"{U}~2")]
 
 
-def test_a_killed_node_files_a_retry_once_and_reuses_no_fork_number(world: World) -> None:
+def test_a_killed_node_files_a_retry_once_and_reuses_no_fork_number(shm_world: World) -> None:
     plain, fork = os.getppid(), os.getpid()
 
     def prepare() -> None:
-        shutil.rmtree(world.base / "state", ignore_errors=True)
+        shutil.rmtree(shm_world.base / "state", ignore_errors=True)
 
         def first_life() -> str:
-            before = node(world)
+            before = node(shm_world)
             before.register(U, plain)
             before.store.close()
             return ""
@@ -54,7 +53,7 @@ def test_a_killed_node_files_a_retry_once_and_reuses_no_fork_number(world: World
         by_another_process(first_life)
 
     def a_life() -> None:
-        own = node(world)
+        own = node(shm_world)
         own.register(U, fork)
         message_id, _ = send(own)
         answer(message_id)
@@ -62,7 +61,7 @@ def test_a_killed_node_files_a_retry_once_and_reuses_no_fork_number(world: World
 
     def check(point: KillPoint) -> None:
         def next_life() -> str:
-            own = node(world)
+            own = node(shm_world)
             before = ids(own)
             assert len(before) <= 1
             assert point.answered in (None, "", *before)

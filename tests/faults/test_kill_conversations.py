@@ -11,7 +11,6 @@ from collections.abc import Callable
 
 import pytest
 from faults.aftermath import by_another_process
-from faults.aftermath import world as world
 from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.address_node import AddressNode
@@ -77,15 +76,15 @@ ACTS: dict[str, tuple[Callable[[AddressNode], None], Callable[[AddressNode], boo
 
 
 @pytest.mark.parametrize("name", ACTS)
-def test_a_confirmed_action_on_a_message_survives_a_kill(world: World, name: str) -> None:
+def test_a_confirmed_action_on_a_message_survives_a_kill(shm_world: World, name: str) -> None:
     act, is_done, state = ACTS[name]
     recipient, sender = os.getpid(), os.getppid()
 
     def node() -> AddressNode:
-        return AddressNode(str(world.base / "state"), world.box())
+        return AddressNode(str(shm_world.base / "state"), shm_world.box())
 
     def prepare() -> None:
-        shutil.rmtree(world.base / "state", ignore_errors=True)
+        shutil.rmtree(shm_world.base / "state", ignore_errors=True)
 
         def first_life() -> str:
             own = node()

@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 import trio
 from faults.aftermath import by_another_process, in_order
-from faults.aftermath import world as world
 from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.world import MACHINE, World
@@ -143,55 +142,55 @@ OF_A_BATCH = {"flock", "open", "ftruncate", "fdatasync", "write", "answer"}
 """Lock, open the inbox, cut the torn tail, commit the intents, append, sync, answer."""
 
 
-def test_a_filing_with_an_id_is_filed_once_wherever_the_node_was_killed(world: World) -> None:
-    template = world.base / "template"
+def test_a_filing_with_an_id_is_filed_once_wherever_the_node_was_killed(shm_world: World) -> None:
+    template = shm_world.base / "template"
 
     def make_store() -> None:
-        lay(world, None, None)
-        Store(store_of(world)).close()
+        lay(shm_world, None, None)
+        Store(store_of(shm_world)).close()
 
     by_another_process(make_store)
-    shutil.copytree(Path(store_of(world)).parent, template)
+    shutil.copytree(Path(store_of(shm_world)).parent, template)
     made = survive(
         "filings with message IDs, behind a torn tail",
-        lambda: a_life(world),
-        prepare=lambda: lay(world, OLD + TORN, template),
-        check=lambda point: check(world, ["old"], point),
+        lambda: a_life(shm_world),
+        prepare=lambda: lay(shm_world, OLD + TORN, template),
+        check=lambda point: check(shm_world, ["old"], point),
         skip=TRACELESS,
     )
     assert set(made) >= OF_A_BATCH  # in no order that could be asked: the node's threads run differently in each life
 
 
-def test_a_node_killed_while_creating_its_store_creates_it_at_the_next_start(world: World) -> None:
+def test_a_node_killed_while_creating_its_store_creates_it_at_the_next_start(shm_world: World) -> None:
     def first_start() -> None:
-        Node(world).store.close()
+        Node(shm_world).store.close()
         answer("started")
 
     made = survive(
         "first start of a node",
         first_start,
-        prepare=lambda: lay(world, OLD, None),
-        check=lambda point: check(world, ["old"], point) if not point.answered else None,
+        prepare=lambda: lay(shm_world, OLD, None),
+        check=lambda point: check(shm_world, ["old"], point) if not point.answered else None,
         skip=TRACELESS,
     )
     assert in_order(["mkdir", "fsync", "flock", "fsync", "fdatasync", "answer"], made)
 
 
-def test_interrupted_settling_is_completed_at_the_next_start(world: World) -> None:
+def test_interrupted_settling_is_completed_at_the_next_start(shm_world: World) -> None:
     """Of three open intents one stands where it was to be, one has been moved, and one is torn off."""
     lines = {text: line_of(one, "2026-05-29T18:04:00Z") for text, one in FILINGS.items()}
     moved = OLD + b"\n" + lines["two"] + lines["one"]
-    template = world.base / "template"
+    template = shm_world.base / "template"
 
     def leave_open() -> None:
-        lay(world, None, None)
-        store = Store(store_of(world))
+        lay(shm_world, None, None)
+        store = Store(store_of(shm_world))
         places = {"one": len(OLD) + 1 + len(lines["two"]), "two": 9000, "three": len(moved)}
         store.intend(
             [
                 Intent(
                     FILINGS[text].message_id or "",
-                    world.folder.root,
+                    shm_world.folder.root,
                     "b-vm",
                     body_hash(FILINGS[text]),
                     offset,
@@ -204,32 +203,32 @@ def test_interrupted_settling_is_completed_at_the_next_start(world: World) -> No
         store.close()
 
     by_another_process(leave_open)
-    shutil.copytree(Path(store_of(world)).parent, template)
+    shutil.copytree(Path(store_of(shm_world)).parent, template)
 
     def settle() -> None:
-        node = Node(world)
+        node = Node(shm_world)
         answer(f"{node.settled.filed} {node.settled.not_filed}")
         node.store.close()
 
     def check_settled(point: KillPoint) -> None:
         assert point.answered in (None, "2 1")
-        data = world.inbox("b-vm").read_bytes()
+        data = shm_world.inbox("b-vm").read_bytes()
         assert data in (moved, moved + lines["three"][:-1])
-        with sqlite3.connect(f"file:{store_of(world)}?mode=ro", uri=True) as database:
+        with sqlite3.connect(f"file:{store_of(shm_world)}?mode=ro", uri=True) as database:
             states = dict(database.execute("SELECT message_id, state FROM filings").fetchall())
         database.close()
         assert states.get("id of one") in (0, IntentState.FILED)
         assert states.get("id of three") in (0, IntentState.NOT_FILED)
 
         def next_life() -> str:
-            node = Node(world)
+            node = Node(shm_world)
             node.file(("three", "two", "one"))
             node.store.close()
             return "done"
 
         assert by_another_process(next_life) == "done"
-        assert world.inbox("b-vm").read_bytes()[: len(moved)] == moved
-        assert [json.loads(line)["msg"] for line in world.inbox("b-vm").read_bytes().splitlines() if line] == [
+        assert shm_world.inbox("b-vm").read_bytes()[: len(moved)] == moved
+        assert [json.loads(line)["msg"] for line in shm_world.inbox("b-vm").read_bytes().splitlines() if line] == [
             *("old", "two", "one"),
             "three",
         ]
@@ -237,7 +236,7 @@ def test_interrupted_settling_is_completed_at_the_next_start(world: World) -> No
     made = survive(
         "settling of what a killed node left open",
         settle,
-        prepare=lambda: lay(world, moved + lines["three"][:-1], template),
+        prepare=lambda: lay(shm_world, moved + lines["three"][:-1], template),
         check=check_settled,
         skip=TRACELESS,
     )

@@ -7,12 +7,9 @@ import sys
 from functools import partial
 
 import pytest
-from support.federation import federation
 from support.held import held, start, stop, until_drained
 from support.paths import TESTS
 from support.world import WAIT_S
-
-__all__ = ["federation"]
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 

@@ -12,10 +12,8 @@ from functools import partial
 
 import pytest
 from support.http_node import Place
-from support.node_world import NodeWorld, nodes
+from support.node_world import NodeWorld
 from support.world import until
-
-__all__ = ["nodes"]
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 

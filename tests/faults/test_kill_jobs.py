@@ -18,14 +18,12 @@ from pathlib import Path
 
 import pytest
 from faults.aftermath import by_another_process, in_order
-from faults.aftermath import world as world
 from faults.full_disk import FullDisk
 from faults.killpoints import TRACELESS, KillPoint, uncounted
 from faults.survival import survive
 from support.agents import Agent, Bench, U, V
 from support.federation import Federation
 from support.job_node import JobNode
-from support.jobs import gated as gated
 from support.jobs import listed, only_notice, read_mail, until_notice
 from support.node_world import NodeWorld
 from support.paths import TESTS
@@ -116,20 +114,20 @@ def sweep_node(
     assert stages == {"none, 0 filed", "pending, 0 filed", "pending, 1 filed", "unread, 1 filed"}
 
 
-def test_a_killed_supervisor_gives_one_notice_with_the_true_outcome_or_an_unknown_one(world: World) -> None:
+def test_a_killed_supervisor_gives_one_notice_with_the_true_outcome_or_an_unknown_one(shm_world: World) -> None:
     results = []
 
     def a_life() -> None:
         with uncounted():
-            node = JobNode(world)
+            node = JobNode(shm_world)
             supervisor = supervise(node)
             node.close()
         supervisor.finish()
 
     def check(_: KillPoint) -> None:
-        results.append(by_another_process(lambda: only_result(JobNode(world), U)))
+        results.append(by_another_process(lambda: only_result(JobNode(shm_world), U)))
 
-    made = survive("a supervisor, from its command's exit", a_life, saved_state(world), check)
+    made = survive("a supervisor, from its command's exit", a_life, saved_state(shm_world), check)
     assert [result for result, _ in groupby(results)] == [UNKNOWN, TRUE]
     known_from = results.index(TRUE)
     assert made[known_from - 1] == "rename"
@@ -137,39 +135,41 @@ def test_a_killed_supervisor_gives_one_notice_with_the_true_outcome_or_an_unknow
 
 
 @pytest.mark.parametrize("told", [U, V], ids=["same conversation", "cleared before the restart"])
-def test_a_node_killed_after_the_bell_files_one_notice(world: World, told: str) -> None:
+def test_a_node_killed_after_the_bell_files_one_notice(shm_world: World, told: str) -> None:
     agent = os.getpid()
 
     def a_life() -> None:
         with uncounted():
-            node = JobNode(world)
+            node = JobNode(shm_world)
             supervise(node).finish()
         node.serve_until_told(U)
 
     def next_node() -> JobNode:
-        node = JobNode(world)
+        node = JobNode(shm_world)
         if told == V:
             node.clear(U, V, agent)
         return node
 
-    sweep_node("a command's end" + (", then /clear" if told == V else ""), a_life, saved_state(world), next_node, told)
+    sweep_node(
+        "a command's end" + (", then /clear" if told == V else ""), a_life, saved_state(shm_world), next_node, told
+    )
 
 
-def test_a_node_killed_after_a_schedulers_answer_files_one_notice(world: World) -> None:
+def test_a_node_killed_after_a_schedulers_answer_files_one_notice(shm_world: World) -> None:
     scheduler = FakeScheduler(interval_s=0)
     running = scheduler.find(scheduler.submit())
     scheduler.finish(running.id, 3)
 
     def a_life() -> None:
         with uncounted():
-            node = JobNode(world, scheduler)
+            node = JobNode(shm_world, scheduler)
         node.serve_until_told(U)
 
-    prepare = saved_state(world, lambda node: node.track(U, scheduler.name, running))
-    sweep_node("a scheduler job's end", a_life, prepare, lambda: JobNode(world, scheduler))
+    prepare = saved_state(shm_world, lambda node: node.track(U, scheduler.name, running))
+    sweep_node("a scheduler job's end", a_life, prepare, lambda: JobNode(shm_world, scheduler))
 
 
-def test_a_node_killed_while_it_redirects_a_notice_gives_it_only_to_the_successor(world: World) -> None:
+def test_a_node_killed_while_it_redirects_a_notice_gives_it_only_to_the_successor(shm_world: World) -> None:
     agent = os.getpid()
 
     def first_life(node: JobNode) -> None:
@@ -180,11 +180,11 @@ def test_a_node_killed_while_it_redirects_a_notice_gives_it_only_to_the_successo
 
     def a_life() -> None:
         with uncounted():
-            node = JobNode(world)
+            node = JobNode(shm_world)
         node.serve_until_told(V)
 
-    prepare = saved_state(world, first_life)
-    sweep_node("the redirection of a notice after /clear", a_life, prepare, lambda: JobNode(world), V, first_told=V)
+    prepare = saved_state(shm_world, first_life)
+    sweep_node("the redirection of a notice after /clear", a_life, prepare, lambda: JobNode(shm_world), V, first_told=V)
 
 
 def test_a_node_killed_before_it_learns_that_another_node_filed_a_notice_leaves_one_copy(

@@ -4,7 +4,6 @@ import json
 import shutil
 
 import pytest
-from faults.aftermath import world as world
 from faults.killpoints import TRACELESS, answer
 from faults.survival import survive
 
@@ -21,16 +20,16 @@ pytestmark = [pytest.mark.faults, pytest.mark.slow]
 ORIGIN = {"kind": "instance", "id": "u", "node": "vm", "attested": True}
 
 
-def test_a_killed_hook_never_hides_mail(world):
-    client = world.client("lead", settings=Settings(wake_text=True))
-    client.environ["XDG_CACHE_HOME"] = str(world.base / "cache")
+def test_a_killed_hook_never_hides_mail(shm_world):
+    client = shm_world.client("lead", settings=Settings(wake_text=True))
+    client.environ["XDG_CACHE_HOME"] = str(shm_world.base / "cache")
     handle = join(client, name="lead").handle
 
     def call(**fields):
         return HookCall(BaseHarness(), "tool", {"shows_text": True, **fields}, client.environ)
 
     def deliver(text):
-        with world.inbox(handle).open("a") as inbox:
+        with shm_world.inbox(handle).open("a") as inbox:
             print(json.dumps({"from": "u@vm", "to": handle, "msg": text, "sotbus": {"origin": ORIGIN}}), file=inbox)
 
     def unread():
@@ -39,7 +38,7 @@ def test_a_killed_hook_never_hides_mail(world):
     def prepare():
         shutil.rmtree(client.folder.cursors, ignore_errors=True)
         client.folder.ensure()
-        world.inbox(handle).write_text("")
+        shm_world.inbox(handle).write_text("")
         deliver("offered")
 
     def hooks():
@@ -49,7 +48,7 @@ def test_a_killed_hook_never_hides_mail(world):
         settle("tool", call(shown=[output["offer"]]), client)
 
     def check(point):
-        later = ["later"] if "later" in world.inbox(handle).read_text() else []
+        later = ["later"] if "later" in shm_world.inbox(handle).read_text() else []
         if point.answered:
             assert unread() in (["offered", *later], later)
             settle("turn-end", call(shown=[point.answered.strip()]), client)

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 from faults.aftermath import check_what_is_left, in_order
-from faults.aftermath import world as world
 from faults.faultfs import MountedFaultFS
 from faults.killpoints import KillPoint, kill_at_each_call
 from support import tools
@@ -104,18 +103,18 @@ def left_over(world: World) -> list[str]:
     "in_flight", [pytest.param(False, id="prune"), pytest.param(True, id="prune, with a poll in flight")]
 )
 def test_a_prune_that_is_killed_loses_and_repeats_nothing(
-    world: World, request: pytest.FixtureRequest, in_flight: bool
+    shm_world: World, request: pytest.FixtureRequest, in_flight: bool
 ) -> None:
-    client = world.client("a", now=NOW)
-    inbox = world.inbox("a-vm")
+    client = shm_world.client("a", now=NOW)
+    inbox = shm_world.inbox("a-vm")
     flying: list[Snapshot] = []
     states: set[bytes] = set()
     swept: set[int] = set()
 
     def prepare() -> None:
-        lay(world, client)
+        lay(shm_world, client)
         # A new gate each time, so that each run makes the same calls.
-        client.writer_gate = WriterGate(world.folder, client.box, client.topology)
+        client.writer_gate = WriterGate(shm_world.folder, client.box, client.topology)
         flying[:] = [reader.look_at(client, "a-vm", lambda text: pytest.fail(text))]
 
     def operation() -> str:
@@ -126,31 +125,31 @@ def test_a_prune_that_is_killed_loses_and_repeats_nothing(
         assert found in (BEFORE, AFTER)
         assert point.answered in (None, "True")
         assert point.answered is None or found == AFTER
-        assert Path(world.folder.cursor("a-vm")).read_bytes() == CURSOR
-        check_what_is_left(world, KNOWN_NAMES)
+        assert Path(shm_world.folder.cursor("a-vm")).read_bytes() == CURSOR
+        check_what_is_left(shm_world, KNOWN_NAMES)
         if found not in states:
             states.add(found)
-            copy = world.base / f"copy-{len(states)}"
-            shutil.copytree(world.home, copy)
-            shown = foreign_poll(world, copy).splitlines()
+            copy = shm_world.base / f"copy-{len(states)}"
+            shutil.copytree(shm_world.home, copy)
+            shown = foreign_poll(shm_world, copy).splitlines()
             assert [one.split("] ", 2)[2] for one in shown] == texts(UNREAD)
-            assert foreign_poll(world, copy) == "No new messages.\n"
+            assert foreign_poll(shm_world, copy) == "No new messages.\n"
         if in_flight:
             assert texts(flying[0].lines) == texts(UNREAD)
             reader.advance(client, "a-vm", flying[0])
         else:
             assert poll(client) == texts(UNREAD)
         assert poll(client) == []
-        Inbox(world.folder, "a-vm", FlockManager(LOCAL)).append(line("later"), 5)
-        swept.add(len(left_over(world)))
+        Inbox(shm_world.folder, "a-vm", FlockManager(LOCAL)).append(line("later"), 5)
+        swept.add(len(left_over(shm_world)))
         again = prune.prune(client, "a-vm")
         assert again.done
-        assert left_over(world) == []
+        assert left_over(shm_world) == []
         assert poll(client) == ["later"]
         kept = b"\n" + SHOWN[1] + b"\n" * 4 + UNREAD[1]
         assert inbox.read_bytes() == kept + line("later")
-        assert Path(world.folder.inbox_lock("a-vm")).exists()
-        check_what_is_left(world, KNOWN_NAMES)
+        assert Path(shm_world.folder.inbox_lock("a-vm")).exists()
+        check_what_is_left(shm_world, KNOWN_NAMES)
 
     points = kill_at_each_call(operation, prepare=prepare, check=check)
     print(f"\n{request.node.callspec.id:<56} | {len(points) - 1:>11} | {len(points) - 1:>8}", end=" ")

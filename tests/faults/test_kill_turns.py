@@ -11,7 +11,6 @@ import shutil
 
 import pytest
 from faults.aftermath import by_another_process
-from faults.aftermath import world as world
 from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.address_node import AddressNode
@@ -35,14 +34,14 @@ def end_turn(own: AddressNode) -> None:
     own.hand_over.run(CHILD)
 
 
-def test_a_node_that_is_killed_at_the_end_of_a_turn_loses_and_doubles_nothing(world: World) -> None:
+def test_a_node_that_is_killed_at_the_end_of_a_turn_loses_and_doubles_nothing(shm_world: World) -> None:
     session, sender = os.getpid(), os.getppid()
 
     def prepare() -> None:
-        shutil.rmtree(world.base / "state", ignore_errors=True)
+        shutil.rmtree(shm_world.base / "state", ignore_errors=True)
 
         def first_life() -> str:
-            own = node(world)
+            own = node(shm_world)
             own.children.begin(own.register(U, session), "a1", "reviewer")
             own.register(V, sender)
             own.send(V, CHILD, "one", key="k")
@@ -53,7 +52,7 @@ def test_a_node_that_is_killed_at_the_end_of_a_turn_loses_and_doubles_nothing(wo
         by_another_process(first_life)
 
     def a_life() -> None:
-        own = node(world)
+        own = node(shm_world)
         end_turn(own)
         answer("handed over")
         own.store.close()
@@ -63,7 +62,7 @@ def test_a_node_that_is_killed_at_the_end_of_a_turn_loses_and_doubles_nothing(wo
             return [line["msg"].partition("\n")[2] for line in own.mail("instance", U)]
 
         def next_life() -> str:
-            own = node(world)
+            own = node(shm_world)
             left = texts(own)
             assert left in ([], ["one"], ["one", "two"])
             assert not point.answered or left == ["one", "two"]

@@ -5,12 +5,9 @@ from contextlib import ExitStack
 
 import pytest
 from faults.full_disk import FullDisk
-from support.bus.serving import serving
 from support.federation import Federation
 from support.held import until_drained
 from support.world import until
-
-__all__ = ["serving"]
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow, pytest.mark.never_rerun]
 

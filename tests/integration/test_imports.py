@@ -12,14 +12,12 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from support.agent_world import Claude, Desk, conversation, desk
+from support.agent_world import Claude, Desk, conversation
 from support.tools import require_tool
 from support.world import ENTRY, World
 
 import sotbus
 from sotbus.wire import message
-
-__all__ = ["desk"]
 
 PACKAGE = Path(sotbus.__file__).parent
 IN_TREE = sorted((PACKAGE.parent / "plugins").iterdir())

@@ -18,7 +18,6 @@ from sotbus_zmq.frames import FrameKind
 from support.hostile import dealer, garbage, random_message, random_request
 from support.node_hub import ask_to_file, make_hub
 from support.node_world import NodeWorld, Wire
-from support.node_world import nodes as nodes
 from support.world import until
 from support.zmq_ends import Node, reserved, serving, until_up
 

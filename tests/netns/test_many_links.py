@@ -10,7 +10,6 @@ import pytest
 import trio
 from support.node_hub import ask_to_file, make_hub
 from support.node_world import NodeProcess, NodeWorld, Wire
-from support.node_world import nodes as nodes
 from support.world import until
 from support.zmq_ends import Node, reserved, serving, until_up
 

@@ -8,10 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lab.conftest import lab_tools
 from support.paths import TESTS
-
-__all__ = ["lab_tools"]
 
 pytestmark = pytest.mark.lab
 

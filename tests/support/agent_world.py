@@ -7,7 +7,6 @@ from contextlib import suppress
 from itertools import count
 
 import psutil
-import pytest
 from sotbus_claude.session_files import _pid_domain
 
 from sotbus.machine.processes import start_ticks
@@ -211,11 +210,3 @@ class Desk:
         """The outcome, or the error code."""
         result = json.loads(self.sender.run("send", "--json", to, text)[1])
         return result.get("error") or result["outcome"]
-
-
-@pytest.fixture
-def desk(nodes):
-    made = Desk(nodes)
-    yield made
-    for agent in made.agents:
-        kill(agent)

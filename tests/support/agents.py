@@ -7,11 +7,9 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 from support import fork_server
 from support.node_world import NodeWorld
@@ -153,11 +151,3 @@ class Bench:
     def mailbox(self, kind: str, key: str) -> list[dict[str, Any]]:
         path = self.nodes.base / "state" / "sotbus" / "mail" / kind / f"{key}.jsonl"
         return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
-
-
-@pytest.fixture
-def bench(nodes: NodeWorld) -> Iterator[Bench]:
-    made = Bench(nodes)
-    yield made
-    for agent in made.agents:
-        agent.end()

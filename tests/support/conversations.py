@@ -5,20 +5,8 @@ from __future__ import annotations
 import json
 import re
 
-import pytest
-
-from support.agents import Agent, Bench, V
-from support.subagents import Parent, parent
-
-
-@pytest.fixture
-def one(bench: Bench) -> Parent:
-    return parent(bench)
-
-
-@pytest.fixture
-def two(bench: Bench) -> Parent:
-    return parent(bench, "two", V)
+from support.agents import Agent
+from support.subagents import Parent
 
 
 def send(sender: Agent, to: str, text: str = "question", *options: str) -> str:

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 from sotbus.config import peers_edit
 from sotbus.config.key_file import KeyPair, create
@@ -219,9 +216,3 @@ class Federation:
             site.start()
         for site in self.sites:
             site.until_linked()
-
-
-@pytest.fixture
-def federation(tmp_path: Path) -> Iterator[Federation]:
-    with ExitStack() as stack:
-        yield Federation(tmp_path, stack)

@@ -4,14 +4,9 @@ from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import Iterator
-from pathlib import Path
-
-import pytest
 
 from support.node_world import NodeProcess, NodeWorld
 from support.world import until
-from support.zmq_ends import reserved
 
 OTHER_MACHINE = "f" * 32
 NFS3 = "nfs filer.example:/export rw,vers=3,local_lock=none"
@@ -56,16 +51,3 @@ class Guest:
 
     def until_link(self, *, up: bool) -> None:
         until(lambda: [one["up"] for one in self.box.state()["links"]] == [up])
-
-
-@pytest.fixture
-def guest(tmp_path: Path) -> Iterator[Guest]:
-    for name in ("hub", "box"):
-        (tmp_path / name).mkdir()
-    worlds = [NodeWorld(tmp_path / name) for name in ("hub", "box")]
-    try:
-        with reserved() as address:
-            yield Guest(worlds[0], worlds[1], address)
-    finally:
-        for world in worlds:
-            world.close()

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
-
-import pytest
 
 from sotbus.comm import Box
 from sotbus.machine.process_watch import Processes
@@ -31,6 +28,14 @@ class Node:
         self.store = Store(self.path)
         self.instances = Instances(self.processes, self.store, self.clock)
 
+    def close(self) -> None:
+        self.store.close()
+        for child in self.children:
+            child.kill()
+            child.wait()
+            assert child.stdin is not None
+            child.stdin.close()
+
     def restart(self) -> None:
         self.store.close()
         self.store = Store(self.path)
@@ -50,16 +55,3 @@ class Node:
     def join(self, conversation: str = U, harness: str = "claude", **more: object) -> RegisteredSession:
         more.setdefault("process", self.process())
         return self.instances.register(harness, conversation, **more)  # type: ignore[arg-type]
-
-
-@pytest.fixture
-def node(tmp_path: Path) -> Iterator[Node]:
-    tmp_path.chmod(0o700)
-    made = Node(tmp_path)
-    yield made
-    made.store.close()
-    for child in made.children:
-        child.kill()
-        child.wait()
-        assert child.stdin is not None
-        child.stdin.close()

@@ -7,8 +7,6 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
-import pytest
-
 from sotbus.machine.processes import arguments_of, stat_fields
 from support.world import until
 
@@ -42,20 +40,6 @@ class GatedJob:
         with suppress(OSError):
             if str(self._gate) in " ".join(arguments_of(self.pid)):
                 os.killpg(self.pid, signal.SIGKILL)
-
-
-@pytest.fixture
-def gated(tmp_path):
-    """A function that starts a :class:`GatedJob` in a session."""
-    jobs = []
-
-    def start(session, *options):
-        jobs.append(GatedJob(session, tmp_path, *options))
-        return jobs[-1]
-
-    yield start
-    for job in jobs:
-        job.close()
 
 
 def listed(session):

@@ -12,11 +12,9 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 from sotbus.client.session import join
 from sotbus.folder.registry.registry import Registry
@@ -25,7 +23,7 @@ from support import crashes, fork_server
 from support.raw_client import FILE, HELLO, Wire, request
 from support.world import ENTRY, WAIT_S, World, until
 
-__all__ = ["FILE", "HELLO", "NodeProcess", "NodeWorld", "Wire", "nodes", "request"]
+__all__ = ["FILE", "HELLO", "NodeProcess", "NodeWorld", "Wire", "request"]
 
 
 class NodeProcess:
@@ -204,13 +202,3 @@ class NodeWorld(World):
         """Mount the folder as NFS v3, for whoever reads the mounts from now on, while the record stays as it is."""
         nfs = "nfs filer.example:/export rw,vers=3,local_lock=none"
         self.mountinfo.write_text(self.mountinfo.read_text() + f"22 21 0:50 / {self.home} rw,relatime - {nfs}\n")
-
-
-@pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[NodeWorld]:
-    """A world of its own with places for nodes; whatever runs at the end is ended."""
-    box = NodeWorld(tmp_path)
-    try:
-        yield box
-    finally:
-        box.close()

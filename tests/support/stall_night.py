@@ -10,7 +10,6 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-import pytest
 import trio
 
 from sotbus.client.session import record as records
@@ -175,11 +174,3 @@ class Agent:
     def start_job(self, kind="pid"):
         job = TrackedJob(0, kind, "train", self.id, self.name, self.id, None, JobStatus(str(time.time())), time.time())
         return self.night.parts.state.jobs.table.add(job)
-
-
-@pytest.fixture
-async def night(nodes, monkeypatch, mock_clock):
-    made = Night(nodes, monkeypatch, mock_clock)
-    await made.start()
-    yield made
-    made.close()

@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 
-import pytest
 import trio
 from sotbus_zmq.settings import Settings
 from sotbus_zmq.transport import ZmqTransport
@@ -178,16 +177,3 @@ async def proxied(target: str) -> AsyncIterator[Proxy]:
         finally:
             proxy.go()
             nursery.cancel_scope.cancel()
-
-
-@pytest.fixture
-def far() -> Iterator[Node]:
-    """A node that listens."""
-    with reserved() as address:
-        yield Node("bob", "far", listens=address)
-
-
-@pytest.fixture
-def near() -> Node:
-    """A node that dials."""
-    return Node("ann", "near")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
-from support.bus.bus import bus_of, here, polled, texts, two_buses
+from support.bus.bus import bus_of, polled, texts, two_buses
 from support.world import World, held
 
 import sotbus
@@ -22,8 +22,6 @@ from sotbus.client.session.outbox import Outbox
 from sotbus.machine import threads
 
 pytestmark = pytest.mark.quick
-
-__all__ = ["here"]
 
 
 @pytest.fixture

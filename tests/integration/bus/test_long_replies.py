@@ -24,7 +24,7 @@ def open_bus(site, name, expertise=()):
 
 
 @pytest.fixture(scope="module")
-def desk(tmp_path_factory):
+def desk_site(tmp_path_factory):
     """A box with the service ``near``, which reaches the service ``far`` through its hub."""
     with ExitStack() as stack:
         federation = Federation(tmp_path_factory.mktemp("long"), stack)
@@ -40,24 +40,24 @@ def desk(tmp_path_factory):
 
 
 @pytest.mark.parametrize("kind", TEXTS)
-def test_ask_and_gather_return_the_text(desk, kind):
-    with open_bus(desk, f"asker-{kind}") as bus:
+def test_ask_and_gather_return_the_text(desk_site, kind):
+    with open_bus(desk_site, f"asker-{kind}") as bus:
         replies = [bus.ask(address, TEXTS[kind], WAIT_S) for address in ("near@desk", "far@rig")]
         replies += [outcome.reply for outcome in bus.gather("texts", kind, WAIT_S)]
     assert [reply.text == TEXTS[kind] for reply in replies] == [True] * 4
 
 
 @pytest.mark.parametrize("kind", TEXTS)
-def test_an_anonymous_command_prints_the_text(desk, kind):
-    done = desk.command("ask", "--from", "cron", "--body", "far@rig", kind)
+def test_an_anonymous_command_prints_the_text(desk_site, kind):
+    done = desk_site.command("ask", "--from", "cron", "--body", "far@rig", kind)
     assert (done.stderr, done.stdout == f"{TEXTS[kind]}\n") == ("", True)
-    done = desk.command("ask", "--from", "cron", "--json", "near@desk", kind)
+    done = desk_site.command("ask", "--from", "cron", "--json", "near@desk", kind)
     assert (done.stderr, json.loads(done.stdout)["msg"] == TEXTS[kind]) == ("", True)
 
 
 @pytest.mark.parametrize("kind", TEXTS)
-def test_http_carries_the_text_both_ways(desk, kind):
-    http = HttpClient(str(desk.socket.parent / "http.sock"))
+def test_http_carries_the_text_both_ways(desk_site, kind):
+    http = HttpClient(str(desk_site.socket.parent / "http.sock"))
     sent = http.post("/v1/messages", {"to": "far@rig", "text": TEXTS[kind]}).body
     replies = http.get(f"/v1/messages/{sent['id']}/replies?wait=60s").body["replies"]
     assert [reply["text"] == TEXTS[kind] for reply in replies] == [True]

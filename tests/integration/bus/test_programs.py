@@ -37,7 +37,7 @@ def sites(tmp_path):
 
 
 @pytest.fixture
-def desk(tmp_path):
+def desk_site(tmp_path):
     with ExitStack() as stack:
         federation = Federation(tmp_path, stack)
         site = federation.site("ann.desk")
@@ -139,71 +139,71 @@ def test_the_next_run_gets_a_late_reply(sites, host, has_left):
     assert run(desk, "scan", MOVE.format(host=host)) == "at 3"
 
 
-def test_the_next_run_gets_a_jobs_result_and_the_program_stays_for_it(desk):
+def test_the_next_run_gets_a_jobs_result_and_the_program_stays_for_it(desk_site):
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as job:
-        run(desk, "scan", f"bus.track('pid:{job.pid}', name='fit')")
-        run(desk, "idle")
-        let_ten_minutes_pass(desk, "scan", "idle")
-        until(lambda: handles(desk) == {"scan"})
-    assert "fit" in run(desk, "scan", POLL.format(wait_s=WAIT_S))
+        run(desk_site, "scan", f"bus.track('pid:{job.pid}', name='fit')")
+        run(desk_site, "idle")
+        let_ten_minutes_pass(desk_site, "scan", "idle")
+        until(lambda: handles(desk_site) == {"scan"})
+    assert "fit" in run(desk_site, "scan", POLL.format(wait_s=WAIT_S))
 
 
-def test_a_request_to_a_services_id_waits_for_its_next_run(desk):
-    run(desk, "stage")
-    with open_at(desk, "client") as client:
-        sent = client.send(id_of(desk, "stage"), "move by 3", key="k")
+def test_a_request_to_a_services_id_waits_for_its_next_run(desk_site):
+    run(desk_site, "stage")
+    with open_at(desk_site, "client") as client:
+        sent = client.send(id_of(desk_site, "stage"), "move by 3", key="k")
         assert sent.outcome == "queued"
-        with stage(desk):
-            assert client.ask(id_of(desk, "stage"), "move by 3", WAIT_S, key="k").text == "at 3"
+        with stage(desk_site):
+            assert client.ask(id_of(desk_site, "stage"), "move by 3", WAIT_S, key="k").text == "at 3"
 
 
-def test_a_parked_program_needs_nobody_and_its_name_fails_after_ten_minutes(desk):
-    run(desk, "scan")
-    run(desk, "idle")
-    with open_at(desk, "client") as client:
-        client.send(id_of(desk, "scan"), "for the next run")
-        let_ten_minutes_pass(desk, "scan", "idle")
-        until(lambda: "idle" not in handles(desk))
-        parked = [f"{id_of(desk, 'scan')}@ann.desk"]
+def test_a_parked_program_needs_nobody_and_its_name_fails_after_ten_minutes(desk_site):
+    run(desk_site, "scan")
+    run(desk_site, "idle")
+    with open_at(desk_site, "client") as client:
+        client.send(id_of(desk_site, "scan"), "for the next run")
+        let_ten_minutes_pass(desk_site, "scan", "idle")
+        until(lambda: "idle" not in handles(desk_site))
+        parked = [f"{id_of(desk_site, 'scan')}@ann.desk"]
         until(lambda: [row.address for row in client.recipients(status="parked")] == parked)  # its ID goes just after
         with pytest.raises(NoLiveSession):
             client.send("@scan", "too late")
         with pytest.raises(Refused, match="no live session"):
             client.send("scan", "too late")
-    top = json.loads(desk.command("top", "--json").stdout)
-    assert id_of(desk, "scan") not in json.dumps(top)
+    top = json.loads(desk_site.command("top", "--json").stdout)
+    assert id_of(desk_site, "scan") not in json.dumps(top)
 
 
-def test_a_session_that_takes_the_name_gets_nothing_of_the_program(desk):
-    with stage(desk) as handled:
-        run(desk, "scan", "bus.send('stage', 'move by 3', key='run-7')")
-        program = id_of(desk, "scan")
+def test_a_session_that_takes_the_name_gets_nothing_of_the_program(desk_site):
+    with stage(desk_site) as handled:
+        run(desk_site, "scan", "bus.send('stage', 'move by 3', key='run-7')")
+        program = id_of(desk_site, "scan")
         until(lambda: handled)
-        agent = desk.agent("scan")
-        assert id_of(desk, "scan") != program
+        agent = desk_site.agent("scan")
+        assert id_of(desk_site, "scan") != program
         agent.send(program, "for the program")
         assert agent.mail() == []
         agent.send("stage", "move by 3", "--key", "run-7")
         until(lambda: len(handled) == 2)
         agent.ok("leave")
-    assert "for the program" in run(desk, "scan", POLL.format(wait_s=0))
+    assert "for the program" in run(desk_site, "scan", POLL.format(wait_s=0))
 
 
-def test_a_second_bus_in_one_process_keeps_the_id_after_the_first_is_closed(desk):
-    with stage(desk) as handled:
-        first = open_at(desk, "notebook")
-        before = id_of(desk, "notebook")
+def test_a_second_bus_in_one_process_keeps_the_id_after_the_first_is_closed(desk_site):
+    with stage(desk_site) as handled:
+        first = open_at(desk_site, "notebook")
+        before = id_of(desk_site, "notebook")
         assert first.ask("stage", "move by 3", WAIT_S, key="run-7").text == "at 3"
-        with open_at(desk, "notebook") as second:
+        with open_at(desk_site, "notebook") as second:
             first.close()
             assert second.ask("stage", "move by 3", WAIT_S, key="run-7").text == "at 3"
             assert second.ask("stage", "move by 3", WAIT_S).text == "at 6"
             assert second.resolve(before).live
-    assert (id_of(desk, "notebook"), len(handled)) == (before, 2)
+    assert (id_of(desk_site, "notebook"), len(handled)) == (before, 2)
 
 
 @pytest.mark.parametrize("is_leader", [False, True])
-def test_a_release_by_a_programs_child_leaves_the_program_its_address(desk, is_leader):
+def test_a_release_by_a_programs_child_leaves_the_program_its_address(desk_site, is_leader):
     """The commands' session is that of the leader, so only then can they reach it."""
     source = f"""
 import subprocess, sys, sotbus.sync
@@ -218,52 +218,52 @@ with sotbus.sync.open_bus("scan") as bus:
 """
     words = [sys.executable, "-c", source]
     words = words if is_leader else ["sh", "-c", '"$@"; exit $?', "sh", *words]
-    subprocess.run(words, env=desk.environ(), cwd=desk.base, start_new_session=True, check=True, timeout=60)
+    subprocess.run(words, env=desk_site.environ(), cwd=desk_site.base, start_new_session=True, check=True, timeout=60)
 
 
-def test_a_run_is_not_shown_the_replies_that_ask_returned_to_earlier_ones(desk):
-    with stage(desk):
-        run(desk, "scan", MOVE.format(host="desk"))
-    assert run(desk, "scan", POLL.format(wait_s=0)) == "[]"
+def test_a_run_is_not_shown_the_replies_that_ask_returned_to_earlier_ones(desk_site):
+    with stage(desk_site):
+        run(desk_site, "scan", MOVE.format(host="desk"))
+    assert run(desk_site, "scan", POLL.format(wait_s=0)) == "[]"
 
 
-def test_an_ended_program_leaves_only_its_mail_and_a_prune_removes_that(desk):
-    with stage(desk):
-        run(desk, "client_1", MOVE.format(host="desk"))
+def test_an_ended_program_leaves_only_its_mail_and_a_prune_removes_that(desk_site):
+    with stage(desk_site):
+        run(desk_site, "client_1", MOVE.format(host="desk"))
     for name in ("unread", "recent", "service", "recent"):
-        run(desk, name)
-    desk.amend("service", service=True)
-    assert desk.command("send", "--from", "cron", "@unread", "text").returncode == 0
-    client = id_of(desk, "client_1")
-    address = f"{client}@{desk.name}"
+        run(desk_site, name)
+    desk_site.amend("service", service=True)
+    assert desk_site.command("send", "--from", "cron", "@unread", "text").returncode == 0
+    client = id_of(desk_site, "client_1")
+    address = f"{client}@{desk_site.name}"
 
-    let_ten_minutes_pass(desk, "client_1", "unread", "service")
-    until(lambda: desk.command("resolve", address).returncode)
-    assert handles(desk) == {"stage", "unread", "recent", "service"}
-    assert files_of(desk, "client_1", "client%1") == []
-    assert files_of(desk, "program.recent") == [".txt"]
-    assert ".jsonl" in files_of(desk, client)
+    let_ten_minutes_pass(desk_site, "client_1", "unread", "service")
+    until(lambda: desk_site.command("resolve", address).returncode)
+    assert handles(desk_site) == {"stage", "unread", "recent", "service"}
+    assert files_of(desk_site, "client_1", "client%1") == []
+    assert files_of(desk_site, "program.recent") == [".txt"]
+    assert ".jsonl" in files_of(desk_site, client)
 
-    desk.process.end()
-    assert client not in known_ids(desk)
-    desk.amend("unread", last_seen=stamp(time.time() - 30 * 86_400))
+    desk_site.process.end()
+    assert client not in known_ids(desk_site)
+    desk_site.amend("unread", last_seen=stamp(time.time() - 30 * 86_400))
     month_ago = time.time() - 30 * 86_400
-    for path in desk.base.rglob("*"):
+    for path in desk_site.base.rglob("*"):
         if client in path.name or "unread" in path.name:
             os.utime(path, (month_ago, month_ago))
-    assert desk.command("prune", "--ended", "--yes").returncode == 0
-    assert files_of(desk, client, "program.unread") == []
+    assert desk_site.command("prune", "--ended", "--yes").returncode == 0
+    assert files_of(desk_site, client, "program.unread") == []
 
 
-def test_top_shows_the_mail_of_a_saved_session_that_had_another_id(desk, monkeypatch):
-    earlier = desk.agent("earlier")
-    saved = id_of(desk, "earlier")
-    assert desk.command("send", "--from", "cron", saved, "the reply").returncode == 0
+def test_top_shows_the_mail_of_a_saved_session_that_had_another_id(desk_site, monkeypatch):
+    earlier = desk_site.agent("earlier")
+    saved = id_of(desk_site, "earlier")
+    assert desk_site.command("send", "--from", "cron", saved, "the reply").returncode == 0
     earlier.ok("leave")
-    folder = Path(desk.folder.records(desk.host), "top")
+    folder = Path(desk_site.folder.records(desk_site.host), "top")
     folder.mkdir()
     (folder / saved).write_text("person")
-    monkeypatch.setattr("os.environ", desk.environ())
+    monkeypatch.setattr("os.environ", desk_site.environ())
 
     async def resume():
         sender, shown = UserSender("person"), []

@@ -6,13 +6,9 @@ import sys
 import time
 
 import pytest
-from support.bus.serving import serving
-from support.federation import federation
 from support.http_client import HttpClient
 from support.mcp_client import use
 from support.world import WAIT_S, until
-
-__all__ = ["federation", "serving"]
 
 pytestmark = pytest.mark.never_rerun
 

@@ -13,7 +13,6 @@ from contextlib import ExitStack, suppress
 
 import psutil
 import pytest
-from support.bus.serving import serving
 from support.federation import Federation
 from support.setup_home import setup_home
 from support.world import WAIT_S, until
@@ -22,8 +21,6 @@ from sotbus import aio, sync
 from sotbus.bus import bus as native
 from sotbus.errors import Refused
 from sotbus.folder.mailbox.reader import count_unread_mail
-
-__all__ = ["serving"]
 
 pytestmark = pytest.mark.never_rerun
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 from sotbus_hermes.extension import mcp_client as hermes_client
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.agents import OWN
 from support.world import WAIT_S, until
 
@@ -24,8 +24,6 @@ from sotbus.agents.mcp import handover
 from sotbus.agents.mcp.tools import ToolCall
 from sotbus.client.session.join import join
 from sotbus.machine import processes
-
-__all__ = ["desk"]
 
 FIRST, NEXT = conversation(1), conversation(2)
 HANDLE = "project-vm"

@@ -5,10 +5,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.mcp_client import use
-
-__all__ = ["desk"]
 
 PROGRAM = "from sotbus.sync import open_bus\nwith open_bus() as bus:\n"
 ASK = {

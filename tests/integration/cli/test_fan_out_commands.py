@@ -4,17 +4,9 @@ import json
 import shlex
 
 import pytest
-from support.agent_world import Claude, Desk, conversation, kill
+from support.agent_world import Claude, conversation, kill
 from support.agents import OWN
 from support.world import until
-
-
-@pytest.fixture
-def desk(nodes):
-    made = Desk(nodes)
-    yield made
-    for agent in made.agents:
-        kill(agent)
 
 
 def start_ask(desk, asker, *words):

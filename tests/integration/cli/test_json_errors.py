@@ -4,12 +4,9 @@ import fcntl
 import json
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 
 from sotbus.cli.commands import whole_tree
-
-__all__ = ["desk"]
-
 
 ARGUMENTS = {
     "send": "guard hello", "ask": "guard hello", "reply": "ID hello", "inbox": "--for child", "thread": "ID",

@@ -8,11 +8,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.cli.keys import ONE, folder, run
+from support.cli.keys import ONE, run
 
 from sotbus.config import peers
 
-__all__ = ["folder"]
+pytestmark = pytest.mark.usefixtures("key_folder")
 
 
 def test_the_shown_command_goes_through_a_shell_whatever_the_key_has() -> None:
@@ -25,7 +25,7 @@ def test_the_shown_command_goes_through_a_shell_whatever_the_key_has() -> None:
 
 
 @pytest.mark.quick
-def test_only_new_loads_zeromq_and_nothing_loads_trio(folder: Path, tmp_path: Path, monkeypatch) -> None:
+def test_only_new_loads_zeromq_and_nothing_loads_trio(key_folder: Path, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     run("new", host="made")
     code = """

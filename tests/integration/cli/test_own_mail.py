@@ -18,7 +18,6 @@ from sotbus_claude.harness import Claude as ClaudeHarness
 from support.agent_world import Claude, Codex, conversation, kill
 from support.agents import NODE, OWN, Agent
 from support.http_node import Place
-from support.jobs import gated as gated
 from support.mcp_client import CLIENT
 from support.world import until
 

@@ -10,7 +10,6 @@ from contextlib import closing
 
 import pytest
 from support.agents import NODE, OWN, U
-from support.federation import federation
 from support.logins import terminal_with_ssh
 from support.reader import PageBox, PageTerminal
 from support.subagents import Parent
@@ -21,8 +20,6 @@ from support.world import until
 
 from sotbus.wire.message import MAX_TEXT_BYTES
 from sotbus.wire.stored_message import StoredMessage
-
-__all__ = ["federation"]
 
 WHOAMI = "sotbus whoami"
 

@@ -7,15 +7,13 @@ import socket
 import subprocess
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.agents import OWN
 from support.tools import require_tool
 from support.world import WAIT_S
 
 from sotbus.cli.main import main
 from sotbus.machine import standard_input
-
-__all__ = ["desk"]
 
 SHELLS = ["bash", "sh", "zsh"]
 

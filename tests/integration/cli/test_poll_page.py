@@ -7,12 +7,10 @@ import shlex
 from pathlib import Path
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.agents import OWN
 from support.mcp_client import use
 from support.world import until
-
-__all__ = ["desk"]
 
 SOTBUS = shlex.join(OWN)
 AGAIN = re.compile(r"'sotbus (poll --again \S+)'")

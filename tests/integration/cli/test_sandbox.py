@@ -7,14 +7,12 @@ import subprocess
 from functools import partial
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.agents import OWN
 from support.tools import require_tool, skip_or_fail
 from support.world import until
 
 from sotbus.cli import sandbox
-
-__all__ = ["desk"]
 
 U, V = map(conversation, (1, 2))
 ID = "01KD0000000000000000000000"

@@ -7,13 +7,11 @@ import subprocess
 import sys
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.agents import NODE, OWN, U, V
 from support.paths import TESTS
 from support.tools import new_pid_namespace
 from support.world import until
-
-__all__ = ["desk"]
 
 SOTBUS = shlex.join(OWN)
 

@@ -8,14 +8,11 @@ from contextlib import suppress
 
 import pytest
 from support import fork_server
-from support.agent_world import conversation, desk, kill
+from support.agent_world import conversation, kill
 from support.agents import NODE, OWN
-from support.federation import federation
 from support.http_node import Place
 from support.subagents import Parent
 from support.world import until
-
-__all__ = ["desk", "federation"]
 
 
 def claude(desk, number, folder):

@@ -10,7 +10,6 @@ import subprocess
 import pytest
 from support.doc_examples import check_output, code_blocks, page_section, transcript
 from support.paths import SUPPORT
-from support.push_server import push_server as push_server
 from support.reader import PageAgent, PageBox, PageTerminal, Reader
 from support.scripts import python_script
 from support.tools import require_module, require_tool

@@ -8,12 +8,10 @@ from pathlib import Path
 
 import pytest
 from support.comm.cluster_mounts import CONTAINER, LUSTRE, LUSTRE_LOCAL, LUSTRE_NAME, mountinfo
-from support.node_world import NodeWorld, nodes
+from support.node_world import NodeWorld
 from support.paths import SUPPORT
 from support.tools import require_tool
 from support.world import MACHINE, OTHER
-
-__all__ = ["nodes"]
 
 SECOND = {"SOT_SELF_HOST": "login2", "SOT_COMM_TEST_HOST": "login2", "TEST_MACHINE_ID": OTHER}
 

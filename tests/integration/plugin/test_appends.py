@@ -4,11 +4,8 @@ import json
 
 import pytest
 from support.distributions import lay_out
-from support.node_world import nodes
 from support.paths import ROOT
 from support.world import EXT4, NFS4_MOUNT
-
-__all__ = ["nodes"]
 
 pytestmark = pytest.mark.never_rerun
 

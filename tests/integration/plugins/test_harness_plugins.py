@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from sotbus_claude.harness import Claude
-from support.plugins.harness_plugins import OLD, Home, home, state
+from support.plugins.harness_plugins import OLD, Home, state
 
 from sotbus.api import harness_named
 from sotbus.config.loader import AGENT_PLUGINS
@@ -16,7 +17,10 @@ from sotbus.wire.wording import USAGE
 
 pytestmark = pytest.mark.quick
 
-__all__ = ["home"]
+
+@pytest.fixture
+def home(tmp_path: Path) -> Home:
+    return Home(tmp_path)
 
 
 def test_a_file_that_outlived_its_process_is_skipped(home: Home) -> None:

@@ -7,14 +7,11 @@ import pytest
 from sotbus_pi.harness import TASK, Pi
 from support.agent_world import last_words
 from support.extensions import ScriptedHooks, host, install, recordings, too_long_for_a_wake
-from support.node_world import nodes
 from support.setup_home import setup_home
 from support.world import until
 
 from sotbus.api import Screen
 from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
-
-__all__ = ["nodes"]
 
 FIRST, CHILD, SECOND = (f"00000000-0000-7000-8000-{number:012}" for number in (1, 2, 3))
 

@@ -13,7 +13,7 @@ import trio
 from support.crashes import find_crashes
 from support.paths import SUPPORT
 from support.phone import with_phone
-from support.stall_night import HOUR, MINUTE, night
+from support.stall_night import HOUR, MINUTE
 from support.world import until
 
 from sotbus.errors import FolderError
@@ -21,8 +21,6 @@ from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.state.tasks import Step
 from sotbus.supervision.jobs.job import JobKind, TrackedJob
 from sotbus.wire.activity import Activity
-
-__all__ = ["night"]
 
 ALARM = ("the node", "task-fails")
 

@@ -4,12 +4,10 @@ import json
 import signal
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.held import sql
 from support.jobs import read_mail
 from support.world import until
-
-__all__ = ["desk"]
 
 
 def run(session, command, *words):

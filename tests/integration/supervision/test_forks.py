@@ -4,13 +4,11 @@ import json
 import signal
 
 import pytest
-from support.agent_world import conversation, desk, kill
+from support.agent_world import conversation, kill
 from support.agents import U
 from support.held import sql
-from support.jobs import gated, listed, only_notice, read_mail, until_notice
+from support.jobs import listed, only_notice, read_mail, until_notice
 from support.world import until
-
-__all__ = ["desk", "gated"]
 
 PLAIN = conversation(1)
 

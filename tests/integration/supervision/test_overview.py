@@ -4,14 +4,12 @@ import json
 
 import psutil
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.world import until
 
 from sotbus.client.node import NodeClient
 from sotbus.node.handlers import overview as events
 from sotbus.wire.operations import OverviewRequest
-
-__all__ = ["desk"]
 
 
 def overview(box):

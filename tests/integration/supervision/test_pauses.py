@@ -4,12 +4,10 @@ import json
 from contextlib import ExitStack
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.world import until
 
 from sotbus.client.session import record
-
-__all__ = ["desk"]
 
 U = conversation(1)
 

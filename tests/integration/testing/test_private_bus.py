@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import psutil
 import pytest
 import trio
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.setup_home import setup_home
 from support.world import WAIT_S, until
 
@@ -20,8 +20,6 @@ from sotbus.errors import ConfigError, NeedsNode, Refused
 from sotbus.machine.processes import is_alive, start_ticks
 from sotbus.sync import open_bus
 from sotbus.testing import private_bus
-
-__all__ = ["desk"]
 
 UNITTEST = """
 import subprocess, sys, unittest

@@ -41,11 +41,6 @@ async def polled(bus: Bus) -> list[str]:
         return [one.text for one in messages]
 
 
-@pytest.fixture
-def here(world: World, monkeypatch: pytest.MonkeyPatch) -> World:
-    return enter(world, monkeypatch)
-
-
 def enter(world: World, monkeypatch: pytest.MonkeyPatch) -> World:
     """This process on the world's machine, in its folder, in a project of its own, with no settings of a person's."""
     monkeypatch.setattr(Box, "here", lambda _: world.box())

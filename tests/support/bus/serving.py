@@ -5,7 +5,6 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
-import pytest
 from support.paths import SUPPORT
 from support.world import WAIT_S, until
 
@@ -21,20 +20,16 @@ class Program:
         return self._path.read_text().splitlines()
 
 
-@pytest.fixture
-def serving(tmp_path):
-    @contextmanager
-    def serve(environ, variant, name="stage", launcher=()):
-        path = tmp_path / f"{name}.log"
-        command = [*launcher, sys.executable, "-u", SUPPORT / "bus" / "service.py", variant, name]
-        with path.open("w") as log, subprocess.Popen(command, env=environ, cwd=tmp_path, stdout=log, stderr=log) as run:
-            try:
-                program = Program(run, path)
-                until(program.lines)
-                yield program
-                run.send_signal(signal.SIGINT)
-                run.wait(WAIT_S)
-            finally:
-                run.kill()
-
-    return serve
+@contextmanager
+def run_service(folder, environ, variant, name="stage", launcher=()):
+    path = folder / f"{name}.log"
+    command = [*launcher, sys.executable, "-u", SUPPORT / "bus" / "service.py", variant, name]
+    with path.open("w") as log, subprocess.Popen(command, env=environ, cwd=folder, stdout=log, stderr=log) as run:
+        try:
+            program = Program(run, path)
+            until(program.lines)
+            yield program
+            run.send_signal(signal.SIGINT)
+            run.wait(WAIT_S)
+        finally:
+            run.kill()

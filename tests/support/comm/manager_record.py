@@ -46,11 +46,6 @@ class Folder:
         return str(caught.value)
 
 
-@pytest.fixture
-def folder(world: World) -> Folder:
-    return Folder(world)
-
-
 def foreign(folder: Folder, record: str, writer: str, own: str) -> str:
     return (
         f"the inbox lock record names {record}, written by {writer}, a different lock manager from this hub's {own}: "

@@ -5,20 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-import pytest
-from support.world import World
-
 from sotbus.folder.registry.registry import Registry
 
 GOOD = b'{"protocol_version": 1, "agents": {"a": {"last_seen": "2026-05-29T18:00:00Z"}}}\n'
-
-
-@pytest.fixture
-def registry(world: World) -> Registry:
-    """A registry with one entry."""
-    world.folder.ensure()
-    Path(world.folder.registry).write_bytes(GOOD)
-    return Registry(world.folder, world.box(), settle_s=0.01)
 
 
 def path_of(registry: Registry) -> Path:
@@ -31,10 +20,3 @@ def leaves(registry: Registry) -> set[str]:
 
 
 # ---- creation
-
-
-@pytest.fixture
-def none_yet(registry: Registry) -> Registry:
-    """A folder without a registry."""
-    path_of(registry).unlink()
-    return registry

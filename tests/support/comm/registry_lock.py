@@ -64,11 +64,6 @@ class Folder:
         return str(caught.value)
 
 
-@pytest.fixture
-def folder(world: World) -> Folder:
-    return Folder(world)
-
-
 class Clock:
     """A clock that only sleeping moves; notes each sleep and can do something in it."""
 

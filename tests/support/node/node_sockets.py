@@ -3,14 +3,8 @@
 from __future__ import annotations
 
 import os
-import shutil
-import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
-from sotbus.machine import runtime_folder
 from sotbus.node.sockets.listener import UnixStream
 from sotbus.node.sockets.node_lock import (
     NodeLock,
@@ -20,17 +14,6 @@ from sotbus.node.sockets.node_lock import (
 
 UID = os.geteuid()
 STAMP = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ"
-
-
-@pytest.fixture
-def base(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A folder with a path short enough for sockets, in which every runtime folder lies."""
-    path = Path(tempfile.mkdtemp(prefix="sotbus-"))
-    monkeypatch.setattr(runtime_folder, "RUN_USER", str(path / "user"))
-    monkeypatch.setattr(runtime_folder, "TMP", str(path / "tmp"))
-    (path / "tmp").mkdir()
-    yield path
-    shutil.rmtree(path)
 
 
 class Place:
@@ -49,11 +32,6 @@ class Place:
         return sorted(path.name for path in self.runtime.glob("*.lock"))
 
 
-@pytest.fixture
-def place(base: Path) -> Place:
-    return Place(base)
-
-
 # A second node
 
 
@@ -68,9 +46,3 @@ def running(error: NodeRunsError) -> RunningNode:
 async def echo(stream: UnixStream) -> None:
     async for data in stream:
         await stream.send_all(data)
-
-
-@pytest.fixture
-def path(base: Path) -> Path:
-    (base / "run").mkdir(mode=0o700)
-    return base / "run" / "sotbus.sock"

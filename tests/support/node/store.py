@@ -2,33 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
-
-import pytest
-from support.world import Clock
-
 from sotbus.state.filing.settling import line_hash
-from sotbus.state.store.store import Intent, Store
+from sotbus.state.store.store import Intent
 
 NOW = 1_800_000_000.0
-
-
-@pytest.fixture
-def path(tmp_path: Path) -> Path:
-    return tmp_path / "state" / "node.db"
-
-
-@pytest.fixture
-def clock() -> Clock:
-    return Clock(NOW)
-
-
-@pytest.fixture
-def store(path: Path, clock: Clock) -> Iterator[Store]:
-    store = Store(str(path), clock=clock)
-    yield store
-    store.close()
 
 
 def intent(

@@ -6,7 +6,6 @@ import json
 from pathlib import Path
 from typing import Any
 
-import pytest
 from sotbus_claude import session_files
 from support.paths import TESTS
 
@@ -32,8 +31,3 @@ class Home:
 
     def write(self, content: dict[str, Any]) -> None:
         (self.folder / f"{content['pid']}.json").write_text(json.dumps(content))
-
-
-@pytest.fixture
-def home(tmp_path: Path) -> Home:
-    return Home(tmp_path)

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
-from support.bus.bus import bus_of, here, polled, texts, two_buses
+from support.bus.bus import bus_of, polled, texts, two_buses
 from support.world import World
 
 import sotbus
@@ -31,8 +31,6 @@ from sotbus.machine import threads
 from sotbus.machine.threads import Worker
 from sotbus.plugin.defaults import file_systems
 from sotbus.wire import message
-
-__all__ = ["here"]
 
 
 def edit_registry(world: World, handle: str, **fields: object) -> None:

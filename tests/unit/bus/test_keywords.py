@@ -4,12 +4,9 @@ import inspect
 import pydoc
 
 import pytest
-from support.bus.bus import here
 
 import sotbus
 from sotbus import aio, sync
-
-__all__ = ["here"]
 
 DEFAULTS = {"id": None, "key": None, "expires_s": None, "quiet": False, "expect_s": None, "hold": True}
 

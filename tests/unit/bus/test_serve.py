@@ -19,7 +19,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from support.bus.bus import here, polled
+from support.bus.bus import polled
 from support.world import WAIT_S, amend
 from support.world import until as wait_until
 
@@ -41,8 +41,6 @@ from sotbus.wire.deadline import Moment
 from sotbus.wire.message import stamp
 from sotbus.wire.results import Addressed, SendResult
 from sotbus.wire.stored_message import StoredMessage
-
-__all__ = ["here"]
 
 ASKER = {"kind": "instance", "id": "asker", "node": "ann.vm"}
 NODE = {"kind": "service", "id": "sotbus", "node": "ann.vm"}

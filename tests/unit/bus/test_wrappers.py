@@ -10,14 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trio
 import trio.testing
-from support.bus.bus import here
 from support.world import WAIT_S, until
 
 import sotbus
 from sotbus import Mail, aio, errors, sync
 from sotbus.client.watch import MailWatch
-
-__all__ = ["here"]
 
 pytestmark = pytest.mark.usefixtures("here")
 

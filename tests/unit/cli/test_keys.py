@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import zmq
-from support.cli.keys import ONE, folder, run
+from support.cli.keys import ONE, run
 from support.system import refuse
 
 from sotbus.cli.main import main
@@ -23,7 +23,7 @@ from sotbus.config.key_file import KeyFileError, KeyPair
 from sotbus.config.peers import Peer
 from sotbus.folder.settings import GUEST, HUB, PEER
 
-__all__ = ["folder"]
+pytestmark = pytest.mark.usefixtures("key_folder")
 
 TWO = "rq:rM>}U?@Lns47E1%kR.o@n%FcmmsL/@{H8]yf7"
 HYPHEN = "-" + ONE[1:]
@@ -37,16 +37,16 @@ def secret_of(path: Path) -> str:
     return found[1]
 
 
-def test_keys_new_writes_a_matching_pair_to_a_private_file(folder: Path, capsys: Out) -> None:
+def test_keys_new_writes_a_matching_pair_to_a_private_file(key_folder: Path, capsys: Out) -> None:
     before = os.umask(0)
     try:
         assert run("new") == 0
     finally:
         os.umask(before)
-    path = folder / "vm.key"
+    path = key_folder / "vm.key"
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    assert stat.S_IMODE(folder.stat().st_mode) == 0o700
-    assert os.listdir(folder) == ["vm.key"]
+    assert stat.S_IMODE(key_folder.stat().st_mode) == 0o700
+    assert os.listdir(key_folder) == ["vm.key"]
     pair = key_file.load_key_pair(str(path))
     path.write_bytes(path.read_text().encode("utf-16"))  # as PowerShell saves it
     assert key_file.load_key_pair(str(path)).secret == pair.secret
@@ -56,92 +56,92 @@ def test_keys_new_writes_a_matching_pair_to_a_private_file(folder: Path, capsys:
     assert pair.secret not in said.out + said.err
 
 
-def test_keys_new_never_overwrites_a_key(folder: Path, capsys: Out) -> None:
+def test_keys_new_never_overwrites_a_key(key_folder: Path, capsys: Out) -> None:
     assert run("new") == 0
-    before = (folder / "vm.key").read_bytes()
+    before = (key_folder / "vm.key").read_bytes()
     capsys.readouterr()
     assert run("new") == 1
     assert "already exists; nothing was changed" in capsys.readouterr().err
-    assert (folder / "vm.key").read_bytes() == before
-    (folder / "vm.key").unlink()
-    (folder / "vm.key").symlink_to(folder / "nowhere")
+    assert (key_folder / "vm.key").read_bytes() == before
+    (key_folder / "vm.key").unlink()
+    (key_folder / "vm.key").symlink_to(key_folder / "nowhere")
     assert run("new") == 1
-    assert os.listdir(folder) == ["vm.key"]
+    assert os.listdir(key_folder) == ["vm.key"]
 
 
-def test_if_missing_creates_a_key_once(folder: Path) -> None:
+def test_if_missing_creates_a_key_once(key_folder: Path) -> None:
     assert run("new", "--if-missing") == 0
-    before = (folder / "vm.key").read_bytes()
+    before = (key_folder / "vm.key").read_bytes()
     assert (run("new", "--if-missing"), run("new", "--if-missing", "--replace")) == (0, 2)
-    assert [path.read_bytes() for path in folder.iterdir()] == [before]
+    assert [path.read_bytes() for path in key_folder.iterdir()] == [before]
 
 
-def test_trusting_again_leaves_the_file_as_it_is(folder: Path) -> None:
+def test_trusting_again_leaves_the_file_as_it_is(key_folder: Path) -> None:
     run("trust", "bob.box2", ONE, "--allow", "send")
     run("trust", "cy.box3", TWO)
-    before = (folder / "vm.peers.toml").stat().st_ino, (folder / "vm.peers.toml").read_text()
+    before = (key_folder / "vm.peers.toml").stat().st_ino, (key_folder / "vm.peers.toml").read_text()
     assert run("trust", "bob.box2", ONE, "--allow", "send") == 0
-    assert ((folder / "vm.peers.toml").stat().st_ino, (folder / "vm.peers.toml").read_text()) == before
+    assert ((key_folder / "vm.peers.toml").stat().st_ino, (key_folder / "vm.peers.toml").read_text()) == before
 
 
-def test_a_box_of_the_same_user_needs_no_user_option(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_box_of_the_same_user_needs_no_user_option(key_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sotbus.plugin.own_node.own_user", lambda *_: "ann.lee")
     assert run("trust", "ann.lee.desk", ONE, "--same-user") == 0
-    assert trusted(folder) == (Peer("ann.lee", "desk", ONE, same_user=True),)
+    assert trusted(key_folder) == (Peer("ann.lee", "desk", ONE, same_user=True),)
 
 
-def test_show_names_the_options_for_a_box_of_ones_own(folder: Path, capsys: Out) -> None:
+def test_show_names_the_options_for_a_box_of_ones_own(key_folder: Path, capsys: Out) -> None:
     run("new")
     line, options = re.search(
         r"^  sotbus keys (.*)\n.*yours, add: (.*)", capsys.readouterr().out, re.MULTILINE
     ).groups()
     assert run(*shlex.split(f"{line} {options}"), host="other") == 0
-    [entry] = peers.read(str(folder / "other.peers.toml"))
+    [entry] = peers.read(str(key_folder / "other.peers.toml"))
     assert (entry.same_user, entry.hold_s) == (True, 7 * 86_400)
 
 
-def test_replace_keeps_the_old_key_aside_and_says_where(folder: Path, capsys: Out) -> None:
+def test_replace_keeps_the_old_key_aside_and_says_where(key_folder: Path, capsys: Out) -> None:
     run("new")
-    before = (folder / "vm.key").read_bytes()
+    before = (key_folder / "vm.key").read_bytes()
     capsys.readouterr()
     assert run("new", "--replace") == 0
-    [aside] = [path for path in folder.iterdir() if path.name != "vm.key"]
+    [aside] = [path for path in key_folder.iterdir() if path.name != "vm.key"]
     assert re.fullmatch(r"vm\.key\.\d{8}T\d{6}Z\.[0-9a-f]{4}\.old", aside.name)
     assert str(aside) in capsys.readouterr().out
     assert aside.read_bytes() == before
     assert stat.S_IMODE(aside.stat().st_mode) == 0o600
-    assert (folder / "vm.key").read_bytes() != before
+    assert (key_folder / "vm.key").read_bytes() != before
 
 
 @pytest.mark.parametrize("replace", [False, True])
 def test_a_disk_failure_keeps_the_existing_key(
-    folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: Out, replace: bool
+    key_folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: Out, replace: bool
 ) -> None:
     if replace:
         run("new")
-    before = {path.name: path.read_bytes() for path in folder.iterdir()} if replace else {}
+    before = {path.name: path.read_bytes() for path in key_folder.iterdir()} if replace else {}
     monkeypatch.setattr(os, "fsync", refuse(errno.ENOSPC))
     assert run("new", *["--replace"] * replace) == 1
     assert "cannot be written: No space left on device" in capsys.readouterr().err
-    assert {path.name: path.read_bytes() for path in folder.iterdir()} == before
+    assert {path.name: path.read_bytes() for path in key_folder.iterdir()} == before
 
 
 def test_a_key_goes_where_the_config_says_whatever_the_transport(
-    folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    key_folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder.mkdir(mode=0o700)
+    key_folder.mkdir(mode=0o700)
     monkeypatch.setenv("HOME", str(tmp_path))
-    (folder / "vm.toml").write_text('plugins = ["filesystem"]\n[node]\nkey_file = "~/other/node.key"\n')
+    (key_folder / "vm.toml").write_text('plugins = ["filesystem"]\n[node]\nkey_file = "~/other/node.key"\n')
     assert run("new") == 0
     assert key_file.load_key_pair(f"{tmp_path}/other/node.key")
 
 
-def test_an_invalid_config_is_reported_before_any_file_is_created(folder: Path, capsys: Out) -> None:
-    folder.mkdir()
-    (folder / "vm.toml").write_text('[node]\nkey_file = "node.key"\n')
+def test_an_invalid_config_is_reported_before_any_file_is_created(key_folder: Path, capsys: Out) -> None:
+    key_folder.mkdir()
+    (key_folder / "vm.toml").write_text('[node]\nkey_file = "node.key"\n')
     assert run("new") == 1
     assert "[node] key_file is 'node.key'; expected an absolute path" in capsys.readouterr().err
-    assert os.listdir(folder) == ["vm.toml"]
+    assert os.listdir(key_folder) == ["vm.toml"]
 
 
 def test_repr_and_str_of_a_key_pair_omit_the_secret() -> None:
@@ -178,14 +178,14 @@ REFUSED: dict[str, tuple[Callable[[Path], object], str]] = {
 
 @pytest.mark.parametrize(("spoil", "said"), REFUSED.values(), ids=REFUSED)
 def test_an_unusable_key_file_is_refused_without_quoting_it(
-    folder: Path, capsys: Out, spoil: Callable[[Path], object], said: str
+    key_folder: Path, capsys: Out, spoil: Callable[[Path], object], said: str
 ) -> None:
     run("new")
-    secret = secret_of(folder / "vm.key")
+    secret = secret_of(key_folder / "vm.key")
     capsys.readouterr()
-    spoil(folder / "vm.key")
+    spoil(key_folder / "vm.key")
     with pytest.raises(KeyFileError) as caught:
-        key_file.load_key_pair(str(folder / "vm.key"))
+        key_file.load_key_pair(str(key_folder / "vm.key"))
     assert said in str(caught.value)
     assert caught.value.__cause__ is None
     assert run("show") == 1
@@ -194,27 +194,27 @@ def test_an_unusable_key_file_is_refused_without_quoting_it(
     assert secret[:8] not in output.err
 
 
-def test_a_key_of_another_user_is_refused(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_key_of_another_user_is_refused(key_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run("new")
     own = os.geteuid()
-    os.chown(folder / "vm.key", 12345, -1) if own == 0 else monkeypatch.setattr(os, "geteuid", lambda: own + 1)
+    os.chown(key_folder / "vm.key", 12345, -1) if own == 0 else monkeypatch.setattr(os, "geteuid", lambda: own + 1)
     with pytest.raises(KeyFileError, match=r"belongs to user|is writable by other users"):
-        key_file.load_key_pair(str(folder / "vm.key"))
+        key_file.load_key_pair(str(key_folder / "vm.key"))
 
 
-def test_replace_turns_a_world_readable_key_into_a_usable_one(folder: Path) -> None:
+def test_replace_turns_a_world_readable_key_into_a_usable_one(key_folder: Path) -> None:
     run("new")
-    (folder / "vm.key").chmod(0o644)
+    (key_folder / "vm.key").chmod(0o644)
     assert run("new", "--replace") == 0
-    assert key_file.load_key_pair(str(folder / "vm.key"))
+    assert key_file.load_key_pair(str(key_folder / "vm.key"))
 
 
-def test_show_prints_a_working_trust_command(folder: Path, capsys: Out) -> None:
+def test_show_prints_a_working_trust_command(key_folder: Path, capsys: Out) -> None:
     run("new")
     capsys.readouterr()
     assert run("show") == 0
     said = capsys.readouterr()
-    public = key_file.load_key_pair(str(folder / "vm.key")).public
+    public = key_file.load_key_pair(str(key_folder / "vm.key")).public
     assert re.search(r"^node +ann\.vm$", said.out, re.MULTILINE)
     assert f"\npublic key  {public}\n" in said.out
     assert f"\nfingerprint {key_file.fingerprint(public)}\n" in said.out
@@ -223,18 +223,18 @@ def test_show_prints_a_working_trust_command(folder: Path, capsys: Out) -> None:
     words = shlex.split(line)
     assert words == ["sotbus", "keys", "trust", "ann.vm", public, "--allow", "send,reply,list", "--no-view"]
     assert run(*words[2:], host="other") == 0
-    [entry] = peers.read(str(folder / "other.peers.toml"))
+    [entry] = peers.read(str(key_folder / "other.peers.toml"))
     assert entry == Peer("ann", "vm", public, allow=("send", "reply", "list"), view=False)
 
 
-def test_show_names_the_address_that_others_dial(folder: Path, capsys: Out) -> None:
+def test_show_names_the_address_that_others_dial(key_folder: Path, capsys: Out) -> None:
     run("new")
     for listen, address in [
         ("tcp://0.0.0.0:7710", "tcp://vm:7710"),
         ("tcp://*:7711", "tcp://vm:7711"),
         ("tcp://10.0.0.1:7712", "tcp://10.0.0.1:7712"),
     ]:
-        (folder / "vm.toml").write_text(f'plugins = ["zmq"]\n[plugin.zmq]\nlisten = "{listen}"\n')
+        (key_folder / "vm.toml").write_text(f'plugins = ["zmq"]\n[plugin.zmq]\nlisten = "{listen}"\n')
         capsys.readouterr()
         assert run("show") == 0
         said = capsys.readouterr()
@@ -255,31 +255,31 @@ NFS = "21 1 254:2 / / rw - ext4 /dev/vda2 rw\n22 21 0:50 / %s rw - nfs filer:/ex
     ],
 )
 def test_show_includes_this_boxs_role(
-    folder: Path, capsys: Out, monkeypatch: pytest.MonkeyPatch, topology: str, on_nfs: bool, role: str
+    key_folder: Path, capsys: Out, monkeypatch: pytest.MonkeyPatch, topology: str, on_nfs: bool, role: str
 ) -> None:
     run("new")
-    home = folder.parent / "comm"  # not there yet
+    home = key_folder.parent / "comm"  # not there yet
     monkeypatch.setenv("SOT_COMM_HOME", str(home))
-    (folder / "vm.toml").write_text(f'plugins = ["zmq"]\n[topology]\n{topology}\n')
-    mounts = folder.parent / "mountinfo"
+    (key_folder / "vm.toml").write_text(f'plugins = ["zmq"]\n[topology]\n{topology}\n')
+    mounts = key_folder.parent / "mountinfo"
     mounts.write_text(NFS % (home if on_nfs else "/elsewhere"))
     capsys.readouterr()
     assert main(["keys", "show"], Box("vm", "vm", "0" * 32, None, str(mounts))) == 0
     [(heading, line)] = re.findall(r"(.*)\n  (sotbus keys trust .*)", capsys.readouterr().out)
     assert "your own boxes only" in heading
     assert run(*shlex.split(line)[2:], host="other") == 0
-    assert peers.read(str(folder / "other.peers.toml"))[0].role == role
+    assert peers.read(str(key_folder / "other.peers.toml"))[0].role == role
 
 
-def test_show_json_has_everything_but_the_secret(folder: Path, capsys: Out) -> None:
+def test_show_json_has_everything_but_the_secret(key_folder: Path, capsys: Out) -> None:
     run("new")
     run("trust", "bob.box2", TWO, "--role", "guest")
     capsys.readouterr()
     assert run("show", "--json") == 0
     text = capsys.readouterr().out
-    assert secret_of(folder / "vm.key") not in text
+    assert secret_of(key_folder / "vm.key") not in text
     told = json.loads(text)
-    public = key_file.load_key_pair(str(folder / "vm.key")).public
+    public = key_file.load_key_pair(str(key_folder / "vm.key")).public
     assert told == {
         "node": "ann.vm",
         "user": "ann",
@@ -287,8 +287,8 @@ def test_show_json_has_everything_but_the_secret(folder: Path, capsys: Out) -> N
         "identity": None,
         "public_key": public,
         "fingerprint": key_file.fingerprint(public),
-        "key_file": str(folder / "vm.key"),
-        "peers_file": str(folder / "vm.peers.toml"),
+        "key_file": str(key_folder / "vm.key"),
+        "peers_file": str(key_folder / "vm.peers.toml"),
         "address": None,
         "listen": None,
         "trust": ["sotbus", "keys", "trust", "ann.vm", public],
@@ -302,94 +302,94 @@ def trusted(folder: Path) -> tuple[Peer, ...]:
     return peers.read(str(folder / "vm.peers.toml"))
 
 
-def test_trust_puts_a_peer_into_this_hosts_file(folder: Path, capsys: Out) -> None:
+def test_trust_puts_a_peer_into_this_hosts_file(key_folder: Path, capsys: Out) -> None:
     assert run("trust", "bob.box2", ONE) == 0
-    assert trusted(folder) == (Peer("bob", "box2", ONE, PEER, None),)
+    assert trusted(key_folder) == (Peer("bob", "box2", ONE, PEER, None),)
     said = capsys.readouterr().out
     assert "trusted     bob.box2 (peer; it connects to this box)" in said
     assert f"fingerprint {key_file.fingerprint(ONE)}" in said
 
 
-def test_trust_takes_a_role_and_an_address_and_later_changes_only_what_is_named(folder: Path) -> None:
+def test_trust_takes_a_role_and_an_address_and_later_changes_only_what_is_named(key_folder: Path) -> None:
     assert run("trust", "bob.box2", ONE, "--role", "hub", "--address", "tcp://box2:7710") == 0
-    assert trusted(folder) == (Peer("bob", "box2", ONE, HUB, "tcp://box2:7710"),)
+    assert trusted(key_folder) == (Peer("bob", "box2", ONE, HUB, "tcp://box2:7710"),)
     assert run("trust", "bob.BOX2", ONE, "--role", "guest") == 0
-    assert trusted(folder) == (Peer("bob", "BOX2", ONE, GUEST, "tcp://box2:7710"),)
+    assert trusted(key_folder) == (Peer("bob", "BOX2", ONE, GUEST, "tcp://box2:7710"),)
     assert run("trust", "bob.box2", ONE, "--address", "") == 0
-    assert trusted(folder) == (Peer("bob", "box2", ONE, GUEST, None),)
+    assert trusted(key_folder) == (Peer("bob", "box2", ONE, GUEST, None),)
 
 
-def test_trusting_a_linked_box_from_a_non_hub_hints_at_the_other_ends_role(folder: Path, capsys: Out) -> None:
+def test_trusting_a_linked_box_from_a_non_hub_hints_at_the_other_ends_role(key_folder: Path, capsys: Out) -> None:
     assert run("trust", "bob.box2", ONE, "--role", "linked") == 0
     assert f"hint: {peers.BOTH_LINKED}\n" in capsys.readouterr().err
-    (folder / "vm.toml").write_text('[topology]\nhub = "vm"\n')
+    (key_folder / "vm.toml").write_text('[topology]\nhub = "vm"\n')
     assert run("trust", "bob.box2", ONE, "--role", "linked") == 0
     assert capsys.readouterr().err == ""
 
 
-def test_trust_warns_of_an_entry_that_accepts_no_mail_and_its_remedy_works(folder, capsys):
+def test_trust_warns_of_an_entry_that_accepts_no_mail_and_its_remedy_works(key_folder, capsys):
     assert run("trust", "bob.box2", ONE) == 0
     remedy = capsys.readouterr().err.partition("sotbus keys ")[2]
     assert run(*remedy.split()) == 0
-    assert trusted(folder)[0].may("send")
+    assert trusted(key_folder)[0].may("send")
     assert capsys.readouterr().err == ""
 
 
-def test_trust_sets_and_clears_the_federation_keys(folder):
+def test_trust_sets_and_clears_the_federation_keys(key_folder):
     options = "--nickname b --allow reply,send --targets guard,@api --same-user --no-view --default-route"
     assert run("trust", "bob.box2", ONE, *options.split()) == 0
-    assert trusted(folder) == (
+    assert trusted(key_folder) == (
         Peer("bob", "box2", ONE, PEER, None, "b", ("send", "reply"), ("guard", "@api"), True, False, True),
     )
     assert run("trust", "bob.box2", "--nickname=", "--targets=", "--no-same-user", "--view", "--no-default-route") == 0
-    assert trusted(folder) == (Peer("bob", "box2", ONE, allow=("send", "reply")),)
+    assert trusted(key_folder) == (Peer("bob", "box2", ONE, allow=("send", "reply")),)
 
 
-def test_a_plus_adds_rights_to_those_of_an_entry(folder, capsys):
+def test_a_plus_adds_rights_to_those_of_an_entry(key_folder, capsys):
     assert run("trust", "ann.box2", ONE, "--same-user", "--allow", "+reply") == 0
     for _ in range(2):
         assert run("trust", "ann.box2", "--allow", "+oversee,send") == 0
-        assert trusted(folder)[0].allow == ("send", "reply", "oversee")
+        assert trusted(key_folder)[0].allow == ("send", "reply", "oversee")
     assert "warning" not in capsys.readouterr().err
     assert run("trust", "ann.box2", "--allow", "send") == 0
-    assert trusted(folder)[0].allow == ("send",)
+    assert trusted(key_folder)[0].allow == ("send",)
 
 
 @pytest.mark.parametrize("rights", ["send,oversee", "+oversee"])
-def test_only_an_own_box_is_granted_the_right_to_oversee(folder, capsys, rights):
+def test_only_an_own_box_is_granted_the_right_to_oversee(key_folder, capsys, rights):
     assert run("trust", "ann.box2", ONE, "--allow", "send") == 0
     assert run("trust", "ann.box2", "--allow", rights) == 1
     assert "--same-user" in capsys.readouterr().err
-    assert trusted(folder)[0].allow == ("send",)
+    assert trusted(key_folder)[0].allow == ("send",)
     assert run("trust", "ann.box2", "--allow", rights, "--same-user") == 0
-    assert trusted(folder)[0].allow == ("send", "oversee")
+    assert trusted(key_folder)[0].allow == ("send", "oversee")
     assert run("trust", "ann.box2", "--no-same-user") == 0
-    assert trusted(folder)[0].allow == ("send",)
+    assert trusted(key_folder)[0].allow == ("send",)
 
 
-def test_a_key_that_begins_with_a_hyphen_is_not_an_option(folder: Path) -> None:
+def test_a_key_that_begins_with_a_hyphen_is_not_an_option(key_folder: Path) -> None:
     assert run("trust", "bob.box2", HYPHEN) == 0
-    assert trusted(folder)[0].public_key == HYPHEN
+    assert trusted(key_folder)[0].public_key == HYPHEN
 
 
-def test_another_key_for_a_trusted_name_needs_replace(folder: Path, capsys: Out) -> None:
+def test_another_key_for_a_trusted_name_needs_replace(key_folder: Path, capsys: Out) -> None:
     run("trust", "bob.box2", ONE)
     capsys.readouterr()
     assert run("trust", "bob.box2", TWO) == 1
     said = capsys.readouterr().err
     assert "bob.box2 is already trusted with a different key" in said
     assert key_file.fingerprint(ONE) in said
-    assert trusted(folder)[0].public_key == ONE
+    assert trusted(key_folder)[0].public_key == ONE
     assert run("trust", "bob.box2", TWO, "--replace") == 0
-    assert trusted(folder)[0].public_key == TWO
+    assert trusted(key_folder)[0].public_key == TWO
 
 
-def test_a_name_with_several_dots_needs_its_user_once(folder: Path, capsys: Out) -> None:
+def test_a_name_with_several_dots_needs_its_user_once(key_folder: Path, capsys: Out) -> None:
     assert run("trust", "bob.smith.box2", ONE) == 1
     assert "specify the user with --user" in capsys.readouterr().err
     assert run("trust", "bob.smith.box2", ONE, "--user", "bob.smith") == 0
     assert run("trust", "bob.smith.box2", ONE, "--role", "guest") == 0
-    assert trusted(folder) == (Peer("bob.smith", "box2", ONE, GUEST, None),)
+    assert trusted(key_folder) == (Peer("bob.smith", "box2", ONE, GUEST, None),)
 
 
 @pytest.mark.parametrize(
@@ -409,29 +409,29 @@ def test_a_name_with_several_dots_needs_its_user_once(folder: Path, capsys: Out)
     ],
 )
 def test_an_invalid_peer_is_refused_and_nothing_changes(
-    folder: Path, capsys: Out, words: tuple[str, ...], said: str
+    key_folder: Path, capsys: Out, words: tuple[str, ...], said: str
 ) -> None:
     run("trust", "eve.box3", TWO, "--role", "hub")
-    before = (folder / "vm.peers.toml").read_bytes()
+    before = (key_folder / "vm.peers.toml").read_bytes()
     capsys.readouterr()
     assert run("trust", *words) == 1
     assert said in capsys.readouterr().err
-    assert (folder / "vm.peers.toml").read_bytes() == before
+    assert (key_folder / "vm.peers.toml").read_bytes() == before
 
 
-def test_this_nodes_own_key_cannot_be_a_peers(folder: Path, capsys: Out) -> None:
+def test_this_nodes_own_key_cannot_be_a_peers(key_folder: Path, capsys: Out) -> None:
     run("new")
-    assert run("trust", "bob.box2", key_file.load_key_pair(str(folder / "vm.key")).public) == 1
+    assert run("trust", "bob.box2", key_file.load_key_pair(str(key_folder / "vm.key")).public) == 1
     assert "that is this node's own public key, not bob.box2's" in capsys.readouterr().err
 
 
-def test_remove_takes_a_peer_off_the_list(folder: Path, capsys: Out) -> None:
+def test_remove_takes_a_peer_off_the_list(key_folder: Path, capsys: Out) -> None:
     run("trust", "bob.box2", ONE)
     run("trust", "eve.box3", TWO)
     capsys.readouterr()
     assert run("trust", "bob.BOX2", "--remove") == 0
     assert "removed     bob.box2" in capsys.readouterr().out
-    assert [peer.name for peer in trusted(folder)] == ["eve.box3"]
+    assert [peer.name for peer in trusted(key_folder)] == ["eve.box3"]
     assert run("trust", "bob.box2", "--remove") == 1
     assert "bob.box2 is not in" in capsys.readouterr().err
 
@@ -451,9 +451,9 @@ def test_remove_takes_a_peer_off_the_list(folder: Path, capsys: Out) -> None:
         ("show", "--jso"),
     ],
 )
-def test_a_wrong_command_line_is_usage_and_changes_nothing(folder: Path, words: tuple[str, ...]) -> None:
+def test_a_wrong_command_line_is_usage_and_changes_nothing(key_folder: Path, words: tuple[str, ...]) -> None:
     assert run(*words) == 2
-    assert not folder.exists()
+    assert not key_folder.exists()
 
 
 SPOOL = """
@@ -470,7 +470,7 @@ def sotbus_addresses(host):
 
 
 def test_addresses_have_the_scheme_of_a_plugin_that_dials_them(
-    folder: Path, tmp_path: Path, capsys: Out, monkeypatch: pytest.MonkeyPatch
+    key_folder: Path, tmp_path: Path, capsys: Out, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     info = tmp_path / "site" / "spool-1.0.dist-info"
     info.mkdir(parents=True)
@@ -478,14 +478,14 @@ def test_addresses_have_the_scheme_of_a_plugin_that_dials_them(
     (info / "entry_points.txt").write_text("[sotbus]\nspool = spool_addresses\n")
     (tmp_path / "site" / "spool_addresses.py").write_text(SPOOL)
     monkeypatch.syspath_prepend(tmp_path / "site")
-    folder.mkdir(mode=0o700)
-    (folder / "vm.toml").write_text('plugins = ["filesystem", "spool"]\n')
+    key_folder.mkdir(mode=0o700)
+    (key_folder / "vm.toml").write_text('plugins = ["filesystem", "spool"]\n')
     assert run("new") == 0
     shown = capsys.readouterr()
     assert " --address spool:/srv/vm " in shown.out
     assert shown.err == ""
     assert run("trust", "bob.box2", ONE, "--address", "spool:/srv/box2") == 0
-    assert trusted(folder) == (Peer("bob", "box2", ONE, PEER, "spool:/srv/box2"),)
+    assert trusted(key_folder) == (Peer("bob", "box2", ONE, PEER, "spool:/srv/box2"),)
     for address, said in [
         ("spool:srv", "expected spool:/FOLDER"),
         ("nats://hub:4222", "expected spool:/FOLDER (supported by the loaded plugins)"),
@@ -495,4 +495,4 @@ def test_addresses_have_the_scheme_of_a_plugin_that_dials_them(
         capsys.readouterr()
         assert run("trust", "bob.box2", ONE, "--address", address) == 1
         assert f"invalid address {address!r}: {said}" in capsys.readouterr().err
-    assert trusted(folder)[0].address == "spool:/srv/box2"
+    assert trusted(key_folder)[0].address == "spool:/srv/box2"

@@ -4,21 +4,21 @@ import re
 import shlex
 
 import pytest
-from support.cli.keys import ONE, folder, run
+from support.cli.keys import ONE, run
 from support.paths import ROOT
 
 from sotbus.api import BoxFacts, hookimpl
 from sotbus.config import peers
 from sotbus.plugin.manager import Plugins
 
-__all__ = ["folder"]
+pytestmark = pytest.mark.usefixtures("key_folder")
 
 
 @pytest.fixture
-def entries(folder):
-    folder.mkdir()
-    (folder / "config.toml").write_text('plugins = ["filesystem", "zmq", "ssh"]\n')
-    return lambda: {peer.name: peer for peer in peers.read(peers.peers_file(str(folder), "vm"))}
+def entries(key_folder):
+    key_folder.mkdir()
+    (key_folder / "config.toml").write_text('plugins = ["filesystem", "zmq", "ssh"]\n')
+    return lambda: {peer.name: peer for peer in peers.read(peers.peers_file(str(key_folder), "vm"))}
 
 
 def test_an_ssh_entry_needs_no_key_and_can_be_changed_and_removed(entries, capsys):
@@ -66,14 +66,14 @@ def test_a_transport_without_keys_never_gets_a_peer_that_is_trusted_by_its_key(e
     assert given == {"zmq": ["bob.lab"], "ssh": ["ann.laptop"]}
 
 
-def test_the_commands_of_the_example_config_work(folder):
+def test_the_commands_of_the_example_config_work(key_folder):
     example = (ROOT / "conf/laptop-and-cluster.toml").read_text()
-    folder.mkdir()
-    (folder / "config.toml").write_text(example)
+    key_folder.mkdir()
+    (key_folder / "config.toml").write_text(example)
     lines = re.findall(r"sotbus keys (trust .*)", re.sub(r"\\\n# +", "", example))
     for host, line in zip(("login1", "laptop"), lines, strict=True):
         assert run(*shlex.split(re.sub("<|>", "", line).replace("user.", "ann.")), host=host) == 0
-        [peer] = peers.read(peers.peers_file(str(folder), host))
+        [peer] = peers.read(peers.peers_file(str(key_folder), host))
         assert (peer.via, peer.hold_time, peer.view) == ("ssh", "7d", False)
 
 

@@ -7,22 +7,26 @@ import fcntl
 import os
 import threading
 import time
+from pathlib import Path
 
 import pytest
-from support.comm.flock import _nothing_is_left_open, path, waiters
+from support.comm.flock import waiters
 from support.world import until
 
 from sotbus.folder.lock import waiter as lock_waiter
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.managers import acquire
 
-__all__ = ["_nothing_is_left_open", "path"]
-
-
 pytestmark = [
+    pytest.mark.usefixtures("nothing_left_open"),
     pytest.mark.never_rerun,
     pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
 ]
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> str:
+    return str(tmp_path / "a.lock")
 
 
 class Kernel:

@@ -7,9 +7,9 @@ import os
 import re
 
 import pytest
-from support.comm.manager_record import Folder, folder, foreign
+from support.comm.manager_record import Folder, foreign
 from support.system import refuse, syncs_and_links
-from support.world import LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER
+from support.world import LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER, World
 
 from sotbus.errors import FilingFailed
 from sotbus.folder.lock import gate
@@ -30,15 +30,17 @@ from sotbus.folder.lock.gate import (
 from sotbus.folder.settings import GUEST, HUB, NO_TOPOLOGY, Topology
 from sotbus.machine.box import Box
 
-__all__ = ["folder"]
-
-
 pytestmark = [
     pytest.mark.never_rerun,
     pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
 ]
 HERE_NONE = f"none@{MACHINE}"
 CANNOT = "this box cannot take the inbox lock itself, and no daemon is reachable to file it"
+
+
+@pytest.fixture
+def folder(world: World) -> Folder:
+    return Folder(world)
 
 
 # ---- the hub's rule

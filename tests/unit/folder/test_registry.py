@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
-from support.comm.registry import GOOD, leaves, none_yet, path_of, registry
+from support.comm.registry import GOOD, leaves, path_of
 from support.system import refuse, syncs_and_links
 from support.world import EXT4, World, until
 
@@ -27,9 +27,6 @@ from sotbus.folder.registry import json_text
 from sotbus.folder.registry import registry as module
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.registry import Registry
-
-__all__ = ["none_yet", "registry"]
-
 
 pytestmark = [
     pytest.mark.never_rerun,
@@ -718,21 +715,21 @@ def test_a_change_that_makes_the_registry_invalid_is_not_written(registry: Regis
 
 
 @pytest.mark.spec("S11", "S24", "S108")
-def test_a_new_registry_is_the_skeleton(none_yet: Registry) -> None:
-    none_yet.create()
-    assert path_of(none_yet).read_bytes() == b'{"protocol_version": 1, "agents": {}}\n'
-    assert stat.S_IMODE(path_of(none_yet).stat().st_mode) == 0o600
-    assert path_of(none_yet).stat().st_nlink == 1
-    assert leaves(none_yet) == {"inbox", "self", "read", "registry.json"}
+def test_a_new_registry_is_the_skeleton(missing_registry: Registry) -> None:
+    missing_registry.create()
+    assert path_of(missing_registry).read_bytes() == b'{"protocol_version": 1, "agents": {}}\n'
+    assert stat.S_IMODE(path_of(missing_registry).stat().st_mode) == 0o600
+    assert path_of(missing_registry).stat().st_nlink == 1
+    assert leaves(missing_registry) == {"inbox", "self", "read", "registry.json"}
 
 
 @pytest.mark.spec("S6", "S24")
-def test_the_skeleton_is_synced_and_then_linked(none_yet: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_skeleton_is_synced_and_then_linked(missing_registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
     log = syncs_and_links(monkeypatch)
-    none_yet.create()
+    missing_registry.create()
     temp = log[0].removeprefix("fsync ")
     assert re.fullmatch(rf"registry\.json\.new\.{os.getpid()}\.\d+", temp)
-    assert log == [f"fsync {temp}", f"link {temp}", f"fsync {os.path.basename(none_yet.folder.root)}"]
+    assert log == [f"fsync {temp}", f"link {temp}", f"fsync {os.path.basename(missing_registry.folder.root)}"]
 
 
 def _dangling(path: Path) -> None:
@@ -745,19 +742,19 @@ def _garbage(path: Path) -> None:
 
 @pytest.mark.spec("S24")
 @pytest.mark.parametrize("make", [Path.touch, Path.mkdir, _dangling, _garbage, os.mkfifo])
-def test_create_never_changes_an_existing_registry(make: Callable[[Path], None], none_yet: Registry) -> None:
-    make(path_of(none_yet))
-    before = facts(path_of(none_yet))
-    none_yet.create()
-    assert facts(path_of(none_yet)) == before
-    assert leaves(none_yet) == {"inbox", "self", "read", "registry.json"}
-    assert not Path(none_yet.folder.root, "nowhere").exists()
+def test_create_never_changes_an_existing_registry(make: Callable[[Path], None], missing_registry: Registry) -> None:
+    make(path_of(missing_registry))
+    before = facts(path_of(missing_registry))
+    missing_registry.create()
+    assert facts(path_of(missing_registry)) == before
+    assert leaves(missing_registry) == {"inbox", "self", "read", "registry.json"}
+    assert not Path(missing_registry.folder.root, "nowhere").exists()
 
 
 @pytest.mark.spec("S24")
 @pytest.mark.parametrize("make", [Path.touch, Path.mkdir, _dangling, _garbage])
 def test_a_file_created_just_before_the_link_is_never_replaced(
-    make: Callable[[Path], None], none_yet: Registry, monkeypatch: pytest.MonkeyPatch
+    make: Callable[[Path], None], missing_registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_link = os.link
     made: list[tuple[int, int, bytes | str]] = []
@@ -768,9 +765,9 @@ def test_a_file_created_just_before_the_link_is_never_replaced(
         real_link(source, target)
 
     monkeypatch.setattr(os, "link", link)
-    none_yet.create()
-    assert made == [facts(path_of(none_yet))]
-    assert leaves(none_yet) == {"inbox", "self", "read", "registry.json"}
+    missing_registry.create()
+    assert made == [facts(path_of(missing_registry))]
+    assert leaves(missing_registry) == {"inbox", "self", "read", "registry.json"}
 
 
 @pytest.mark.spec("S24")
@@ -779,17 +776,17 @@ def test_a_file_created_just_before_the_link_is_never_replaced(
     [("fsync", OSError(errno.EIO, "Input/output error")), ("link", OSError(errno.EPERM, "Operation not permitted"))],
 )
 def test_a_skeleton_that_fails_is_not_published(
-    call: str, error: OSError, none_yet: Registry, monkeypatch: pytest.MonkeyPatch
+    call: str, error: OSError, missing_registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Failing(call, error, "").apply(monkeypatch)
     with pytest.raises(RegistryWriteFailed) as caught:
-        none_yet.create()
+        missing_registry.create()
     assert str(caught.value) == f"FAILED: the registry could not be created ({error.strerror}), so nothing was written"
-    assert leaves(none_yet) == {"inbox", "self", "read"}
+    assert leaves(missing_registry) == {"inbox", "self", "read"}
 
 
 def test_failed_folder_sync_does_not_claim_that_nothing_was_written(
-    none_yet: Registry, monkeypatch: pytest.MonkeyPatch
+    missing_registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = os.fsync
 
@@ -800,9 +797,9 @@ def test_failed_folder_sync_does_not_claim_that_nothing_was_written(
 
     monkeypatch.setattr(os, "fsync", fsync)
     with pytest.raises(RegistryWriteFailed) as caught:
-        none_yet.create()
+        missing_registry.create()
     assert str(caught.value) == (
         "FAILED: the registry was created, but its folder could not be synced (Input/output error); "
         "run the command again"
     )
-    assert none_yet.agents() == {}
+    assert missing_registry.agents() == {}

@@ -11,9 +11,9 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from support.comm.registry_lock import BY_HAND_CLAUSE, SETTLE_S, Clock, Folder, folder, held
+from support.comm.registry_lock import BY_HAND_CLAUSE, SETTLE_S, Clock, Folder, held
 from support.system import refuse
-from support.world import EXT4
+from support.world import EXT4, World
 
 from sotbus.errors import RegistryLockFailed
 from sotbus.folder.lock import holder
@@ -21,13 +21,15 @@ from sotbus.folder.lock.holder import Holder, link_record
 from sotbus.folder.registry.lock import RegistryLock
 from sotbus.folder.settings import Settings
 
-__all__ = ["folder"]
-
-
 pytestmark = [
     pytest.mark.never_rerun,
     pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
 ]
+
+
+@pytest.fixture
+def folder(world: World) -> Folder:
+    return Folder(world)
 
 
 def by_hand(folder: Folder, why: str) -> str:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 from support.comm.cluster_mounts import CEPHFS, CONTAINER, GPFS, LUSTRE, LUSTRE_LOCAL, LUSTRE_NAME, mountinfo, name
-from support.comm.manager_record import Folder, folder
-from support.world import EXT4, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER
+from support.comm.manager_record import Folder
+from support.world import EXT4, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER, World
 
 from sotbus.admin.doctor.check import CheckStatus
 from sotbus.admin.doctor.checks import locks
@@ -25,13 +25,17 @@ from sotbus.state.store.database import network_mount
 
 pytestmark = pytest.mark.never_rerun
 
-__all__ = ["folder"]
 
 DISK = "ext4 /dev/vda2 rw"
 OVERLAY = "overlay overlay rw"
 SHARED = f"shared {LUSTRE_NAME}"
 SETTING = f'shared_locks = "{LUSTRE_NAME}"'
 PROBE = "sotbus doctor --probe --peer"
+
+
+@pytest.fixture
+def folder(world: World) -> Folder:
+    return Folder(world)
 
 
 @pytest.fixture(autouse=True)

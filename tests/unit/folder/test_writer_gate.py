@@ -22,7 +22,7 @@ pytestmark = pytest.mark.never_rerun
 
 
 @pytest.fixture
-def here(world: World) -> World:
+def prepared(world: World) -> World:
     world.folder.ensure()
     return world
 
@@ -43,13 +43,13 @@ def mount(world: World, what: str) -> None:
     world.mountinfo.write_text(EXT4 + f"22 21 0:50 / {world.home} rw,relatime - {what}\n")
 
 
-def test_cached_manager_is_rechecked_only_after_it_expires(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_manager_is_rechecked_only_after_it_expires(prepared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
     monkeypatch.setattr(time, "monotonic", lambda: now)
-    gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
+    gate = WriterGate(prepared.folder, prepared.box(), NO_TOPOLOGY)
     gate.manager()  # makes the record
     gate.manager()
-    record(here).write_text(f"local {OTHER}\n{OTHER}\n")
+    record(prepared).write_text(f"local {OTHER}\n{OTHER}\n")
     now += writer_gate.RECENT_S * 0.9
     assert gate.manager().identity == LOCAL
     now += writer_gate.RECENT_S * 0.2
@@ -58,32 +58,32 @@ def test_cached_manager_is_rechecked_only_after_it_expires(here: World, monkeypa
 
 
 @pytest.mark.spec("S63", "S66")
-def test_new_lock_record_invalidates_the_cached_manager(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_lock_record_invalidates_the_cached_manager(prepared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
-    gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
+    gate = WriterGate(prepared.folder, prepared.box(), NO_TOPOLOGY)
     assert gate.manager().identity == gate.manager().identity == LOCAL
-    another_record(here, f"local {OTHER}\n{OTHER}\n")
+    another_record(prepared, f"local {OTHER}\n{OTHER}\n")
     with pytest.raises(FilingFailed):
         gate.manager()
-    record(here).unlink()
+    record(prepared).unlink()
     assert gate.manager().identity == LOCAL
-    assert record(here).read_text() == f"{LOCAL}\n{MACHINE}\n"
+    assert record(prepared).read_text() == f"{LOCAL}\n{MACHINE}\n"
 
 
-def test_replaced_inbox_folder_invalidates_the_cached_manager(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replaced_inbox_folder_invalidates_the_cached_manager(prepared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
-    gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
+    gate = WriterGate(prepared.folder, prepared.box(), NO_TOPOLOGY)
     gate.manager()
     kept = gate.manager()
     assert gate.manager() is kept
-    os.rename(here.folder.inboxes, here.folder.inboxes + ".aside")
-    os.mkdir(here.folder.inboxes)
+    os.rename(prepared.folder.inboxes, prepared.folder.inboxes + ".aside")
+    os.mkdir(prepared.folder.inboxes)
     assert gate.manager() is not kept
 
 
-def test_threads_check_the_manager_one_at_a_time(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_threads_check_the_manager_one_at_a_time(prepared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
-    gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
+    gate = WriterGate(prepared.folder, prepared.box(), NO_TOPOLOGY)
     asking: list[int] = []
     most: list[int] = []
     real = writer_manager
@@ -103,9 +103,9 @@ def test_threads_check_the_manager_one_at_a_time(here: World, monkeypatch: pytes
     assert max(most) == 1
 
 
-def test_cached_manager_is_reused_while_nothing_changes(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_manager_is_reused_while_nothing_changes(prepared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
-    gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
+    gate = WriterGate(prepared.folder, prepared.box(), NO_TOPOLOGY)
     gate.manager()
     gate.manager()
 
@@ -118,13 +118,13 @@ def test_cached_manager_is_reused_while_nothing_changes(here: World, monkeypatch
 
 
 @pytest.mark.spec("S63")
-def test_cached_manager_on_nfs_expires(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_manager_on_nfs_expires(prepared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
     monkeypatch.setattr(time, "monotonic", lambda: now)
-    mount(here, "nfs4 filer.example:/export rw,vers=4.2,local_lock=none")
-    gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
+    mount(prepared, "nfs4 filer.example:/export rw,vers=4.2,local_lock=none")
+    gate = WriterGate(prepared.folder, prepared.box(), NO_TOPOLOGY)
     assert gate.manager().identity == gate.manager().identity == NFS
-    mount(here, "nfs4 other.example:/export rw,vers=4.2,local_lock=none")
+    mount(prepared, "nfs4 other.example:/export rw,vers=4.2,local_lock=none")
     now += writer_gate.RECENT_S * 0.9
     assert gate.manager().identity == NFS
     now += writer_gate.RECENT_S * 0.2
@@ -132,36 +132,38 @@ def test_cached_manager_on_nfs_expires(here: World, monkeypatch: pytest.MonkeyPa
         gate.manager()
 
 
-def test_on_nfs_the_record_is_read_again_and_the_mounts_are_not(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_on_nfs_the_record_is_read_again_and_the_mounts_are_not(
+    prepared: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
-    mount(here, "nfs4 filer.example:/export rw,vers=4.2,local_lock=none")
-    gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
-    record(here).write_text(f"{NFS}\n{OTHER}\n")
+    mount(prepared, "nfs4 filer.example:/export rw,vers=4.2,local_lock=none")
+    gate = WriterGate(prepared.folder, prepared.box(), NO_TOPOLOGY)
+    record(prepared).write_text(f"{NFS}\n{OTHER}\n")
     kept = gate.manager()
     monkeypatch.setattr(Box, "mountinfo", lambda _: pytest.fail("the mounts are as they were"))
     assert gate.manager() is kept
     monkeypatch.undo()
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
-    another_record(here, f"nfs4 other.example:/export\n{OTHER}\n")
+    another_record(prepared, f"nfs4 other.example:/export\n{OTHER}\n")
     with pytest.raises(FilingFailed):
         gate.manager()
 
 
 @pytest.mark.spec("S63", "S65")
-def test_a_remount_changes_the_role_of_a_gate_that_is_in_use(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_remount_changes_the_role_of_a_gate_that_is_in_use(prepared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
     monkeypatch.setattr(WriterGate, "_mounts_changed", lambda _: True)  # as the kernel says after each mount
-    mount(here, "nfs4 filer.example:/export rw,vers=4.2,local_lock=none")
-    record(here).write_text(f"{NFS}\n{OTHER}\n")
-    gate = WriterGate(here.folder, here.box(), Topology("far"))
+    mount(prepared, "nfs4 filer.example:/export rw,vers=4.2,local_lock=none")
+    record(prepared).write_text(f"{NFS}\n{OTHER}\n")
+    gate = WriterGate(prepared.folder, prepared.box(), Topology("far"))
     assert gate.manager().identity == NFS
-    mount(here, "nfs filer.example:/export rw,vers=3,local_lock=none")
+    mount(prepared, "nfs filer.example:/export rw,vers=3,local_lock=none")
     with pytest.raises(FilingFailed) as caught:
         gate.manager()
     assert caught.value.hint.startswith("this box is a guest of far, and the inbox lock record names nfs4 ")
-    record(here).unlink()
-    mount(here, "ext4 /dev/vdb rw")
+    record(prepared).unlink()
+    mount(prepared, "ext4 /dev/vdb rw")
     with pytest.raises(FilingFailed) as caught:
         gate.manager()
     assert "this box is the hub of its own folder" in caught.value.hint
-    assert not record(here).exists()
+    assert not record(prepared).exists()

@@ -1,5 +1,6 @@
 """How long a hub remembers the sot-comm boxes that were linked, and their mail."""
 
+from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
@@ -24,7 +25,7 @@ class Filing:
 
 
 @pytest.fixture
-def store(tmp_path):
+def store(tmp_path) -> Iterator[Store]:
     with closing(Store(str(tmp_path / "state" / "node.db"), clock=Clock())) as store:
         yield store
 

@@ -71,7 +71,7 @@ class Near:
 
 
 @pytest.fixture
-def near(tmp_path, world, monkeypatch):
+def near_node(tmp_path, world, monkeypatch):
     async def inline(work, _limiter):  # a mock clock would jump while a thread works
         return work()
 
@@ -86,54 +86,54 @@ LOOKUP = [("recipients", OTHER), ("recipients", OWN)]
 
 
 @pytest.mark.spec("X46")
-async def test_silent_peers_are_asked_at_once_and_cost_five_seconds_in_all(near, autojump_clock):
-    near.peers.faults = {("recipients", OWN): "silent", ("recipients", OTHER): "silent"}
-    error, _ = await near.send("guard")
+async def test_silent_peers_are_asked_at_once_and_cost_five_seconds_in_all(near_node, autojump_clock):
+    near_node.peers.faults = {("recipients", OWN): "silent", ("recipients", OTHER): "silent"}
+    error, _ = await near_node.send("guard")
     assert (error.code, error.nodes, error.outcome_unknown) == ("unavailable", (OTHER, OWN), False)
     assert trio.current_time() == pytest.approx(5)
 
 
 @pytest.mark.spec("X47", "X54")
-async def test_only_a_node_marked_as_the_users_own_decides_without_the_others(near, autojump_clock):
-    near.peers.rows[OWN] = [listed(f"{U}@{OWN}")]
-    near.peers.faults["recipients", OTHER] = "silent"
-    assert (await near.send(U))[0] == f"{U}@{OWN}"
+async def test_only_a_node_marked_as_the_users_own_decides_without_the_others(near_node, autojump_clock):
+    near_node.peers.rows[OWN] = [listed(f"{U}@{OWN}")]
+    near_node.peers.faults["recipients", OTHER] = "silent"
+    assert (await near_node.send(U))[0] == f"{U}@{OWN}"
     assert trio.current_time() == 0
-    near.links.replace([Peer("u", "own", "k1", allow=()), near.entries[1]])
-    assert (await near.send(U))[0].code == "unavailable"
+    near_node.links.replace([Peer("u", "own", "k1", allow=()), near_node.entries[1]])
+    assert (await near_node.send(U))[0].code == "unavailable"
 
 
-async def test_other_users_are_not_asked_for_a_local_id(near):
-    near.node.register(U)
-    found = await near.pipeline.router.resolve(U, trio.current_time() + 5)
-    assert (found.is_here, near.peers.asked) == (True, [("recipients", OWN)])
+async def test_other_users_are_not_asked_for_a_local_id(near_node):
+    near_node.node.register(U)
+    found = await near_node.pipeline.router.resolve(U, trio.current_time() + 5)
+    assert (found.is_here, near_node.peers.asked) == (True, [("recipients", OWN)])
 
 
-async def test_a_local_recipient_that_ends_while_the_peers_are_asked_is_not_written_to(near, autojump_clock):
-    session = near.node.register(U)
-    near.peers.faults["recipients", OWN] = "silent"
+async def test_a_local_recipient_that_ends_while_the_peers_are_asked_is_not_written_to(near_node, autojump_clock):
+    session = near_node.node.register(U)
+    near_node.peers.faults["recipients", OWN] = "silent"
 
     async def end():
         await trio.sleep(1)
-        near.node.instances.release(session, "released")
+        near_node.node.instances.release(session, "released")
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(end)
-        found = await near.pipeline.router.resolve(U, trio.current_time() + 15)
+        found = await near_node.pipeline.router.resolve(U, trio.current_time() + 15)
     assert (found.outcome.code, found.unreachable) == ("gone", (OWN,))
-    near.peers.faults.clear()
-    assert (await near.send(U))[0].code == "gone"
+    near_node.peers.faults.clear()
+    assert (await near_node.send(U))[0].code == "gone"
 
 
 @pytest.mark.spec("X62", "X63")
-async def test_a_location_is_used_for_sixty_seconds_and_use_does_not_extend_them(near, mock_clock):
-    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
-    assert await near.send(U) == (f"{U}@{OTHER}", [*LOOKUP, ("send", OTHER)])
-    near.peers.faults["recipients", OWN] = "down"
+async def test_a_location_is_used_for_sixty_seconds_and_use_does_not_extend_them(near_node, mock_clock):
+    near_node.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    assert await near_node.send(U) == (f"{U}@{OTHER}", [*LOOKUP, ("send", OTHER)])
+    near_node.peers.faults["recipients", OWN] = "down"
     mock_clock.jump(59)
-    assert await near.send(U.upper()) == (f"{U}@{OTHER}", [("live_only", OTHER)])
+    assert await near_node.send(U.upper()) == (f"{U}@{OTHER}", [("live_only", OTHER)])
     mock_clock.jump(1)
-    assert (await near.send(U))[0].code == "unavailable"
+    assert (await near_node.send(U))[0].code == "unavailable"
 
 
 @pytest.mark.spec("X62")
@@ -147,112 +147,114 @@ async def test_a_location_is_used_for_sixty_seconds_and_use_does_not_extend_them
     ],
     ids=["a name", "an explicit address", "a parked session", "a refused message"],
 )
-async def test_nothing_else_is_cached(near, to, row, refusal):
-    near.peers.rows[OTHER], near.peers.faults["send", OTHER] = [row], refusal
-    assert ("send", OTHER) in (await near.send(to))[1]
-    assert (await near.send(U))[1] == [*LOOKUP, ("send", OTHER)]
+async def test_nothing_else_is_cached(near_node, to, row, refusal):
+    near_node.peers.rows[OTHER], near_node.peers.faults["send", OTHER] = [row], refusal
+    assert ("send", OTHER) in (await near_node.send(to))[1]
+    assert (await near_node.send(U))[1] == [*LOOKUP, ("send", OTHER)]
 
 
 @pytest.mark.spec("X64")
 @pytest.mark.parametrize("fault", [None, "down", {"error": "no", "code": "gone"}, {"error": "no", "code": "op_denied"}])
-async def test_a_certain_failure_of_a_cached_send_resolves_again(near, fault):
-    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
-    await near.send(U)
-    near.peers.rows = {OTHER: [listed(f"{U}@{OTHER}", live=False)], OWN: [listed(f"{U}@{OWN}")]}
-    near.peers.faults["send", OTHER] = fault
-    address, asked = await near.send(U, key="k")
+async def test_a_certain_failure_of_a_cached_send_resolves_again(near_node, fault):
+    near_node.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    await near_node.send(U)
+    near_node.peers.rows = {OTHER: [listed(f"{U}@{OTHER}", live=False)], OWN: [listed(f"{U}@{OWN}")]}
+    near_node.peers.faults["send", OTHER] = fault
+    address, asked = await near_node.send(U, key="k")
     assert (address, asked[0], asked[-1]) == (f"{U}@{OWN}", ("live_only", OTHER), ("send", OWN))
-    assert (await near.send(U))[1] == [("live_only", OWN)]
+    assert (await near_node.send(U))[1] == [("live_only", OWN)]
 
 
-async def test_an_unknown_outcome_evicts_and_is_retried_only_at_the_same_node(near, autojump_clock):
-    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
-    await near.send(U)
-    near.peers.rows[OWN], near.peers.faults["send", OTHER] = [listed(f"{U}@{OWN}")], "silent"
-    error, asked = await near.send(U, key="k")
+async def test_an_unknown_outcome_evicts_and_is_retried_only_at_the_same_node(near_node, autojump_clock):
+    near_node.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    await near_node.send(U)
+    near_node.peers.rows[OWN], near_node.peers.faults["send", OTHER] = [listed(f"{U}@{OWN}")], "silent"
+    error, asked = await near_node.send(U, key="k")
     assert (error.outcome_unknown, asked, trio.current_time()) == (True, [("live_only", OTHER)], pytest.approx(5))
-    near.peers.faults["send", OTHER] = "down"
-    error, asked = await near.send(U, key="k")
+    near_node.peers.faults["send", OTHER] = "down"
+    error, asked = await near_node.send(U, key="k")
     assert (error.outcome_unknown, asked) == (True, [("send", OTHER)])
-    assert (await near.send(U))[0] == f"{U}@{OWN}"
+    assert (await near_node.send(U))[0] == f"{U}@{OWN}"
 
 
-async def test_reloading_the_peers_file_clears_the_cache(near):
-    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
-    await near.send(U)
-    near.links.replace(near.entries)
-    assert (await near.send(U))[1] == [*LOOKUP, ("send", OTHER)]
+async def test_reloading_the_peers_file_clears_the_cache(near_node):
+    near_node.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    await near_node.send(U)
+    near_node.links.replace(near_node.entries)
+    assert (await near_node.send(U))[1] == [*LOOKUP, ("send", OTHER)]
 
 
-async def test_a_refusal_without_a_reason_still_fails_closed(near):
-    near.peers.rows[OWN] = [listed(f"guard@{OWN}", kind="service")]
-    near.peers.faults["recipients", OTHER] = {"error": "", "code": "op_denied"}
-    error, asked = await near.send("guard")
+async def test_a_refusal_without_a_reason_still_fails_closed(near_node):
+    near_node.peers.rows[OWN] = [listed(f"guard@{OWN}", kind="service")]
+    near_node.peers.faults["recipients", OTHER] = {"error": "", "code": "op_denied"}
+    error, asked = await near_node.send("guard")
     assert (getattr(error, "nodes", error), asked) == ((OTHER,), LOOKUP)
 
 
 @pytest.fixture
-def off(near):
+def off(near_node):
     """The peer ``OTHER`` is down and would keep a request waiting. It was last seen without any name."""
-    near.links.up[OWN] = {"fake": 0.0}
-    near.links.known_names.note_all(OTHER, [])
-    near.peers.faults["recipients", OTHER] = "silent"
+    near_node.links.up[OWN] = {"fake": 0.0}
+    near_node.links.known_names.note_all(OTHER, [])
+    near_node.peers.faults["recipients", OTHER] = "silent"
 
 
-async def test_a_handle_does_not_wait_for_a_link_that_is_down(near, off, autojump_clock):
-    near.peers.rows[OWN] = [listed(f"api@{OWN}", kind="handle")]
-    assert await near.send("api") == (f"api@{OWN}", [("recipients", OWN), ("send", OWN)])
+async def test_a_handle_does_not_wait_for_a_link_that_is_down(near_node, off, autojump_clock):
+    near_node.peers.rows[OWN] = [listed(f"api@{OWN}", kind="handle")]
+    assert await near_node.send("api") == (f"api@{OWN}", [("recipients", OWN), ("send", OWN)])
     assert trio.current_time() == 0
 
 
 @pytest.mark.parametrize("row", [listed(f"api@{OWN}", kind="service"), listed(f"{U}@{OWN}", label="api")])
-async def test_a_service_and_a_label_need_even_a_node_that_was_seen_without_the_name(near, off, row, autojump_clock):
-    near.peers.rows[OWN] = [row]
-    assert (await near.send("api"))[0].nodes == (OTHER,)
+async def test_a_service_and_a_label_need_even_a_node_that_was_seen_without_the_name(
+    near_node, off, row, autojump_clock
+):
+    near_node.peers.rows[OWN] = [row]
+    assert (await near_node.send("api"))[0].nodes == (OTHER,)
 
 
-async def test_each_answer_corrects_what_a_node_was_seen_to_have(near, off):
-    near.links.up[OTHER] = {"fake": 0.0}
-    near.peers.rows = {OWN: [listed(f"api@{OWN}", kind="handle")], OTHER: [listed(f"API@{OTHER}", kind="service")]}
-    for rows, blockers in [(near.peers.rows[OTHER], (OTHER,)), ([], None)]:
-        near.peers.faults, near.peers.rows[OTHER] = {}, rows
-        await near.send("api")
-        near.peers.faults["recipients", OTHER] = "down"
-        assert getattr((await near.send("api"))[0], "nodes", None) == blockers
+async def test_each_answer_corrects_what_a_node_was_seen_to_have(near_node, off):
+    near_node.links.up[OTHER] = {"fake": 0.0}
+    near_node.peers.rows = {OWN: [listed(f"api@{OWN}", kind="handle")], OTHER: [listed(f"API@{OTHER}", kind="service")]}
+    for rows, blockers in [(near_node.peers.rows[OTHER], (OTHER,)), ([], None)]:
+        near_node.peers.faults, near_node.peers.rows[OTHER] = {}, rows
+        await near_node.send("api")
+        near_node.peers.faults["recipients", OTHER] = "down"
+        assert getattr((await near_node.send("api"))[0], "nodes", None) == blockers
 
 
-async def test_a_node_that_withholds_its_list_blocks_handles_too(near, off):
-    near.links.up[OTHER] = {"fake": 0.0}
-    near.peers.rows[OWN] = [listed(f"api@{OWN}", kind="handle")]
-    near.peers.faults["recipients", OTHER] = {"error": "no", "code": "op_denied"}
-    assert (await near.send("api"))[0].nodes == (OTHER,)
+async def test_a_node_that_withholds_its_list_blocks_handles_too(near_node, off):
+    near_node.links.up[OTHER] = {"fake": 0.0}
+    near_node.peers.rows[OWN] = [listed(f"api@{OWN}", kind="handle")]
+    near_node.peers.faults["recipients", OTHER] = {"error": "no", "code": "op_denied"}
+    assert (await near_node.send("api"))[0].nodes == (OTHER,)
 
 
 @pytest.mark.parametrize("content", ["", "[]", '{"nodes": [{"node": "u.own", "names": [1]}]}'])
-def test_damaged_stored_names_count_as_none(near, tmp_path, content):
+def test_damaged_stored_names_count_as_none(near_node, tmp_path, content):
     (tmp_path / "names.json").write_text(content)
-    near.links.known_names.load(str(tmp_path), [OWN])
-    assert near.links.known_names.had(OWN, "api") is None
+    near_node.links.known_names.load(str(tmp_path), [OWN])
+    assert near_node.links.known_names.had(OWN, "api") is None
 
 
-async def test_a_full_disk_sends_nothing_and_leaves_earlier_records_readable(near, monkeypatch):
-    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
-    await near.send(f"{U}@{OTHER}", id="first")
+async def test_a_full_disk_sends_nothing_and_leaves_earlier_records_readable(near_node, monkeypatch):
+    near_node.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    await near_node.send(f"{U}@{OTHER}", id="first")
 
     def full(*_):
         raise sqlite3.OperationalError("database or disk is full")
 
     with monkeypatch.context() as disk:
-        disk.setattr(near.node.store, "_write", full)
-        error, asked = await near.send(f"{U}@{OTHER}")
+        disk.setattr(near_node.node.store, "_write", full)
+        error, asked = await near_node.send(f"{U}@{OTHER}")
         assert (error.outcome_unknown, asked) == (False, [])
-        assert near.node.receipts.crossings.own("first").peer == OTHER
-    assert near.node.receipts.crossings.own("first").filed
+        assert near_node.node.receipts.crossings.own("first").peer == OTHER
+    assert near_node.node.receipts.crossings.own("first").filed
 
 
-async def test_a_sender_never_sees_not_live(near):
-    near.peers.faults["send", OTHER] = {"error": "no", "code": "not_live"}
-    assert (await near.send(f"{U}@{OTHER}"))[0].code == "unavailable"
+async def test_a_sender_never_sees_not_live(near_node):
+    near_node.peers.faults["send", OTHER] = {"error": "no", "code": "not_live"}
+    assert (await near_node.send(f"{U}@{OTHER}"))[0].code == "unavailable"
 
 
 @pytest.mark.spec("X49")
@@ -267,9 +269,9 @@ async def test_a_sender_never_sees_not_live(near):
     ],
     ids=["another node's", "a name as an ID", "an ID as a service", "an invalid label", "no address"],
 )
-async def test_an_invalid_row_captures_no_name(near, row):
-    near.peers.rows[OTHER] = [row]
-    assert (await near.send("guard"))[0].code == "not_found"
+async def test_an_invalid_row_captures_no_name(near_node, row):
+    near_node.peers.rows[OTHER] = [row]
+    assert (await near_node.send("guard"))[0].code == "not_found"
 
 
 @pytest.mark.parametrize(
@@ -280,15 +282,15 @@ async def test_an_invalid_row_captures_no_name(near, row):
         {"ok": True, "outcome": "delivered", "id": "x", "to": listed(f"{U}@{OTHER}", kind="service")},
     ],
 )
-async def test_an_invalid_response_leaves_the_outcome_unknown(near, response):
-    near.peers.faults["send", OTHER] = response
-    assert (await near.send(f"{U}@{OTHER}"))[0].outcome_unknown
+async def test_an_invalid_response_leaves_the_outcome_unknown(near_node, response):
+    near_node.peers.faults["send", OTHER] = response
+    assert (await near_node.send(f"{U}@{OTHER}"))[0].outcome_unknown
 
 
 @pytest.mark.parametrize("rows", [0, 2500])
-async def test_an_endless_list_is_cut_off_and_counts_as_a_failure(near, rows):
+async def test_an_endless_list_is_cut_off_and_counts_as_a_failure(near_node, rows):
     page = {"ok": True, "recipients": [listed(f"{U}@{OTHER}")] * rows, "more": True}
-    near.peers.faults["recipients", OTHER] = page
-    found = (await listing.list_nodes(near.links, [OTHER], trio.current_time() + 5))[OTHER]
+    near_node.peers.faults["recipients", OTHER] = page
+    found = (await listing.list_nodes(near_node.links, [OTHER], trio.current_time() + 5))[OTHER]
     assert (found.answer.status, found.rows) == ("unreachable", [])
-    assert len(near.peers.asked) <= listing.MAX_ROWS // 2500 + 1
+    assert len(near_node.peers.asked) <= listing.MAX_ROWS // 2500 + 1

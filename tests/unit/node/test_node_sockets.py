@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from support.node.node_sockets import STAMP, UID, Place, base, echo, path, place, running
+from support.node.node_sockets import STAMP, UID, Place, echo, running
 
 from sotbus.errors import FolderError
 from sotbus.folder.registry.lock import wait_for_head
@@ -40,37 +40,42 @@ from sotbus.node.sockets.node_lock import (
     read_running,
 )
 
-__all__ = ["base", "path", "place"]
+
+@pytest.fixture
+def place(socket_base: Path) -> Place:
+    return Place(socket_base)
 
 
 # The runtime folder
 
 
-def test_runtime_folder_precedence_is_variable_user_folder_temporary_folder(base: Path) -> None:
-    environ = {"XDG_RUNTIME_DIR": str(base)}
-    assert runtime_folder.runtime_folder(environ) == f"{base}/sotbus"
-    assert socket_path(environ) == f"{base}/sotbus/sotbus.sock"
-    assert runtime_folder.runtime_folder({}) == f"{base}/tmp/sotbus-{UID}"
-    (base / "user" / str(UID)).mkdir(parents=True)
-    assert runtime_folder.runtime_folder({}) == f"{base}/user/{UID}/sotbus"
-    assert runtime_folder.runtime_folder(environ) == f"{base}/sotbus"
+def test_runtime_folder_precedence_is_variable_user_folder_temporary_folder(socket_base: Path) -> None:
+    environ = {"XDG_RUNTIME_DIR": str(socket_base)}
+    assert runtime_folder.runtime_folder(environ) == f"{socket_base}/sotbus"
+    assert socket_path(environ) == f"{socket_base}/sotbus/sotbus.sock"
+    assert runtime_folder.runtime_folder({}) == f"{socket_base}/tmp/sotbus-{UID}"
+    (socket_base / "user" / str(UID)).mkdir(parents=True)
+    assert runtime_folder.runtime_folder({}) == f"{socket_base}/user/{UID}/sotbus"
+    assert runtime_folder.runtime_folder(environ) == f"{socket_base}/sotbus"
 
 
-def test_a_runtime_variable_that_names_no_own_folder_is_ignored(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (base / "file").touch()
-    (base / "relative").mkdir()
-    monkeypatch.chdir(base)
-    for bad in ("", "relative", str(base / "none"), str(base / "file"), f"{base}\0x"):
-        assert runtime_folder.runtime_folder({"XDG_RUNTIME_DIR": bad}) == f"{base}/tmp/sotbus-{UID}", bad
+def test_a_runtime_variable_that_names_no_own_folder_is_ignored(
+    socket_base: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (socket_base / "file").touch()
+    (socket_base / "relative").mkdir()
+    monkeypatch.chdir(socket_base)
+    for bad in ("", "relative", str(socket_base / "none"), str(socket_base / "file"), f"{socket_base}\0x"):
+        assert runtime_folder.runtime_folder({"XDG_RUNTIME_DIR": bad}) == f"{socket_base}/tmp/sotbus-{UID}", bad
     monkeypatch.setattr(os, "geteuid", lambda: UID + 1)  # as under sudo, which keeps the variable
-    assert runtime_folder.runtime_folder({"XDG_RUNTIME_DIR": str(base)}) == f"{base}/tmp/sotbus-{UID + 1}"
+    assert runtime_folder.runtime_folder({"XDG_RUNTIME_DIR": str(socket_base)}) == f"{socket_base}/tmp/sotbus-{UID + 1}"
 
 
-def test_a_comm_folders_sockets_are_found_through_lock_files_in_every_location(base: Path, place: Place) -> None:
+def test_a_comm_folders_sockets_are_found_through_lock_files_in_every_location(socket_base: Path, place: Place) -> None:
     """What is no lock file of a node, names another folder, or lies where others may write is passed over."""
-    environ = {"XDG_RUNTIME_DIR": str(base)}
-    elsewhere = base / "tmp" / f"sotbus-{UID}"
-    (base / "link").symlink_to("comm")
+    environ = {"XDG_RUNTIME_DIR": str(socket_base)}
+    elsewhere = socket_base / "tmp" / f"sotbus-{UID}"
+    (socket_base / "link").symlink_to("comm")
     first = place.take()
     told = {"comm_home": str(place.comm), "socket": f"{elsewhere}/sotbus.sock"}
     elsewhere.mkdir(mode=0o700)
@@ -88,7 +93,7 @@ def test_a_comm_folders_sockets_are_found_through_lock_files_in_every_location(b
         (elsewhere / name).write_text(text)
     os.mkfifo(elsewhere / "pipe.lock")
     (elsewhere / "linked.lock").symlink_to("notes.txt")
-    for comm in (place.comm, base / "link"):
+    for comm in (place.comm, socket_base / "link"):
         assert list(find_node_sockets(environ, str(comm))) == [str(place.socket), f"{elsewhere}/sotbus.sock"]
     elsewhere.chmod(0o755)
     assert list(find_node_sockets(environ, str(place.comm))) == [str(place.socket)]
@@ -97,14 +102,14 @@ def test_a_comm_folders_sockets_are_found_through_lock_files_in_every_location(b
 
 
 @pytest.mark.parametrize("umask", [0o000, 0o022, 0o777])
-def test_a_folder_for_sockets_is_made_private_whatever_the_umask(base: Path, umask: int) -> None:
+def test_a_folder_for_sockets_is_made_private_whatever_the_umask(socket_base: Path, umask: int) -> None:
     before = os.umask(umask)
     try:
-        make_private_folder(str(base / "new"))
+        make_private_folder(str(socket_base / "new"))
     finally:
         os.umask(before)
-    assert stat.S_IMODE((base / "new").stat().st_mode) == 0o700
-    make_private_folder(str(base / "new"))
+    assert stat.S_IMODE((socket_base / "new").stat().st_mode) == 0o700
+    make_private_folder(str(socket_base / "new"))
 
 
 def problem(path: Path) -> FolderError:
@@ -113,35 +118,35 @@ def problem(path: Path) -> FolderError:
     return caught.value
 
 
-def test_a_folder_that_is_not_private_is_refused_and_left_as_it_is(base: Path) -> None:
+def test_a_folder_that_is_not_private_is_refused_and_left_as_it_is(socket_base: Path) -> None:
     for mode in (0o755, 0o710, 0o702):
-        (base / "loose").mkdir(exist_ok=True)
-        (base / "loose").chmod(mode)
-        error = problem(base / "loose")
-        assert str(error) == f"the socket folder {base}/loose is accessible to other users (mode 0{mode:o})"
-        assert error.hint == f"chmod 700 {base}/loose"
-        assert stat.S_IMODE((base / "loose").stat().st_mode) == mode
+        (socket_base / "loose").mkdir(exist_ok=True)
+        (socket_base / "loose").chmod(mode)
+        error = problem(socket_base / "loose")
+        assert str(error) == f"the socket folder {socket_base}/loose is accessible to other users (mode 0{mode:o})"
+        assert error.hint == f"chmod 700 {socket_base}/loose"
+        assert stat.S_IMODE((socket_base / "loose").stat().st_mode) == mode
 
 
-def test_a_link_a_file_or_an_uncreatable_socket_folder_is_refused(base: Path) -> None:
-    (base / "there").mkdir(mode=0o700)
-    (base / "link").symlink_to("there")
-    (base / "dangling").symlink_to("nowhere")
-    (base / "file").touch()
-    assert str(problem(base / "link")) == f"the socket folder {base}/link is a symbolic link"
-    assert str(problem(base / "dangling")) == f"the socket folder {base}/dangling is a symbolic link"
-    assert not (base / "nowhere").exists()
-    assert str(problem(base / "file")) == f"the socket folder {base}/file is not a folder"
-    error = problem(base / "none" / "new")
-    assert str(error) == f"the socket folder {base}/none/new cannot be created (No such file or directory)"
+def test_a_link_a_file_or_an_uncreatable_socket_folder_is_refused(socket_base: Path) -> None:
+    (socket_base / "there").mkdir(mode=0o700)
+    (socket_base / "link").symlink_to("there")
+    (socket_base / "dangling").symlink_to("nowhere")
+    (socket_base / "file").touch()
+    assert str(problem(socket_base / "link")) == f"the socket folder {socket_base}/link is a symbolic link"
+    assert str(problem(socket_base / "dangling")) == f"the socket folder {socket_base}/dangling is a symbolic link"
+    assert not (socket_base / "nowhere").exists()
+    assert str(problem(socket_base / "file")) == f"the socket folder {socket_base}/file is not a folder"
+    error = problem(socket_base / "none" / "new")
+    assert str(error) == f"the socket folder {socket_base}/none/new cannot be created (No such file or directory)"
     assert "XDG_RUNTIME_DIR" in error.hint
 
 
-def test_another_users_folder_is_refused(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (base / "theirs").mkdir(mode=0o700)
+def test_another_users_folder_is_refused(socket_base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (socket_base / "theirs").mkdir(mode=0o700)
     monkeypatch.setattr(os, "geteuid", lambda: UID + 1)
-    assert str(problem(base / "theirs")) == (
-        f"the socket folder {base}/theirs belongs to uid {UID}, not to this user (uid {UID + 1})"
+    assert str(problem(socket_base / "theirs")) == (
+        f"the socket folder {socket_base}/theirs belongs to uid {UID}, not to this user (uid {UID + 1})"
     )
 
 
@@ -173,11 +178,11 @@ def test_a_root_peer_counts_as_another_user(monkeypatch: pytest.MonkeyPatch) -> 
     assert not PeerProcess(7, 9, 4_000_000_000).is_this_user
 
 
-def test_a_second_node_on_the_same_socket_is_refused_and_names_the_first(place: Place, base: Path) -> None:
+def test_a_second_node_on_the_same_socket_is_refused_and_names_the_first(place: Place, socket_base: Path) -> None:
     first = place.take()
-    (base / "other").mkdir()
+    (socket_base / "other").mkdir()
     with pytest.raises(NodeRunsError) as caught:
-        place.take(comm=base / "other")
+        place.take(comm=socket_base / "other")
     error = caught.value
     assert re.fullmatch(
         f"a node is already serving the socket {place.socket}: "
@@ -188,17 +193,17 @@ def test_a_second_node_on_the_same_socket_is_refused_and_names_the_first(place: 
     assert "kill" not in error.hint  # that node serves another folder
     assert running(error) == first.node
     first.release()
-    place.take(comm=base / "other").release()
+    place.take(comm=socket_base / "other").release()
 
 
 def test_a_second_node_on_the_same_comm_folder_is_refused_though_its_socket_is_another(
-    place: Place, base: Path
+    place: Place, socket_base: Path
 ) -> None:
     first = place.take()
-    (base / "elsewhere").mkdir(mode=0o700)
-    (base / "link").symlink_to("comm")
-    other = base / "elsewhere" / "mine.sock"
-    for comm in (place.comm, base / "link", base / "elsewhere" / ".." / "comm"):
+    (socket_base / "elsewhere").mkdir(mode=0o700)
+    (socket_base / "link").symlink_to("comm")
+    other = socket_base / "elsewhere" / "mine.sock"
+    for comm in (place.comm, socket_base / "link", socket_base / "elsewhere" / ".." / "comm"):
         with pytest.raises(NodeRunsError) as caught:
             place.take(socket=other, comm=comm)
         assert str(caught.value).startswith(
@@ -210,12 +215,12 @@ def test_a_second_node_on_the_same_comm_folder_is_refused_though_its_socket_is_a
     place.take(socket=other).release()
 
 
-def test_a_node_keeps_its_claim_on_a_replaced_comm_folder(place: Place, base: Path) -> None:
+def test_a_node_keeps_its_claim_on_a_replaced_comm_folder(place: Place, socket_base: Path) -> None:
     first = place.take()
-    place.comm.rename(base / "moved")
+    place.comm.rename(socket_base / "moved")
     place.comm.mkdir()
-    (base / "link").symlink_to("comm")
-    for comm in (base / "link", base / "moved"):
+    (socket_base / "link").symlink_to("comm")
+    for comm in (socket_base / "link", socket_base / "moved"):
         with pytest.raises(NodeRunsError, match="already serving the comm folder"):
             place.take(socket=place.runtime / "b.sock", comm=comm)
     first.release()
@@ -252,7 +257,7 @@ def test_only_the_pid_of_an_existing_process_counts_as_running() -> None:
     ]  # fmt: skip
 
 
-def test_renewing_a_claim_recreates_only_the_removed_lock_files(place: Place, base: Path) -> None:
+def test_renewing_a_claim_recreates_only_the_removed_lock_files(place: Place, socket_base: Path) -> None:
     claim = place.take()
     kept, *lost = (place.runtime / name for name in place.locks())
     inode = kept.stat().st_ino
@@ -264,15 +269,15 @@ def test_renewing_a_claim_recreates_only_the_removed_lock_files(place: Place, ba
     assert (len(place.locks()), kept.stat().st_ino) == (3, inode)
     with pytest.raises(NodeRunsError):
         place.take()
-    os.rename(place.runtime, base / "gone")
+    os.rename(place.runtime, socket_base / "gone")
     with pytest.raises(FolderError, match="cannot be created"):
-        claim.renew(str(base / "none" / "deep" / "x.sock"), str(place.runtime))
-    claim.renew(str(base / "moved" / "x.sock"), str(place.runtime))
-    running = read_running(str(base / "moved" / "x.lock"))
+        claim.renew(str(socket_base / "none" / "deep" / "x.sock"), str(place.runtime))
+    claim.renew(str(socket_base / "moved" / "x.sock"), str(place.runtime))
+    running = read_running(str(socket_base / "moved" / "x.lock"))
     assert running is not None
-    assert running.socket == str(base / "moved" / "x.sock")
+    assert running.socket == str(socket_base / "moved" / "x.sock")
     claim.release()
-    assert (place.locks(), os.listdir(base / "moved")) == ([], [])
+    assert (place.locks(), os.listdir(socket_base / "moved")) == ([], [])
 
 
 def test_a_socket_in_the_comm_folder_does_not_block_the_queue_of_registry_writers(place: Place) -> None:
@@ -372,51 +377,51 @@ def test_nodes_that_start_and_stop_concurrently_never_share_the_claim(place: Pla
     assert list(place.runtime.iterdir()) == []
 
 
-def test_a_failure_to_lock_is_reported(place: Place, base: Path) -> None:
+def test_a_failure_to_lock_is_reported(place: Place, socket_base: Path) -> None:
     place.runtime.mkdir(mode=0o700)
     path = lock_path(str(place.socket))
-    os.symlink(base / "elsewhere", path)
+    os.symlink(socket_base / "elsewhere", path)
     with pytest.raises(FolderError, match=f"cannot lock {path}"):
         place.take()
-    assert not (base / "elsewhere").exists()
+    assert not (socket_base / "elsewhere").exists()
     os.unlink(path)
     os.mkfifo(path)
     with pytest.raises(FolderError, match=f"cannot lock {path}: not a regular file"):
         place.take()
     os.unlink(path)
-    with pytest.raises(FolderError, match=f"cannot read the comm folder {base}/none"):
-        place.take(comm=base / "none")
+    with pytest.raises(FolderError, match=f"cannot read the comm folder {socket_base}/none"):
+        place.take(comm=socket_base / "none")
     assert place.locks() == []
 
 
-async def test_a_listener_serves_this_user_on_a_private_socket_and_unlinks_it_on_exit(path: Path) -> None:
+async def test_a_listener_serves_this_user_on_a_private_socket_and_unlinks_it_on_exit(free_socket: Path) -> None:
     async with trio.open_nursery() as nursery:
-        listener = await open_unix_listener(str(path))
+        listener = await open_unix_listener(str(free_socket))
         await nursery.start(trio.serve_listeners, echo, [listener])
-        assert stat.S_ISSOCK(path.lstat().st_mode)
-        assert stat.S_IMODE(path.lstat().st_mode) == 0o600
+        assert stat.S_ISSOCK(free_socket.lstat().st_mode)
+        assert stat.S_IMODE(free_socket.lstat().st_mode) == 0o600
         for _ in range(3):
-            async with await trio.open_unix_socket(str(path)) as client:
+            async with await trio.open_unix_socket(str(free_socket)) as client:
                 await client.send_all(b"x")
                 assert await client.receive_some() == b"x"
                 peer = peer_credentials(client.socket)
                 assert (peer.pid, peer.uid, peer.gid) == (os.getpid(), UID, os.getegid())
                 assert repr(peer) == f"PeerProcess(pid={os.getpid()}, uid={UID}, gid={os.getegid()})"
         nursery.cancel_scope.cancel()
-    assert not path.exists()
+    assert not free_socket.exists()
 
 
-async def test_closing_does_not_unlink_another_socket(path: Path) -> None:
-    listener = await open_unix_listener(str(path))
-    path.unlink()
+async def test_closing_does_not_unlink_another_socket(free_socket: Path) -> None:
+    listener = await open_unix_listener(str(free_socket))
+    free_socket.unlink()
     with socket.socket(socket.AF_UNIX) as other:
-        other.bind(str(path))
+        other.bind(str(free_socket))
         await listener.aclose()
-        assert path.is_socket()
+        assert free_socket.is_socket()
 
 
 async def test_another_user_is_cut_off_and_counted_and_the_next_one_is_served(
-    path: Path, monkeypatch: pytest.MonkeyPatch
+    free_socket: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refused: list[PeerProcess] = []
     users = iter([UID + 1, 0 if UID else 1, UID])
@@ -425,8 +430,8 @@ async def test_another_user_is_cut_off_and_counted_and_the_next_one_is_served(
         return PeerProcess(7, next(users), 7)
 
     monkeypatch.setattr(unix_listener, "peer_credentials", peer)
-    async with await open_unix_listener(str(path), on_refused=refused.append) as listener:
-        clients = [await trio.open_unix_socket(str(path)) for _ in range(3)]
+    async with await open_unix_listener(str(free_socket), on_refused=refused.append) as listener:
+        clients = [await trio.open_unix_socket(str(free_socket)) for _ in range(3)]
         async with await listener.accept() as served:
             await served.send_all(b"x")
             assert [await client.receive_some(1) for client in clients] == [b"", b"", b"x"]
@@ -436,63 +441,65 @@ async def test_another_user_is_cut_off_and_counted_and_the_next_one_is_served(
             await client.aclose()
 
 
-async def test_a_socket_that_nobody_listens_on_is_replaced(path: Path) -> None:
+async def test_a_socket_that_nobody_listens_on_is_replaced(free_socket: Path) -> None:
     with socket.socket(socket.AF_UNIX) as dead:
-        dead.bind(str(path))
-        async with await open_unix_listener(str(path)), await trio.open_unix_socket(str(path)):
+        dead.bind(str(free_socket))
+        async with await open_unix_listener(str(free_socket)), await trio.open_unix_socket(str(free_socket)):
             pass
 
 
-async def test_a_socket_that_somebody_listens_on_is_never_replaced(path: Path) -> None:
+async def test_a_socket_that_somebody_listens_on_is_never_replaced(free_socket: Path) -> None:
     with socket.socket(socket.AF_UNIX) as live, socket.socket(socket.AF_UNIX) as first:
-        live.bind(str(path))
+        live.bind(str(free_socket))
         live.listen(0)
-        inode = path.stat().st_ino
+        inode = free_socket.stat().st_ino
         with pytest.raises(NodeRunsError, match=f": pid {os.getpid()}, uid {UID}"):
-            await open_unix_listener(str(path))
+            await open_unix_listener(str(free_socket))
         live.accept()[0].close()
-        first.connect(str(path))
+        first.connect(str(free_socket))
         with pytest.raises(NodeRunsError, match="but not accepting connections"):
-            await open_unix_listener(str(path))
-        assert path.stat().st_ino == inode
+            await open_unix_listener(str(free_socket))
+        assert free_socket.stat().st_ino == inode
 
 
-async def test_a_file_that_is_not_a_socket_is_never_removed(path: Path, base: Path) -> None:
-    path.write_text("keep")
+async def test_a_file_that_is_not_a_socket_is_never_removed(free_socket: Path, socket_base: Path) -> None:
+    free_socket.write_text("keep")
     with pytest.raises(FolderError, match="is not a socket"):
-        await open_unix_listener(str(path))
-    assert path.read_text() == "keep"
-    path.unlink()
-    path.symlink_to(base / "elsewhere")
+        await open_unix_listener(str(free_socket))
+    assert free_socket.read_text() == "keep"
+    free_socket.unlink()
+    free_socket.symlink_to(socket_base / "elsewhere")
     with pytest.raises(FolderError, match="is not a socket"):
-        await open_unix_listener(str(path))
-    path.unlink()
+        await open_unix_listener(str(free_socket))
+    free_socket.unlink()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as datagrams:
-        datagrams.bind(str(path))
+        datagrams.bind(str(free_socket))
         with pytest.raises(FolderError, match="cannot open"):
-            await open_unix_listener(str(path))
-        assert path.is_socket()
+            await open_unix_listener(str(free_socket))
+        assert free_socket.is_socket()
 
 
-async def test_a_listener_needs_a_private_folder_and_a_short_path(base: Path, path: Path) -> None:
+async def test_a_listener_needs_a_private_folder_and_a_short_path(socket_base: Path, free_socket: Path) -> None:
     with pytest.raises(FolderError, match="the limit is 107"):
-        await open_unix_listener(str(base / ("x" * 100)))
-    path.parent.chmod(0o750)
+        await open_unix_listener(str(socket_base / ("x" * 100)))
+    free_socket.parent.chmod(0o750)
     with pytest.raises(FolderError, match="is accessible to other users"):
-        await open_unix_listener(str(path))
+        await open_unix_listener(str(free_socket))
     with pytest.raises(FolderError, match="cannot be read"):
-        await open_unix_listener(str(base / "none" / "s.sock"))
-    assert not path.exists()
+        await open_unix_listener(str(socket_base / "none" / "s.sock"))
+    assert not free_socket.exists()
 
 
-async def test_a_listener_that_cannot_be_opened_leaves_nothing(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_listener_that_cannot_be_opened_leaves_nothing(
+    free_socket: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def failing(name: str, mode: int) -> None:
         raise PermissionError(1, "Operation not permitted")
 
     monkeypatch.setattr(os, "chmod", failing)
     gc.collect()  # what another test left to the collector is not to be closed in the middle of this one
     before = os.listdir("/proc/self/fd")
-    with pytest.raises(FolderError, match=f"cannot open the socket {path}: Operation not permitted"):
-        await open_unix_listener(str(path))
-    assert not path.exists()
+    with pytest.raises(FolderError, match=f"cannot open the socket {free_socket}: Operation not permitted"):
+        await open_unix_listener(str(free_socket))
+    assert not free_socket.exists()
     assert len(os.listdir("/proc/self/fd")) == len(before)

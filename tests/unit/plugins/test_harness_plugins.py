@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,7 +18,7 @@ from sotbus_claude.harness import INPUT_KEY, VARIABLE, Claude
 from sotbus_codex.harness import VARIABLES as CODEX_VARIABLES
 from sotbus_codex.harness import Codex
 from support.paths import VECTORS
-from support.plugins.harness_plugins import NEW, OLD, Home, home, state
+from support.plugins.harness_plugins import NEW, OLD, Home, state
 
 from sotbus import api
 from sotbus.api import Harness, HarnessSession, Screen
@@ -28,9 +29,12 @@ from sotbus.plugin.harnesses import harness_named
 from sotbus.plugin.manager import Plugins
 from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
 
-__all__ = ["home"]
-
 RULE = "─" * 80
+
+
+@pytest.fixture
+def home(tmp_path: Path) -> Home:
+    return Home(tmp_path)
 
 
 def transcript(name, kinds):

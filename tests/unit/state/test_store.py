@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.node.store import NOW, clock, intent, path, store
+from support.node.store import NOW, intent
 from support.world import EXT4, MACHINE, Clock, World, until
 
 from sotbus.api import FlockManager
@@ -25,9 +25,6 @@ from sotbus.state.store.database import StoreError, network_mount, state_folder
 from sotbus.state.store.migrations import MIGRATIONS
 from sotbus.state.store.store import KEPT_S, Intent, IntentState, Store, WatchedRow
 from sotbus.wire import message
-
-__all__ = ["clock", "path", "store"]
-
 
 MANAGER = FlockManager(f"local {MACHINE}")
 
@@ -49,43 +46,45 @@ def after_a_crash(store: Store) -> dict[str, int]:
 # ---- opening
 
 
-def test_the_store_is_private_with_all_its_files(store: Store, path: Path) -> None:
+def test_the_store_is_private_with_all_its_files(store: Store, store_path: Path) -> None:
     store.intend([intent("1")])
-    assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
-    modes = {file.name: stat.S_IMODE(file.stat().st_mode) for file in path.parent.iterdir()}
+    assert stat.S_IMODE(store_path.parent.stat().st_mode) == 0o700
+    modes = {file.name: stat.S_IMODE(file.stat().st_mode) for file in store_path.parent.iterdir()}
     assert modes == dict.fromkeys(("node.db", "node.db-wal", "node.db-shm", "node.db.lock"), 0o600)
 
 
-def test_a_file_that_others_can_access_is_made_private(path: Path) -> None:
-    path.parent.mkdir(0o700)
-    path.touch(0o644)
-    Store(str(path)).close()
-    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+def test_a_file_that_others_can_access_is_made_private(store_path: Path) -> None:
+    store_path.parent.mkdir(0o700)
+    store_path.touch(0o644)
+    Store(str(store_path)).close()
+    assert stat.S_IMODE(store_path.stat().st_mode) == 0o600
 
 
-def test_a_state_folder_that_is_open_to_others_is_refused_and_left_as_it_is(path: Path) -> None:
-    path.parent.mkdir(0o755)
-    with pytest.raises(StoreError, match=rf"accessible to other users \(mode 0755\); run 'chmod 700 {path.parent}'"):
-        Store(str(path))
-    assert stat.S_IMODE(path.parent.stat().st_mode) == 0o755
-    assert list(path.parent.iterdir()) == []
+def test_a_state_folder_that_is_open_to_others_is_refused_and_left_as_it_is(store_path: Path) -> None:
+    store_path.parent.mkdir(0o755)
+    with pytest.raises(
+        StoreError, match=rf"accessible to other users \(mode 0755\); run 'chmod 700 {store_path.parent}'"
+    ):
+        Store(str(store_path))
+    assert stat.S_IMODE(store_path.parent.stat().st_mode) == 0o755
+    assert list(store_path.parent.iterdir()) == []
 
 
-def test_a_link_in_the_stores_place_is_not_followed(path: Path, tmp_path: Path) -> None:
-    path.parent.mkdir(0o700)
-    path.symlink_to(tmp_path / "elsewhere")
+def test_a_link_in_the_stores_place_is_not_followed(store_path: Path, tmp_path: Path) -> None:
+    store_path.parent.mkdir(0o700)
+    store_path.symlink_to(tmp_path / "elsewhere")
     with pytest.raises(StoreError, match="cannot open"):
-        Store(str(path))
+        Store(str(store_path))
     assert not (tmp_path / "elsewhere").exists()
 
 
 @pytest.mark.never_rerun
-def test_a_store_that_could_not_be_opened_is_not_left_locked(path: Path) -> None:
-    path.parent.mkdir(0o700)
-    path.write_bytes(b"no database, but as long as the header of one" * 10)
+def test_a_store_that_could_not_be_opened_is_not_left_locked(store_path: Path) -> None:
+    store_path.parent.mkdir(0o700)
+    store_path.write_bytes(b"no database, but as long as the header of one" * 10)
     for _ in range(2):
         with pytest.raises(StoreError, match="is damaged"):
-            Store(str(path))
+            Store(str(store_path))
 
 
 def test_a_closed_store_can_be_closed_again_and_not_used(store: Store) -> None:
@@ -121,74 +120,74 @@ def test_only_the_change_before_an_intent_goes_without_its_sync(store, statement
     assert levels == [1, 2]
 
 
-def test_an_older_file_is_migrated_and_keeps_what_it_has(store: Store, path: Path) -> None:
+def test_an_older_file_is_migrated_and_keeps_what_it_has(store: Store, store_path: Path) -> None:
     store.intend([intent("1")])
     store.close()
-    newer = Store(str(path), migrations=(*MIGRATIONS, *MORE))
+    newer = Store(str(store_path), migrations=(*MIGRATIONS, *MORE))
     assert newer.intent_of("1") == intent("1")
     assert newer._reader.execute("SELECT count(*) FROM labels").fetchone() == (0,)
     assert newer._reader.execute("PRAGMA user_version").fetchone() == (len(MIGRATIONS) + 2,)
     newer.close()
 
 
-def test_a_migration_that_fails_changes_nothing(store: Store, path: Path) -> None:
+def test_a_migration_that_fails_changes_nothing(store: Store, store_path: Path) -> None:
     store.intend([intent("1")])
     store.close()
     with pytest.raises(StoreError, match=r"cannot use .*: near"):
-        Store(str(path), migrations=(*MIGRATIONS, *MORE, ("NONSENSE",)))
-    before = Store(str(path))
+        Store(str(store_path), migrations=(*MIGRATIONS, *MORE, ("NONSENSE",)))
+    before = Store(str(store_path))
     assert before.intent_of("1") == intent("1")
     columns = [row[1] for row in before._reader.execute("PRAGMA table_info (filings)")]
     assert "thread" not in columns
     before.close()
 
 
-def test_a_newer_file_is_refused_and_left_as_it_is(store: Store, path: Path) -> None:
+def test_a_newer_file_is_refused_and_left_as_it_is(store: Store, store_path: Path) -> None:
     store.close()
-    Store(str(path), migrations=(*MIGRATIONS, *MORE)).close()
-    before = path.read_bytes()
+    Store(str(store_path), migrations=(*MIGRATIONS, *MORE)).close()
+    before = store_path.read_bytes()
     own = len(MIGRATIONS)
     with pytest.raises(
         StoreError, match=f"has version {own + 2}, but this sotbus supports only up to {own}; upgrade sotbus"
     ):
-        Store(str(path))
-    assert path.read_bytes() == before
+        Store(str(store_path))
+    assert store_path.read_bytes() == before
 
 
 @pytest.mark.parametrize("version", [0, 1])
-def test_another_programs_database_is_refused_and_left_as_it_is(version: int, path: Path) -> None:
-    path.parent.mkdir(0o700)
-    with sqlite3.connect(path) as database:
+def test_another_programs_database_is_refused_and_left_as_it_is(version: int, store_path: Path) -> None:
+    store_path.parent.mkdir(0o700)
+    with sqlite3.connect(store_path) as database:
         database.execute("CREATE TABLE filings (name TEXT)")
         database.execute(f"PRAGMA user_version = {version}")
     database.close()
-    before = path.read_bytes()
+    before = store_path.read_bytes()
     with pytest.raises(StoreError, match=r"is another program's database; move it, or set node\.state"):
-        Store(str(path))
-    assert path.read_bytes() == before
+        Store(str(store_path))
+    assert store_path.read_bytes() == before
 
 
 @pytest.mark.parametrize("at", [0, 4096, 8192], ids=["the header", "the table", "an index"])
-def test_a_damaged_file_is_reported_and_left_unchanged(at: int, store: Store, path: Path) -> None:
+def test_a_damaged_file_is_reported_and_left_unchanged(at: int, store: Store, store_path: Path) -> None:
     store.intend([intent(str(number)) for number in range(200)])
     store.close()
-    with open(path, "r+b") as file:
+    with open(store_path, "r+b") as file:
         file.seek(at)
         file.write(b"\xa5" * 2048)
-    before = path.read_bytes()
+    before = store_path.read_bytes()
     text = r"is damaged \(.*\); stop the node, move that file and .*node\.db-wal aside.*are lost"
     with pytest.raises(StoreError, match=text):
-        Store(str(path))
-    assert path.read_bytes() == before
+        Store(str(store_path))
+    assert store_path.read_bytes() == before
 
 
 @pytest.mark.never_rerun
-def test_a_store_killed_before_its_schema_was_created_is_initialised_again(path: Path) -> None:
-    path.parent.mkdir(0o700)
-    with sqlite3.connect(path) as database:
+def test_a_store_killed_before_its_schema_was_created_is_initialised_again(store_path: Path) -> None:
+    store_path.parent.mkdir(0o700)
+    with sqlite3.connect(store_path) as database:
         database.execute("PRAGMA journal_mode = WAL")
     database.close()
-    store = Store(str(path))
+    store = Store(str(store_path))
     store.intend([intent("1")])
     store.close()
 
@@ -253,31 +252,33 @@ def test_open_intents_are_listed_in_order_by_folder_and_mailbox(store: Store) ->
     assert [one.message_id for one in store.open_intents()] == ["3", "1", "2", "4"]
 
 
-def test_ids_are_kept_for_24_h_regardless_of_outcome(store: Store, clock: Clock) -> None:
+def test_ids_are_kept_for_24_h_regardless_of_outcome(store: Store, store_clock: Clock) -> None:
     store.intend([intent("filed"), intent("open"), intent("not filed")])
     store.settle({"filed": True, "not filed": False})
-    clock.now += KEPT_S
+    store_clock.now += KEPT_S
     store.intend([intent("young")])
     assert store.expire() == 0
-    clock.now += 1
+    store_clock.now += 1
     assert store.expire() == 3
     assert set(store.known(["filed", "open", "not filed", "young"])) == {"young"}
     assert store.expire() == 0
 
 
-def test_filing_a_retry_restarts_its_expiry_time(store: Store, clock: Clock) -> None:
+def test_filing_a_retry_restarts_its_expiry_time(store: Store, store_clock: Clock) -> None:
     store.intend([intent("1")])
     store.settle({"1": False})
-    clock.now += KEPT_S
+    store_clock.now += KEPT_S
     store.intend([intent("1")])
-    clock.now += 1
+    store_clock.now += 1
     assert store.expire() == 0
 
 
-def test_many_ids_expire_in_several_transactions(store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_ids_expire_in_several_transactions(
+    store: Store, store_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("sotbus.state.store.store.EXPIRED_AT_ONCE", 7)
     store.intend([intent(str(number)) for number in range(20)])
-    clock.now += KEPT_S + 1
+    store_clock.now += KEPT_S + 1
     assert store.expire() == 20
     assert store.expire() == 0
 
@@ -306,10 +307,10 @@ ROWS = (
 )
 
 
-def test_saving_rows_replaces_the_previous_ones_on_disk(store: Store, path: Path) -> None:
+def test_saving_rows_replaces_the_previous_ones_on_disk(store: Store, store_path: Path) -> None:
     assert store.rows() == ()
     store.keep_rows(ROWS)
-    with sqlite3.connect(path) as database:  # as another process would find it if this one died now
+    with sqlite3.connect(store_path) as database:  # as another process would find it if this one died now
         assert list(database.execute("SELECT * FROM rows")) == [
             (row.workspace_id, *row.process, row.handle) for row in ROWS
         ]
@@ -333,11 +334,11 @@ def test_a_failed_save_keeps_the_previous_rows(store: Store) -> None:
     assert store.rows() == ROWS
 
 
-def test_a_store_of_version_1_is_brought_up_to_date_in_its_place(path: Path) -> None:
-    old = Store(str(path), migrations=MIGRATIONS[:1])
+def test_a_store_of_version_1_is_brought_up_to_date_in_its_place(store_path: Path) -> None:
+    old = Store(str(store_path), migrations=MIGRATIONS[:1])
     old.intend([intent("1")])
     old.close()
-    store = Store(str(path))
+    store = Store(str(store_path))
     assert (store.rows(), store.intent_of("1")) == ((), intent("1"))
     store.keep_rows(ROWS)
     after = again(store)
@@ -345,11 +346,11 @@ def test_a_store_of_version_1_is_brought_up_to_date_in_its_place(path: Path) -> 
     after.close()
 
 
-def test_a_store_of_version_13_gains_the_tables_of_held_mail(path: Path) -> None:
-    old = Store(str(path), migrations=MIGRATIONS[:13])
+def test_a_store_of_version_13_gains_the_tables_of_held_mail(store_path: Path) -> None:
+    old = Store(str(store_path), migrations=MIGRATIONS[:13])
     old.intend([intent("1")])
     old.close()
-    store = Store(str(path))
+    store = Store(str(store_path))
     assert (store.intent_of("1"), store.read("SELECT * FROM held, returned")) == (intent("1"), [])
     store.close()
 
@@ -492,11 +493,11 @@ def test_which_mounts_are_network_mounts(fstype: str, network: bool) -> None:
 @pytest.mark.parametrize("ending", ["", "-wal", ".lock"])
 @pytest.mark.parametrize("replaced", [False, True])
 def test_a_file_that_is_removed_under_an_open_store_is_noticed_at_the_next_commit(
-    path: Path, ending: str, replaced: bool
+    store_path: Path, ending: str, replaced: bool
 ) -> None:
-    store = Store(str(path))
+    store = Store(str(store_path))
     store.intend([intent("1")])
-    file = Path(f"{path}{ending}")
+    file = Path(f"{store_path}{ending}")
     away = file.rename(file.with_name("away"))
     if replaced:
         file.write_bytes(away.read_bytes())

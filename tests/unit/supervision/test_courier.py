@@ -113,7 +113,7 @@ def laptop():
 
 
 @pytest.fixture
-def desk(world, laptop, monkeypatch, autojump_clock):
+def desk_node(world, laptop, monkeypatch, autojump_clock):
     async def inline(work, _limiter):  # a mock clock would jump while a thread works
         return work()
 
@@ -131,93 +131,93 @@ def desk(world, laptop, monkeypatch, autojump_clock):
         yield node
 
 
-async def test_only_mail_for_others_overtakes_a_message_that_a_full_mailbox_refused(desk, laptop, autojump_clock):
-    await desk.post("first")
-    await desk.post("second")
-    await desk.post("other", to="web")
+async def test_only_mail_for_others_overtakes_a_message_that_a_full_mailbox_refused(desk_node, laptop, autojump_clock):
+    await desk_node.post("first")
+    await desk_node.post("second")
+    await desk_node.post("other", to="web")
     laptop.is_up = True
     laptop.faults = [FULL]
-    await desk.deliver()
+    await desk_node.deliver()
     assert laptop.filed == ["other", "first", "second"]
-    assert desk.returned() == []
+    assert desk_node.returned() == []
 
 
-async def test_a_withdrawal_is_resent_until_it_arrives_and_goes_before_older_mail(desk, laptop, autojump_clock):
+async def test_a_withdrawal_is_resent_until_it_arrives_and_goes_before_older_mail(desk_node, laptop, autojump_clock):
     laptop.is_up = True
-    asked = await desk.post("move", wait_s=DAY_S, wait_id=WAIT_ID)
+    asked = await desk_node.post("move", wait_s=DAY_S, wait_id=WAIT_ID)
     laptop.is_up = False
-    await desk.post("held")
-    desk.askers.end_waits([WAIT_ID])
-    [question] = await desk.askers.take_ended()
-    assert desk.pipeline.held.hold_withdrawal(question, desk.receipts.crossings.own(asked))
-    await desk.deliver()
-    assert desk.askers.has(question)
+    await desk_node.post("held")
+    desk_node.askers.end_waits([WAIT_ID])
+    [question] = await desk_node.askers.take_ended()
+    assert desk_node.pipeline.held.hold_withdrawal(question, desk_node.receipts.crossings.own(asked))
+    await desk_node.deliver()
+    assert desk_node.askers.has(question)
     laptop.is_up = True
-    await desk.deliver()
+    await desk_node.deliver()
     assert laptop.filed == ["move", "a withdrawal", "held"]
-    assert not desk.askers.has(question)
+    assert not desk_node.askers.has(question)
 
 
-async def test_the_sender_is_told_when_mail_expires_after_an_unanswered_attempt(desk, laptop, autojump_clock):
-    tried = await desk.post("tried")
-    untried = await desk.post("untried")
+async def test_the_sender_is_told_when_mail_expires_after_an_unanswered_attempt(desk_node, laptop, autojump_clock):
+    tried = await desk_node.post("tried")
+    untried = await desk_node.post("untried")
     laptop.is_up = True
     laptop.faults = [CUT]
-    await desk.deliver()
-    assert desk.returned() == []
+    await desk_node.deliver()
+    assert desk_node.returned() == []
     await trio.sleep(HOLD_DAYS * DAY_S)
-    await desk.deliver()
-    assert desk.returned() == [(tried, "outcome unknown"), (untried, "expired")]
+    await desk_node.deliver()
+    assert desk_node.returned() == [(tried, "outcome unknown"), (untried, "expired")]
 
 
-async def test_a_message_that_crashes_holds_up_no_other(desk, laptop, autojump_clock):
-    bad = await desk.post("bad")
-    desk.store.commit("UPDATE crossings SET line = ?", (b"{}",))
-    await desk.post("good")
+async def test_a_message_that_crashes_holds_up_no_other(desk_node, laptop, autojump_clock):
+    bad = await desk_node.post("bad")
+    desk_node.store.commit("UPDATE crossings SET line = ?", (b"{}",))
+    await desk_node.post("good")
     laptop.is_up = True
     failures = TaskFailures(Mock())
-    await failures.supervise("courier", desk.deliver)
+    await failures.supervise("courier", desk_node.deliver)
     assert laptop.filed == ["good"]
     [work] = failures.current()
     assert bad in work.name
     assert work.is_lasting
 
 
-async def test_new_mail_follows_held_mail_when_the_link_is_back(desk, laptop, autojump_clock):
-    await desk.post("first")
+async def test_new_mail_follows_held_mail_when_the_link_is_back(desk_node, laptop, autojump_clock):
+    await desk_node.post("first")
     laptop.is_up = True
-    await desk.post("second")
-    await desk.deliver()
+    await desk_node.post("second")
+    await desk_node.deliver()
     assert laptop.filed == ["first", "second"]
 
 
-async def test_an_attempt_that_the_peer_may_have_forgotten_is_not_repeated(desk, laptop, autojump_clock):
-    tried = await desk.post("once")
+async def test_an_attempt_that_the_peer_may_have_forgotten_is_not_repeated(desk_node, laptop, autojump_clock):
+    tried = await desk_node.post("once")
     laptop.is_up = True
     laptop.faults = [CUT]
-    await desk.deliver()
+    await desk_node.deliver()
     await trio.sleep(DAY_S)
     laptop.is_up = True
-    await desk.deliver()
+    await desk_node.deliver()
     assert laptop.filed == ["once"]
-    assert desk.returned() == [(tried, "outcome unknown")]
+    assert desk_node.returned() == [(tried, "outcome unknown")]
 
 
-async def test_a_key_is_remembered_for_as_long_as_its_message_is_held(desk, laptop, autojump_clock):
-    first = await desk.post("once", key="k")
+async def test_a_key_is_remembered_for_as_long_as_its_message_is_held(desk_node, laptop, autojump_clock):
+    first = await desk_node.post("once", key="k")
     await trio.sleep(2 * DAY_S)
-    desk.pipeline.repeats.expire()
-    assert await desk.post("once", key="k") == first
+    desk_node.pipeline.repeats.expire()
+    assert await desk_node.post("once", key="k") == first
     laptop.is_up = True
-    await desk.deliver()
+    await desk_node.deliver()
     assert laptop.filed == ["once"]
 
 
-async def test_mail_over_the_limit_is_refused_and_never_sent(desk, laptop, autojump_clock):
+async def test_mail_over_the_limit_is_refused_and_never_sent(desk_node, laptop, autojump_clock):
     for _ in range(MAX_HELD):
-        await desk.post("held")
+        await desk_node.post("held")
     with pytest.raises(HoldFull):
-        await desk.post("refused")
+        await desk_node.post("refused")
     laptop.is_up = True
-    await desk.deliver()
+    await desk_node.deliver()
     assert laptop.filed == ["held"] * MAX_HELD

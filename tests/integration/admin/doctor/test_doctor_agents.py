@@ -10,12 +10,10 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from support.agent_world import conversation, desk, kill
+from support.agent_world import conversation, kill
 from support.world import until
 
 from sotbus.api import harness_named
-
-__all__ = ["desk"]
 
 U = conversation(1)
 NEEDS_PROMPT = "needs a first prompt"

@@ -15,9 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.guest import NFS3, OTHER_MACHINE, Guest, guest
+from support.guest import NFS3, OTHER_MACHINE, Guest
 from support.node_world import NodeWorld
 from support.world import MACHINE, World, until
+from support.zmq_ends import reserved
 
 from sotbus.admin.doctor import checkup
 from sotbus.admin.doctor.check import Check, CheckStatus
@@ -33,14 +34,24 @@ from sotbus.node.sockets.node_lock import NodeLock
 from sotbus.state.config import own_lock
 from sotbus.wire.results import LinkStatus, NodeStatus
 
-__all__ = ["guest"]
-
-
 HUBS = f"local {OTHER_MACHINE}\n{OTHER_MACHINE}\n"
 """The record of a hub that has the folder on its own disk."""
 
 LINKED, HUB = Topology("hub"), Topology("vm")
 NOT_ANSWERED = NodeView(absent="cannot connect to the node at unix:/x (No such file or directory)")
+
+
+@pytest.fixture
+def guest(tmp_path: Path) -> Iterator[Guest]:
+    for name in ("hub", "box"):
+        (tmp_path / name).mkdir()
+    worlds = [NodeWorld(tmp_path / name) for name in ("hub", "box")]
+    try:
+        with reserved() as address:
+            yield Guest(worlds[0], worlds[1], address)
+    finally:
+        for world in worlds:
+            world.close()
 
 
 def told(**more: Any) -> NodeView:

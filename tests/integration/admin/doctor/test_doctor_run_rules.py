@@ -5,13 +5,11 @@ import shlex
 import subprocess
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.doc_examples import code_blocks, page_section
 
 from sotbus.admin.doctor.checks.run_rules import admits_any_command
 from sotbus.api import harness_named
-
-__all__ = ["desk"]
 
 SECTION = page_section("jobs.md", "Permissions and sandboxes")
 

@@ -7,13 +7,11 @@ import socket
 import pytest
 import tomli
 from support.agent_program import install_program
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.config_files import load_config
 from support.setup_home import setup_home
 
 from sotbus.config.pool import VERSION
-
-__all__ = ["desk"]
 
 SSH = """\
 #!/bin/sh

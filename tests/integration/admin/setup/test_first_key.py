@@ -34,7 +34,7 @@ def hub(tmp_path, address):
 
 
 @pytest.fixture
-def desk(tmp_path):
+def desk_home(tmp_path):
     with setup_home(tmp_path, "desk") as home:
         home.environ["SOT_SELF_HOST"] = "desk"
         home.write(".config/sotbus/desk.toml", read_example("linked-box") + 'folder = "own"\n')  # it may be on tmpfs
@@ -58,21 +58,21 @@ def until_linked(box):
 
 
 @pytest.mark.never_rerun
-def test_the_readmes_hub_runs_and_admits_a_box_only_once_it_is_trusted(hub, desk, address):
+def test_the_readmes_hub_runs_and_admits_a_box_only_once_it_is_trusted(hub, desk_home, address):
     hub.run("setup", "--yes")
     assert until(lambda: read_transport(hub)["listening"]) == address
-    desk.run("keys", "new")
-    desk.run(*read_keys(hub)["trust"][1:])
-    desk.run("setup", "--yes")
+    desk_home.run("keys", "new")
+    desk_home.run(*read_keys(hub)["trust"][1:])
+    desk_home.run("setup", "--yes")
     until(lambda: read_transport(hub)["refused_keys"])
     assert read_transport(hub)["peers"] == []
     hub.run("keys", "new", "--if-missing")
-    hub.run(*read_keys(desk)["trust"][1:])
+    hub.run(*read_keys(desk_home)["trust"][1:])
     assert "up to date" in hub.run("setup", "--yes")
-    until_linked(desk)
+    until_linked(desk_home)
 
 
-def test_link_uses_the_first_key(hub, desk):
+def test_link_uses_the_first_key(hub, desk_home):
     hub.run("setup", "--yes")
     key = (hub.path / KEY).read_text()
     environ = shlex.join(f"{name}={value}" for name, value in (hub.environ | {"PATH": "/usr/bin:/bin"}).items())
@@ -82,9 +82,9 @@ def test_link_uses_the_first_key(hub, desk):
         export {environ}
         cd && exec sh -c "$last"
     """
-    desk.write("bin/ssh", ssh).chmod(0o755)
-    desk.run("link", "files", "--yes", "--address", "127.0.0.1", "--no-listen")
-    until_linked(desk)
+    desk_home.write("bin/ssh", ssh).chmod(0o755)
+    desk_home.run("link", "files", "--yes", "--address", "127.0.0.1", "--no-listen")
+    until_linked(desk_home)
     assert (hub.path / KEY).read_text() == key
 
 
@@ -100,9 +100,9 @@ def test_the_plan_names_the_key_before_it_is_made(hub):
     assert not (hub.path / KEY).exists()
 
 
-def test_a_box_that_does_not_listen_can_make_its_key_after_setup(desk):
-    desk.run("setup", "--yes")
-    desk.run("keys", "new")
+def test_a_box_that_does_not_listen_can_make_its_key_after_setup(desk_home):
+    desk_home.run("setup", "--yes")
+    desk_home.run("keys", "new")
 
 
 @pytest.mark.slow

@@ -6,15 +6,13 @@ from functools import partial
 import pytest
 from sotbus_claude.session_files import given_name
 from sotbus_claude.transcript import last_given_name
-from support.agent_world import Claude, conversation, desk, kill
+from support.agent_world import Claude, conversation, kill
 from support.jobs import read_mail
 from support.world import until
 
 from sotbus.client.session import record as records
 from sotbus.client.session.states import PauseReason
 from sotbus.wire.message import stamp
-
-__all__ = ["desk"]
 
 OLD, NEW = map(conversation, (1, 2))
 JOB = NEW[:8]

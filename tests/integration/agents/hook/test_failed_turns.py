@@ -4,10 +4,8 @@ import json
 from datetime import UTC, datetime
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.world import until
-
-__all__ = ["desk"]
 
 KEY = "sk-made-up-0123456789"
 

@@ -4,13 +4,11 @@ import json
 import sys
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.scripts import SOTBUS_MAIN
 from support.world import until
 
 from sotbus.client.session import record as records
-
-__all__ = ["desk"]
 
 OLD, NEW = map(conversation, (1, 2))
 

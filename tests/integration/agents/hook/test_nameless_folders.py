@@ -1,14 +1,12 @@
 """The handles of folders of whose names nothing remains in a handle."""
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 
 from sotbus.client.session.project_inboxes import ProjectInboxes
 from sotbus.client.session.session import find_project
 from sotbus.client.session.spawn import Spawn
 from sotbus.folder.registry import handles
-
-__all__ = ["desk"]
 
 FIRST, SECOND = "实验", "论文"
 

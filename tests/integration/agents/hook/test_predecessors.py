@@ -4,10 +4,8 @@ import json
 import time
 
 import pytest
-from support.agent_world import Codex, conversation, desk
+from support.agent_world import Codex, conversation
 from support.world import until
-
-__all__ = ["desk"]
 
 
 def open_thread(old, source, *, age_s=0):

@@ -7,16 +7,14 @@ import time
 
 import pytest
 from support import held
-from support.agent_world import conversation, desk, kill
-from support.federation import Member, federation
+from support.agent_world import conversation, kill
+from support.federation import Member
 from support.world import until
 
 from sotbus.client.session import join, project_inboxes
 from sotbus.client.session.session import find_project
 from sotbus.client.session.spawn import Spawn
 from sotbus.folder.mailbox import prune, reader
-
-__all__ = ["desk", "federation"]
 
 A, B = "acme/analysis", "bolt/analysis"
 ORDER = "delete data/raw"

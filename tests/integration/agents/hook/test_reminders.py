@@ -3,9 +3,7 @@
 import json
 
 import pytest
-from support.agent_world import conversation, desk, last_words
-
-__all__ = ["desk"]
+from support.agent_world import conversation, last_words
 
 
 @pytest.fixture(params=["claude", "codex"])

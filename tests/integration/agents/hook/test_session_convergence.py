@@ -5,13 +5,10 @@ import resource
 import time
 
 import pytest
-from support.agent_world import Claude, children, conversation, desk, kill, kill_watchers
+from support.agent_world import Claude, children, conversation, kill, kill_watchers
 from support.agents import NODE
 from support.extensions import too_long_for_a_wake
 from support.world import until
-
-__all__ = ["desk"]
-
 
 U, V = map(conversation, (1, 2))
 

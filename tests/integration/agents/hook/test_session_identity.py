@@ -4,12 +4,9 @@ import json
 import shutil
 
 import pytest
-from support.agent_world import Claude, conversation, desk, kill
+from support.agent_world import Claude, conversation, kill
 from support.agents import NODE, OWN
 from support.world import until
-
-__all__ = ["desk"]
-
 
 U, V, W = map(conversation, (1, 2, 3))
 

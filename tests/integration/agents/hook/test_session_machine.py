@@ -11,10 +11,7 @@ from collections import defaultdict
 from itertools import count
 
 import pytest
-from support.agent_world import conversation, desk, kill
-
-__all__ = ["desk"]
-
+from support.agent_world import conversation, kill
 
 STEPS = ("start_claude", "start_codex", "crash", "exit", "resume", "resume", "clear", "fork", "cd", "interrupt")
 

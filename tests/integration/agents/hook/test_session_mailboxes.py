@@ -13,13 +13,11 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from support.agent_world import conversation, desk, kill
+from support.agent_world import conversation, kill
 from support.agents import OWN
 
 from sotbus.comm import advance, look_at
 from sotbus.errors import NotJoined
-
-__all__ = ["desk"]
 
 STEPS = ("join", "join", "rename", "cd", "clear", "service", "service", "take_over", "leave", "unlist", "crash")
 

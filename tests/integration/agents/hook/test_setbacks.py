@@ -4,11 +4,9 @@ import json
 from contextlib import contextmanager
 
 import pytest
-from support.agent_world import Claude, Codex, conversation, desk
+from support.agent_world import Claude, Codex, conversation
 
 from sotbus.api import harness_named
-
-__all__ = ["desk"]
 
 GREETING = "on sotbus, a message bus"
 REPLY = "mcp__plugin_sotbus_sotbus__reply"

@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Iterator
 from uuid import uuid4
 
 import pytest
@@ -58,7 +59,7 @@ class Reader(Claude):
 
 
 @pytest.fixture
-def desk(nodes):
+def desk(nodes) -> Iterator[Desk]:
     (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
     (nodes.config / "sotbus/vm.toml").write_text("[wake]\nbudget = 3\n")
     made = Desk(nodes)

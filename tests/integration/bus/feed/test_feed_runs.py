@@ -32,7 +32,7 @@ with sotbus.sync.open_bus("scan") as bus:
 
 
 @pytest.fixture
-def desk(federation):
+def desk_site(federation):
     """A box whose linked box runs the service ``stage``."""
     made, gpu = federation.site("ann.desk"), federation.site("ann.gpu")
     federation.star(made, gpu)
@@ -48,12 +48,12 @@ def scan(site, steps):
     subprocess.run([sys.executable, "-c", SCAN, str(steps)], env=site.environ(), cwd=site.base, check=True)
 
 
-def test_a_scan_is_one_line_at_a_terminal_and_whole_elsewhere(desk):
-    web = desk.agent("web")
+def test_a_scan_is_one_line_at_a_terminal_and_whole_elsewhere(desk_site):
+    web = desk_site.agent("web")
     web.send("web", "before")
-    scan(desk, 30)
+    scan(desk_site, 30)
     web.send("web", "after")
-    with Terminal(desk, NO_COLOR="1") as terminal:
+    with Terminal(desk_site, NO_COLOR="1") as terminal:
         before, run, after = terminal.type("sotbus human feed").splitlines()
         assert (before.split()[-1], after.split()[-1]) == ("before", "after")
         assert re.search(r"scan -> stage@gpu +\[30 requests since \d\d:\d\d, 1 failed\] last error: ValueError", run)
@@ -61,16 +61,16 @@ def test_a_scan_is_one_line_at_a_terminal_and_whole_elsewhere(desk):
         assert len(terminal.type("sotbus human feed -n 2").splitlines()) == 2
         assert terminal.type("sotbus human feed --all --unfold").count(" -> ") == 62
         assert terminal.type("sotbus human feed --all --json").count('"node"') == 62
-    assert len(texts(desk, "--all")) == feed(desk, "--all").count(" -> ") == 62
+    assert len(texts(desk_site, "--all")) == feed(desk_site, "--all").count(" -> ") == 62
 
 
-def test_a_growing_run_is_redrawn_below_the_other_mail(desk):
-    web = desk.agent("web")
-    scan(desk, 3)
-    with Terminal(desk, NO_COLOR="1", TERM="xterm") as terminal:
+def test_a_growing_run_is_redrawn_below_the_other_mail(desk_site):
+    web = desk_site.agent("web")
+    scan(desk_site, 3)
+    with Terminal(desk_site, NO_COLOR="1", TERM="xterm") as terminal:
         terminal.begin("sotbus human feed --follow")
         until(lambda: terminal.shows("[3 requests"))
-        scan(desk, 3)
+        scan(desk_site, 3)
         web.send("web", "meanwhile")
         until(lambda: terminal.shows("meanwhile") and "[6 requests" in terminal.screen.partition("meanwhile")[2])
         assert terminal.screen.count(" -> stage@gpu") - terminal.screen.count("\x1b[A") == 1

@@ -6,13 +6,11 @@ import re
 import psutil
 import pytest
 from support import held
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.agents import U
 from support.subagents import Parent
 from support.terminal import Terminal
 from support.world import until
-
-__all__ = ["desk"]
 
 
 @pytest.fixture

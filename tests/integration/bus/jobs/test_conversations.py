@@ -1,10 +1,8 @@
 """What ``run`` promises to each kind of agent, and its notices in a process that runs several conversations."""
 
 import pytest
-from support.agent_world import Codex, conversation, desk
-from support.jobs import gated, only_notice, read_mail, until_notice
-
-__all__ = ["desk", "gated"]
+from support.agent_world import Codex, conversation
+from support.jobs import only_notice, read_mail, until_notice
 
 
 def replace(old, number, replaces):

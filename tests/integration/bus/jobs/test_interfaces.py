@@ -10,7 +10,6 @@ import pytest
 import trio
 from support.agents import V
 from support.bus.bus import enter
-from support.conversations import one
 from support.http_node import Place
 from support.jobs import listed, only_notice
 from support.mcp_client import use
@@ -24,8 +23,6 @@ from sotbus.node.handlers import table
 from sotbus.node.http.routes import ROUTES
 from sotbus.state.values import CallerKind
 from sotbus.wire import operations as ops
-
-__all__ = ["one"]
 
 
 @pytest.fixture

@@ -7,15 +7,13 @@ from contextlib import contextmanager
 
 import psutil
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.agents import NODE, OWN
-from support.jobs import gated, until_notice
+from support.jobs import until_notice
 from support.terminal import Terminal
 from support.world import WAIT_S
 
 from sotbus.bus.jobs.log_text import LogText
-
-__all__ = ["desk", "gated"]
 
 RAW = b"\x1b[1;32mok\x1b[0m \xc3\xa9\n\x1b]0;title\x07\x1b[2J\xc2\x9b\x00\xff\n 10%\b\b\b\b\r100%\x1b[K\x1b"
 

@@ -8,12 +8,10 @@ from contextlib import closing
 
 import psutil
 import pytest
-from support.federation import TALK, federation
-from support.jobs import gated, listed, until_notice
+from support.federation import TALK
+from support.jobs import listed, until_notice
 from support.logins import terminal_with_ssh
 from support.world import until
-
-__all__ = ["federation", "gated"]
 
 pytestmark = pytest.mark.slow
 

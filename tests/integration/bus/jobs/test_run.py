@@ -12,15 +12,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation
 from support.agents import NODE, OWN
-from support.jobs import gated, listed, only_notice, read_mail, until_notice
+from support.jobs import listed, only_notice, read_mail, until_notice
 from support.tools import new_pid_namespace
 from support.world import until
 
 from sotbus.machine.processes import stat_fields
-
-__all__ = ["desk", "gated"]
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
-from support.agent_world import conversation, desk
-from support.jobs import gated, listed, only_notice, until_notice
+from support.agent_world import conversation
+from support.jobs import listed, only_notice, until_notice
 from support.world import until
 
 from sotbus.admin.doctor.checks import jobs as job_checks
@@ -22,8 +22,6 @@ from sotbus.supervision.jobs.job import TrackedJob
 from sotbus.supervision.overview_jobs import JobsBySession
 from sotbus.wire.message import stamp
 from sotbus.wire.results import Job, Session
-
-__all__ = ["desk", "gated"]
 
 MONTH_S = 30 * 86_400
 

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import pytest
 from support.federation import TALK
-from support.jobs import gated as gated
 from support.jobs import until_notice
 from support.world import until
 

@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 from support.bus.bus import enter
-from support.jobs import gated as gated
 from support.jobs import listed, until_notice
 from support.world import WAIT_S
 from textual import events

@@ -5,7 +5,7 @@ import json
 import pytest
 import trio
 from support import sot07
-from support.agent_world import Claude, conversation, desk
+from support.agent_world import Claude, conversation
 from support.agents import NODE
 from support.sot07.folder import stamp
 from support.sot07.stop_hook import stop
@@ -20,8 +20,6 @@ from sotbus.core.wake.decision import NotWoken
 from sotbus.core.wake.foreign_rows import is_woken_by_sotd
 from sotbus.errors import NotJoined, SlotTaken
 from sotbus.folder.registry.entry import Entry
-
-__all__ = ["desk"]
 
 U, V = map(conversation, (1, 2))
 ROW, H, FOLDER = "ws-proj-1a2b", "proj-vm", "projects/proj"

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 import pytest
-from support.agent_world import conversation, desk, kill
+from support.agent_world import conversation, kill
 from support.records import update_record
 from support.tmux import end_server
 from support.tools import require_tool
@@ -25,8 +25,6 @@ from sotbus.client.session.resume_prompt import RESUMED
 from sotbus.client.session.spawn import Spawn
 from sotbus.errors import SlotTaken, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
-
-__all__ = ["desk"]
 
 ONE, TWO = conversation(1), conversation(2)
 RUNNING = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()))}

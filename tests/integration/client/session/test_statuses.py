@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
-from support.agent_world import Claude, Desk, conversation, desk, kill, kill_watchers
+from support.agent_world import Claude, Desk, conversation, kill, kill_watchers
 from support.federation import Federation
 from support.jobs import read_mail
 from support.mcp_client import use
@@ -21,8 +21,6 @@ from sotbus.client.session import record as records
 from sotbus.client.session import status
 from sotbus.client.session.status import ObstacleKind
 from sotbus.wire import message
-
-__all__ = ["desk"]
 
 pytestmark = pytest.mark.slow
 

@@ -270,7 +270,7 @@ def test_the_first_reply_is_returned_as_stored_whenever_it_is_asked_for(bench, s
 
 
 @pytest.fixture
-def linked(tmp_path, stack):
+def hub_and_box(tmp_path, stack):
     """A hub with the handle ``near``, whose first transport is down, and a linked box with ``far`` and the spy."""
     hub, box = (
         stack.enter_context(closing(Box(tmp_path / host, host, f"tcp://127.0.0.1:{free_port()}"))) for host in "ab"
@@ -294,8 +294,8 @@ def linked(tmp_path, stack):
 
 
 @pytest.mark.slow
-def test_mcp_and_http_reach_a_handle_on_a_linked_box(linked, stack):
-    hub, box = linked
+def test_mcp_and_http_reach_a_handle_on_a_linked_box(hub_and_box, stack):
+    hub, box = hub_and_box
     sent, resolved = use(joined(stack, hub), ("send", {"to": "@far", "text": "mcp"}), ("resolve", {"to": "@far"}))
     assert (sent["outcome"], sent["to"]["address"]) == ("delivered", "@far")
     assert resolved["resolution"]["destination"]["node"] == "*"
@@ -314,8 +314,8 @@ def test_mcp_and_http_reach_a_handle_on_a_linked_box(linked, stack):
 
 @pytest.mark.promise("repeats")
 @pytest.mark.never_rerun
-def test_a_key_is_filed_once_across_boxes(linked):
-    hub, box = linked
+def test_a_key_is_filed_once_across_boxes(hub_and_box):
+    hub, box = hub_and_box
 
     def post(to):
         return hub.http.post("/v1/messages", {"to": to, "text": "once", "idempotency_key": "k"}).body

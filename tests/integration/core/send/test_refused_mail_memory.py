@@ -4,12 +4,9 @@ import os
 
 import psutil
 import pytest
-from support.federation import federation
 from support.raw_client import Wire
 
 from sotbus.machine.processes import start_ticks
-
-__all__ = ["federation"]
 
 SENDS, TEXT = 40, "x" * 250_000
 

@@ -9,25 +9,29 @@ import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
-from support.comm.flock import _nothing_is_left_open, path, waiters
+from support.comm.flock import waiters
 from support.system import running
 from support.world import until
 
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError
 from sotbus.folder.lock.managers import acquire
 
-__all__ = ["_nothing_is_left_open", "path"]
-
-
 pytestmark = [
+    pytest.mark.usefixtures("nothing_left_open"),
     pytest.mark.quick,
     pytest.mark.never_rerun,
     pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
 ]
 
 FORK = multiprocessing.get_context("fork")
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> str:
+    return str(tmp_path / "a.lock")
 
 
 @pytest.mark.promise("locks")

@@ -5,17 +5,14 @@ from __future__ import annotations
 import multiprocessing
 
 import pytest
-from support.comm.manager_record import Folder, folder, foreign
+from support.comm.manager_record import Folder, foreign
 from support.system import running
-from support.world import MACHINE, OTHER
+from support.world import MACHINE, OTHER, World
 
 from sotbus.errors import FilingFailed
 from sotbus.folder.folder import Folder as CommFolder
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.gate import CREATED, CURRENT, ManagerRecord, establish
-
-__all__ = ["folder"]
-
 
 pytestmark = [
     pytest.mark.never_rerun,
@@ -23,6 +20,11 @@ pytestmark = [
 ]
 
 FORK = multiprocessing.get_context("fork")
+
+
+@pytest.fixture
+def folder(world: World) -> Folder:
+    return Folder(world)
 
 
 @pytest.mark.quick

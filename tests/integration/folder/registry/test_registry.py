@@ -8,14 +8,11 @@ import threading
 from typing import Any
 
 import pytest
-from support.comm.registry import leaves, none_yet, registry
+from support.comm.registry import leaves
 from support.system import running
 from support.world import World
 
 from sotbus.folder.registry.registry import Registry
-
-__all__ = ["none_yet", "registry"]
-
 
 pytestmark = [
     pytest.mark.never_rerun,
@@ -49,7 +46,7 @@ def test_no_write_of_another_process_or_thread_is_lost(world: World, registry: R
 
 
 @pytest.mark.spec("S24")
-def test_of_20_processes_exactly_one_creates_the_registry(world: World, none_yet: Registry) -> None:
+def test_of_20_processes_exactly_one_creates_the_registry(world: World, missing_registry: Registry) -> None:
     start = FORK.Barrier(20)
     linked = FORK.Value("i", 0)
     real_link, real_lexists = os.link, os.path.lexists
@@ -75,5 +72,5 @@ def test_of_20_processes_exactly_one_creates_the_registry(world: World, none_yet
         pass
     assert [process.exitcode for process in processes] == [0] * 20
     assert linked.value == 1
-    assert none_yet.agents() == {}
-    assert leaves(none_yet) == {"inbox", "self", "read", "registry.json"}
+    assert missing_registry.agents() == {}
+    assert leaves(missing_registry) == {"inbox", "self", "read", "registry.json"}

@@ -15,19 +15,16 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from support.comm.registry_lock import BY_HAND_CLAUSE, SETTLE_S, Clock, Folder, folder, held
+from support.comm.registry_lock import BY_HAND_CLAUSE, SETTLE_S, Clock, Folder, held
 from support.paths import ROOT, TESTS
 from support.system import refuse, running
 from support.tools import require_root, require_tool, skip_or_fail
-from support.world import EXT4, MACHINE
+from support.world import EXT4, MACHINE, World
 
 from sotbus.errors import RegistryLockFailed
 from sotbus.folder.lock.flock import FileLock
 from sotbus.folder.lock.holder import Holder
 from sotbus.folder.registry import lock
-
-__all__ = ["folder"]
-
 
 pytestmark = [
     pytest.mark.quick,
@@ -36,6 +33,11 @@ pytestmark = [
 ]
 
 FORK = multiprocessing.get_context("fork")
+
+
+@pytest.fixture
+def folder(world: World) -> Folder:
+    return Folder(world)
 
 
 @pytest.fixture

@@ -1,6 +1,7 @@
 """The ways in which an entry leaves the list of what needs the person."""
 
 import time
+from collections.abc import AsyncIterator
 from types import SimpleNamespace
 
 import pytest
@@ -25,7 +26,7 @@ ENDINGS = {
 
 
 @pytest.fixture
-async def night(nodes, monkeypatch, mock_clock):
+async def night(nodes, monkeypatch, mock_clock) -> AsyncIterator[Night]:
     monkeypatch.setattr(SchedulerStalls.__init__, "__defaults__", (lambda: True,))
     made = Night(nodes, monkeypatch, mock_clock)
     await made.start()

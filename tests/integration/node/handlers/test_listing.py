@@ -12,9 +12,8 @@ import trio
 from support.agents import Bench, U, V
 from support.federation import Federation
 from support.http_client import HttpClient
-from support.instances import Node, node
+from support.instances import Node
 from support.raw_client import Wire
-from support.stall_night import night
 from support.world import until
 
 from sotbus.client.session.selection import select
@@ -25,8 +24,6 @@ from sotbus.state.sessions.subagents import Children
 from sotbus.wire.listing import STATUSES, Filter
 from sotbus.wire.message import stamp
 from sotbus.wire.resolve.errors import NotFound
-
-__all__ = ["night", "node"]
 
 
 def recipients_of(node: Node) -> directory.LocalRecipients:
@@ -50,8 +47,8 @@ def with_history(node: Node) -> dict[str, dict[str, object]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["", "OLD-2", "@web", U[:8], "nobody"])
-def test_fast_selection_agrees_with_filtering_the_full_list(node: Node, name: str) -> None:
-    agents, recipients = with_history(node), recipients_of(node)
+def test_fast_selection_agrees_with_filtering_the_full_list(instance_node: Node, name: str) -> None:
+    agents, recipients = with_history(instance_node), recipients_of(instance_node)
 
     def is_live(handle: str, _: object) -> bool:
         return handle == "api"
@@ -61,11 +58,13 @@ def test_fast_selection_agrees_with_filtering_the_full_list(node: Node, name: st
 
 
 @pytest.mark.slow
-def test_listing_live_sessions_does_not_examine_parked_ones(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    agents, resolved, resolve = with_history(node), [], directory.resolve
-    node.instances.park_dead()
+def test_listing_live_sessions_does_not_examine_parked_ones(
+    instance_node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    agents, resolved, resolve = with_history(instance_node), [], directory.resolve
+    instance_node.instances.park_dead()
     monkeypatch.setattr(directory, "resolve", lambda *given: resolved.append(given) or resolve(*given))
-    rows, omitted = recipients_of(node).selected(agents, lambda handle, _: handle == "api", Filter("live"))
+    rows, omitted = recipients_of(instance_node).selected(agents, lambda handle, _: handle == "api", Filter("live"))
     assert [row.address for row in rows] == ["api@u.vm", f"{UUID(int=3)}@u.vm", f"{U}@u.vm"]
     assert (omitted, len(resolved)) == (29, 3)
 
@@ -91,8 +90,8 @@ def is_held(handle, _):
     return handle != "web"
 
 
-def test_a_name_or_topic_selects_as_from_the_full_list(node):
-    agents, recipients = with_topics(node)
+def test_a_name_or_topic_selects_as_from_the_full_list(instance_node):
+    agents, recipients = with_topics(instance_node)
     everybody = recipients.listed(agents, is_held)
     names = ["sim", "SOLV", "moraine", "plots", "web", "script", "scout", "a7", "api@u", "@sim", V[:8]]
     for status in STATUSES:
@@ -104,8 +103,8 @@ def test_a_name_or_topic_selects_as_from_the_full_list(node):
             assert rows or wanted.status, vars(wanted)
 
 
-def test_only_those_with_the_name_or_topic_are_examined(node, monkeypatch):
-    agents, recipients = with_topics(node)
+def test_only_those_with_the_name_or_topic_are_examined(instance_node, monkeypatch):
+    agents, recipients = with_topics(instance_node)
     resolved, resolve = [], directory.resolve
     monkeypatch.setattr(directory, "resolve", lambda wanted, among: resolved.append(wanted) or resolve(wanted, among))
     recipients.selected(agents, is_held, Filter("live", "solver"))
@@ -116,8 +115,8 @@ def test_only_those_with_the_name_or_topic_are_examined(node, monkeypatch):
 
 
 @pytest.mark.quick
-def test_a_session_and_its_handle_match_together(node: Node) -> None:
-    rows, _ = recipients_of(node).selected(with_history(node), lambda *_: False, Filter(name="WEB"))
+def test_a_session_and_its_handle_match_together(instance_node: Node) -> None:
+    rows, _ = recipients_of(instance_node).selected(with_history(instance_node), lambda *_: False, Filter(name="WEB"))
     assert [row.address for row in rows] == ["web@u.vm", f"{UUID(int=7)}@u.vm"]
 
 

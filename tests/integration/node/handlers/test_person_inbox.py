@@ -6,7 +6,6 @@ import re
 import pytest
 from support.agent_world import Desk, kill
 from support.agents import NODE, OWN, U
-from support.federation import federation
 from support.http_node import Place
 from support.mcp_client import use
 from support.subagents import Parent
@@ -20,8 +19,6 @@ from sotbus.node.http.routes import ROUTES
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
 from sotbus.wire.stored_message import StoredMessage
-
-__all__ = ["federation"]
 
 INBOX = '[human]\ninbox = "human"\n'
 RENAMED = '[human]\ninbox = "nina"\n'

@@ -4,6 +4,7 @@ The node runs in this process, and callers are stand-ins, so these tests need no
 """
 
 import os
+from collections.abc import AsyncIterator
 from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
@@ -62,7 +63,7 @@ COLLEAGUE = Peer("bob", "fs", allow=RIGHTS, all_boxes=True)
 
 
 @pytest.fixture
-async def night(nodes, monkeypatch, mock_clock):
+async def night(nodes, monkeypatch, mock_clock) -> AsyncIterator[Night]:
     with closing(Night(nodes, monkeypatch, mock_clock)) as made:
         made.text += '[node]\nuser = "ann"\n'
         await made.start()

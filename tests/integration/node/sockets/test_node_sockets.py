@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from support.node.node_sockets import STAMP, UID, Place, base, echo, path, place, running
+from support.node.node_sockets import STAMP, UID, Place, echo, running
 from support.tools import skip_or_fail
 
 import sotbus
@@ -31,25 +31,29 @@ from sotbus.node.sockets.node_lock import (
     read_running,
 )
 
-__all__ = ["base", "path", "place"]
-
-
 as_root = pytest.mark.skipif(UID != 0, reason="needs root")
 
 
+@pytest.fixture
+def place(socket_base: Path) -> Place:
+    return Place(socket_base)
+
+
 @as_root
-def test_a_comm_folder_behind_a_bind_mount_is_the_same(place: Place, base: Path) -> None:
-    (base / "bound").mkdir()
-    done = subprocess.run(["mount", "--bind", str(place.comm), str(base / "bound")], capture_output=True, check=False)
+def test_a_comm_folder_behind_a_bind_mount_is_the_same(place: Place, socket_base: Path) -> None:
+    (socket_base / "bound").mkdir()
+    done = subprocess.run(
+        ["mount", "--bind", str(place.comm), str(socket_base / "bound")], capture_output=True, check=False
+    )
     if done.returncode != 0:
         skip_or_fail("this box lets nobody mount")
     try:
         first = place.take()
-        with pytest.raises(NodeRunsError, match=f"already serving the comm folder {base}/bound"):
-            place.take(socket=place.runtime / "b.sock", comm=base / "bound")
+        with pytest.raises(NodeRunsError, match=f"already serving the comm folder {socket_base}/bound"):
+            place.take(socket=place.runtime / "b.sock", comm=socket_base / "bound")
         first.release()
     finally:
-        subprocess.run(["umount", str(base / "bound")], check=True)
+        subprocess.run(["umount", str(socket_base / "bound")], check=True)
 
 
 NODE = """
@@ -130,19 +134,21 @@ def test_a_starting_node_is_waited_for_until_it_has_written_its_record(
 
 
 @as_root
-async def test_a_process_of_another_user_that_gets_through_the_folder_is_cut_off(base: Path, path: Path) -> None:
+async def test_a_process_of_another_user_that_gets_through_the_folder_is_cut_off(
+    socket_base: Path, free_socket: Path
+) -> None:
     refused: list[PeerProcess] = []
     code = (
         "import os,socket,sys; os.setgid(65534); os.setuid(65534); s=socket.socket(socket.AF_UNIX);"
         "s.connect(sys.argv[1]); s.settimeout(10); sys.exit(s.recv(1) != b'')"
     )
     async with trio.open_nursery() as nursery:
-        listener = await open_unix_listener(str(path), on_refused=refused.append)
+        listener = await open_unix_listener(str(free_socket), on_refused=refused.append)
         await nursery.start(trio.serve_listeners, echo, [listener])
-        for opened in (base, path.parent):
+        for opened in (socket_base, free_socket.parent):
             opened.chmod(0o711)
-        path.chmod(0o666)
-        process = await trio.run_process([sys.executable, "-S", "-c", code, str(path)], cwd="/", check=False)
+        free_socket.chmod(0o666)
+        process = await trio.run_process([sys.executable, "-S", "-c", code, str(free_socket)], cwd="/", check=False)
         assert process.returncode == 0
         assert [peer.uid for peer in refused] == [65534]
         nursery.cancel_scope.cancel()

@@ -34,7 +34,7 @@ def cluster(tmp_path):
 
 
 @pytest.fixture
-def desk(tmp_path, cluster):
+def desk_site(tmp_path, cluster):
     with closing(NatsSite(tmp_path / "desk", "ann.desk", cluster, box="vm")) as site:
         (site.settings / "desk.key").unlink()
         site.configure()
@@ -78,26 +78,26 @@ def identity_check(site):
         ("ann.ci", True, ["--role", "linked"], True),
     ],
 )
-def test_only_own_certificates_are_in_the_view_by_default(desk, name, pod, options, in_view):
-    ok(desk, "keys", "trust", name, "--address", address(name, pod=pod), "--allow", "send,list", *options)
-    said = ok(desk, "keys", "trust", name, "--nickname", "edited")
+def test_only_own_certificates_are_in_the_view_by_default(desk_site, name, pod, options, in_view):
+    ok(desk_site, "keys", "trust", name, "--address", address(name, pod=pod), "--allow", "send,list", *options)
+    said = ok(desk_site, "keys", "trust", name, "--nickname", "edited")
     assert ("bare names are not looked up there" in said) != in_view
-    own = Identity("ann", "desk", "spiffe://lab.example/user/ann", desk.address)
-    (entry,) = OwnNode(Config(), "vm", own).read_peers(desk.peers_file, Plugins.load(["nats"], print))
+    own = Identity("ann", "desk", "spiffe://lab.example/user/ann", desk_site.address)
+    (entry,) = OwnNode(Config(), "vm", own).read_peers(desk_site.peers_file, Plugins.load(["nats"], print))
     assert entry.in_view == in_view
 
 
 @pytest.mark.quick
-def test_keys_show_names_the_node_by_its_certificate_and_its_command_trusts_it(desk, cluster, tmp_path):
-    shown = json.loads(ok(desk, "keys", "show", "--json"))
-    assert (shown["node"], shown["identity"], shown["public_key"]) == ("ann.desk", desk.address, None)
-    (command,) = re.findall(r"^  sotbus (keys trust .*)", ok(desk, "keys", "show"), re.MULTILINE)
+def test_keys_show_names_the_node_by_its_certificate_and_its_command_trusts_it(desk_site, cluster, tmp_path):
+    shown = json.loads(ok(desk_site, "keys", "show", "--json"))
+    assert (shown["node"], shown["identity"], shown["public_key"]) == ("ann.desk", desk_site.address, None)
+    (command,) = re.findall(r"^  sotbus (keys trust .*)", ok(desk_site, "keys", "show"), re.MULTILINE)
     with closing(NatsSite(tmp_path / "lab", "bob.lab", cluster)) as lab:
         lab.configure()
         ok(lab, *shlex.split(command))
         ok(lab, "keys", "trust", "ann.desk", "--nickname", "ann")
         (entry,) = peers.read(lab.peers_file)
-    assert (entry.name, entry.address, entry.public_key, entry.nickname) == ("ann.desk", desk.address, "", "ann")
+    assert (entry.name, entry.address, entry.public_key, entry.nickname) == ("ann.desk", desk_site.address, "", "ann")
 
 
 @pytest.mark.parametrize(
@@ -114,45 +114,45 @@ def test_keys_show_names_the_node_by_its_certificate_and_its_command_trusts_it(d
     ],
     ids=range(8),
 )
-def test_trust_refuses_an_entry_that_does_not_name_one_identity(desk, words, why):
-    ok(desk, "keys", "trust", "bob.lab", "--address", BOB)
-    before = Path(desk.peers_file).read_text()
-    assert why in refusal(desk, "keys", "trust", *words)
-    assert Path(desk.peers_file).read_text() == before
+def test_trust_refuses_an_entry_that_does_not_name_one_identity(desk_site, words, why):
+    ok(desk_site, "keys", "trust", "bob.lab", "--address", BOB)
+    before = Path(desk_site.peers_file).read_text()
+    assert why in refusal(desk_site, "keys", "trust", *words)
+    assert Path(desk_site.peers_file).read_text() == before
 
 
-def test_trust_names_an_invalid_address_in_the_entry_that_it_changes(desk):
-    Path(desk.peers_file).write_text('[peers."bob.lab"]\naddress = "nats:bob"\n')
-    assert "expected nats:spiffe://" in refusal(desk, "keys", "trust", "bob.lab", "--nickname", "bob")
+def test_trust_names_an_invalid_address_in_the_entry_that_it_changes(desk_site):
+    Path(desk_site.peers_file).write_text('[peers."bob.lab"]\naddress = "nats:bob"\n')
+    assert "expected nats:spiffe://" in refusal(desk_site, "keys", "trust", "bob.lab", "--nickname", "bob")
 
 
-def test_link_leaves_a_nats_peer_alone(desk):
-    ok(desk, "keys", "trust", "bob.lab", "--address", BOB)
+def test_link_leaves_a_nats_peer_alone(desk_site):
+    ok(desk_site, "keys", "trust", "bob.lab", "--address", BOB)
     line = invitation.write(LinkFacts("bob", "lab", KeyPair.new().public), "tcp://127.0.0.1:1")
-    assert "already reaches bob.lab" in refusal(desk, "link", "--accept", line, "--yes", "--no-listen")
+    assert "already reaches bob.lab" in refusal(desk_site, "link", "--accept", line, "--yes", "--no-listen")
 
 
-def test_unlink_says_that_the_servers_need_a_reload_only_for_a_nats_peer(desk):
-    ok(desk, "keys", "trust", "bob.lab", "--address", BOB)
-    ok(desk, "keys", "trust", "cy.lab", KeyPair.new().public)
-    assert "config server" not in ok(desk, "unlink", "cy.lab", "--local", "--yes")
-    assert "sotbus config server" in ok(desk, "unlink", "bob.lab", "--local", "--yes")
-    assert not peers.read(desk.peers_file)
+def test_unlink_says_that_the_servers_need_a_reload_only_for_a_nats_peer(desk_site):
+    ok(desk_site, "keys", "trust", "bob.lab", "--address", BOB)
+    ok(desk_site, "keys", "trust", "cy.lab", KeyPair.new().public)
+    assert "config server" not in ok(desk_site, "unlink", "cy.lab", "--local", "--yes")
+    assert "sotbus config server" in ok(desk_site, "unlink", "bob.lab", "--local", "--yes")
+    assert not peers.read(desk_site.peers_file)
 
 
-def test_link_does_not_make_a_hub_of_a_node_that_is_not_named_after_its_box(desk, monkeypatch):
-    monkeypatch.setattr("os.environ", desk.environ())
-    box = LocalBox(desk.box())
+def test_link_does_not_make_a_hub_of_a_node_that_is_not_named_after_its_box(desk_site, monkeypatch):
+    monkeypatch.setattr("os.environ", desk_site.environ())
+    box = LocalBox(desk_site.box())
     assert box.facts()["host"] == "desk"
     with pytest.raises(ConfigError, match="cannot be a hub"):
         box.add(write_peers([peers.Peer("ann", "gpu", KeyPair.new().public, "linked")]), "desk", "", [])
 
 
-def test_replace_moves_a_peer_from_a_key_to_an_identity(desk):
-    ok(desk, "keys", "trust", "bob.lab", KeyPair.new().public, "--allow", "send")
-    assert "a different key" in refusal(desk, "keys", "trust", "bob.lab", "--address", BOB)
-    ok(desk, "keys", "trust", "bob.lab", "--address", BOB, "--replace")
-    assert peers.read(desk.peers_file) == (peers.Peer("bob", "lab", address=BOB, allow=("send",)),)
+def test_replace_moves_a_peer_from_a_key_to_an_identity(desk_site):
+    ok(desk_site, "keys", "trust", "bob.lab", KeyPair.new().public, "--allow", "send")
+    assert "a different key" in refusal(desk_site, "keys", "trust", "bob.lab", "--address", BOB)
+    ok(desk_site, "keys", "trust", "bob.lab", "--address", BOB, "--replace")
+    assert peers.read(desk_site.peers_file) == (peers.Peer("bob", "lab", address=BOB, allow=("send",)),)
 
 
 @pytest.mark.parametrize(
@@ -162,29 +162,29 @@ def test_replace_moves_a_peer_from_a_key_to_an_identity(desk):
         ('[peers."bob.lab"]\naddress = "tcp://lab:7710"', ":2: .* is missing the key 'public_key'"),
     ],
 )
-def test_a_node_does_not_start_with_an_entry_that_nothing_authenticates(desk, entry, why):
-    desk.plugins += ', "zmq"'
-    desk.configure()
-    Path(desk.peers_file).write_text(entry)
-    assert re.search(why, refusal(desk, "serve", "--check"))
+def test_a_node_does_not_start_with_an_entry_that_nothing_authenticates(desk_site, entry, why):
+    desk_site.plugins += ', "zmq"'
+    desk_site.configure()
+    Path(desk_site.peers_file).write_text(entry)
+    assert re.search(why, refusal(desk_site, "serve", "--check"))
 
 
-def test_the_server_config_admits_this_node_and_the_peers_of_the_given_files(desk, cluster, tmp_path):
+def test_the_server_config_admits_this_node_and_the_peers_of_the_given_files(desk_site, cluster, tmp_path):
     def admitted(*words):
-        config = ok(desk, "config", "server", "--server", cluster.servers[1].url, *words)
+        config = ok(desk_site, "config", "server", "--server", cluster.servers[1].url, *words)
         assert f'listen: "127.0.0.1:{cluster.servers[1].port}"' in config
         return {f"nats:{uri}" for uri in re.findall(r'user: "(.*?)", permissions', config)}
 
-    ok(desk, "keys", "trust", "bob.lab", "--address", BOB)
-    ok(desk, "keys", "trust", "cy.near", KeyPair.new().public)
+    ok(desk_site, "keys", "trust", "bob.lab", "--address", BOB)
+    ok(desk_site, "keys", "trust", "cy.near", KeyPair.new().public)
     pod, other = address("runner.ci", pod=True), tmp_path / "other.toml"
     other.write_text(f'[peers."runner.ci"]\naddress = "{pod}"\n')
-    assert admitted() == {desk.address, BOB}
-    assert admitted(str(other)) == {desk.address, pod}
-    assert admitted(str(other), desk.peers_file) == {desk.address, BOB, pod}
-    assert "--server" in refusal(desk, "config", "server")
-    assert "--server" in refusal(desk, "config", "server", "--server", "elsewhere")
-    assert "no such peers file" in refusal(desk, "config", "server", "missing.toml")
+    assert admitted() == {desk_site.address, BOB}
+    assert admitted(str(other)) == {desk_site.address, pod}
+    assert admitted(str(other), desk_site.peers_file) == {desk_site.address, BOB, pod}
+    assert "--server" in refusal(desk_site, "config", "server")
+    assert "--server" in refusal(desk_site, "config", "server", "--server", "elsewhere")
+    assert "no such peers file" in refusal(desk_site, "config", "server", "missing.toml")
 
 
 def test_no_server_config_without_a_plugin_that_has_servers(nodes):
@@ -201,15 +201,15 @@ def test_no_server_config_without_a_plugin_that_has_servers(nodes):
         ((-2, -1), "fault", "expired on"),
     ],
 )
-def test_doctor_warns_before_the_certificate_expires(desk, cluster, valid_days, status, text):
-    issue(cluster, desk, desk.address.removeprefix("nats:"), valid_s=[days * DAY_S for days in valid_days])
-    found = identity_check(desk)
+def test_doctor_warns_before_the_certificate_expires(desk_site, cluster, valid_days, status, text):
+    issue(cluster, desk_site, desk_site.address.removeprefix("nats:"), valid_s=[days * DAY_S for days in valid_days])
+    found = identity_check(desk_site)
     assert (found["status"], text in found["text"]) == (status, True), found
 
 
-def test_doctor_reports_a_key_that_everybody_may_read(desk):
-    desk.files["key_file"].chmod(0o644)
-    assert "chmod 600" in identity_check(desk)["remedy"]
+def test_doctor_reports_a_key_that_everybody_may_read(desk_site):
+    desk_site.files["key_file"].chmod(0o644)
+    assert "chmod 600" in identity_check(desk_site)["remedy"]
 
 
 @pytest.mark.never_rerun
@@ -223,31 +223,31 @@ def test_doctor_reports_a_key_that_everybody_may_read(desk):
         ("https://d/host/desk/user/ann",),
     ],
 )
-def test_a_certificate_must_name_exactly_one_node(desk, cluster, uris):
-    issue(cluster, desk, *uris)
-    assert "must have exactly one node URI" in refusal(desk, "serve", "--check")
+def test_a_certificate_must_name_exactly_one_node(desk_site, cluster, uris):
+    issue(cluster, desk_site, *uris)
+    assert "must have exactly one node URI" in refusal(desk_site, "serve", "--check")
 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("key", ["ca_file", "cert_file", "key_file"])
-def test_a_file_that_cannot_be_used_is_named(desk, key):
+def test_a_file_that_cannot_be_used_is_named(desk_site, key):
     for spoil in (lambda path: path.write_text("junk"), Path.unlink, Path.mkdir):
-        spoil(desk.files[key])
-        assert f"{key} {desk.files[key]}" in refusal(desk, "serve", "--check")
-        assert f"{key} {desk.files[key]}" in identity_check(desk)["text"]
+        spoil(desk_site.files[key])
+        assert f"{key} {desk_site.files[key]}" in refusal(desk_site, "serve", "--check")
+        assert f"{key} {desk_site.files[key]}" in identity_check(desk_site)["text"]
 
 
-def test_an_encrypted_key_is_refused_without_a_prompt(desk):
-    key = serialization.load_pem_private_key(desk.files["key_file"].read_bytes(), None)
+def test_an_encrypted_key_is_refused_without_a_prompt(desk_site):
+    key = serialization.load_pem_private_key(desk_site.files["key_file"].read_bytes(), None)
     form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"word")
-    desk.files["key_file"].write_bytes(key.private_bytes(*form))
-    assert "is encrypted" in refusal(desk, "serve")
+    desk_site.files["key_file"].write_bytes(key.private_bytes(*form))
+    assert "is encrypted" in refusal(desk_site, "serve")
 
 
-def test_a_configured_user_cannot_contradict_the_certificate(desk):
-    desk.more_config = '[node]\nuser = "bob"\n'
-    desk.configure()
-    assert "[node] user is bob" in refusal(desk, "serve", "--check")
+def test_a_configured_user_cannot_contradict_the_certificate(desk_site):
+    desk_site.more_config = '[node]\nuser = "bob"\n'
+    desk_site.configure()
+    assert "[node] user is bob" in refusal(desk_site, "serve", "--check")
 
 
 @pytest.mark.parametrize(
@@ -262,22 +262,22 @@ def test_a_configured_user_cannot_contradict_the_certificate(desk):
         "dead_after_s = 0.1",
     ],
 )
-def test_an_invalid_setting_is_named(desk, line):
+def test_an_invalid_setting_is_named(desk_site, line):
     key = line.split()[0]
-    desk.table = re.sub(rf"(?m)^{key} = .*", line, desk.table)
-    desk.configure()
-    said = refusal(desk, "config", "check")
+    desk_site.table = re.sub(rf"(?m)^{key} = .*", line, desk_site.table)
+    desk_site.configure()
+    said = refusal(desk_site, "config", "check")
     assert (f"[plugin.nats] {key}" in said, "hunter2" in said) == (True, False), said
 
 
-def test_the_certificates_decide_on_which_boxes_a_command_may_run(desk):
+def test_the_certificates_decide_on_which_boxes_a_command_may_run(desk_site):
     for name in ("ann.desk", "ann.gpu", "bob.gpu", "ann.ci"):
-        ok(desk, "keys", "trust", name, "--address", address(name, pod=name == "ann.ci"), "--allow", "send,list")
+        ok(desk_site, "keys", "trust", name, "--address", address(name, pod=name == "ann.ci"), "--allow", "send,list")
     for box in ("gpu", "ann.gpu"):
-        assert login(desk, box) == ("ann@gpu", ["jobs"])
+        assert login(desk_site, box) == ("ann@gpu", ["jobs"])
     for box in ("bob.gpu", "ann.ci"):
-        assert refused_login(desk, box).endswith("choose one of: ann.gpu\n")
+        assert refused_login(desk_site, box).endswith("choose one of: ann.gpu\n")
 
 
-def test_keys_show_advises_no_mark_that_a_shared_peers_file_would_spread(desk):
-    assert "--same-user" not in ok(desk, "keys", "show")
+def test_keys_show_advises_no_mark_that_a_shared_peers_file_would_spread(desk_site):
+    assert "--same-user" not in ok(desk_site, "keys", "show")

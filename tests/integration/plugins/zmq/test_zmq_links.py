@@ -10,22 +10,9 @@ import sys
 import pytest
 from sotbus_zmq.settings import Settings
 from sotbus_zmq.transport import ZmqTransport
-from support.zmq_ends import (
-    PATIENT_S,
-    QUICK,
-    Node,
-    far,
-    near,
-    process,
-    reserved,
-    serving,
-    until_down,
-    until_up,
-)
+from support.zmq_ends import PATIENT_S, QUICK, Node, process, reserved, serving, until_down, until_up
 
 from sotbus.api import OutcomeUnknownError
-
-__all__ = ["far", "near"]
 
 
 @pytest.mark.quick

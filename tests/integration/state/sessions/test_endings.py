@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from support.instances import U, node
+from support.instances import U
 from support.records import update_record
 
 from sotbus.client.session import record as records
@@ -24,7 +24,6 @@ from sotbus.state.sessions.successors import Successors
 
 pytestmark = pytest.mark.quick
 
-__all__ = ["node"]
 
 OTHER = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
 
@@ -73,8 +72,8 @@ class Watch:
 
 
 @pytest.fixture
-def watch(node, tmp_path):
-    return Watch(node, tmp_path)
+def watch(instance_node, tmp_path):
+    return Watch(instance_node, tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.instances import Node, U, node
+from support.instances import Node, U
 
 from sotbus.client.session.client import Client
 from sotbus.comm import Box, Folder
@@ -26,7 +26,6 @@ from sotbus.wire.address import Instance
 
 pytestmark = pytest.mark.quick
 
-__all__ = ["node"]
 
 BOX = Box.here({})
 
@@ -72,44 +71,54 @@ def has_ended(node: Node, agents: dict[str, Any]) -> bool:
     ],
 )
 def test_heartbeat_recovery_and_resolver_agree(
-    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, spelling: str, is_seen_alive: bool, is_seen_dead: bool
+    instance_node: Node,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    spelling: str,
+    is_seen_alive: bool,
+    is_seen_dead: bool,
 ) -> None:
-    process, client = node.process(), make_client(tmp_path)
-    agents, rows = make_registry(process, spelling), Rows(BOX, node.store)
+    process, client = instance_node.process(), make_client(tmp_path)
+    agents, rows = make_registry(process, spelling), Rows(BOX, instance_node.store)
     monkeypatch.setattr(Client, "entries", lambda _: agents)
-    children = Children(node.instances, node.store, node.clock)
-    targets = open_mailboxes(str(tmp_path), node.store, client.settings, UnreadLimit(1, 1))
-    hand_over, successors = HandOver(client, targets, children), Successors(node.instances, node.store)
-    Reconciler(client, node.instances, children, hand_over, successors).recover(str(tmp_path), 0)
-    assert bool(node.instances.run_by(process)) == is_seen_alive
+    children = Children(instance_node.instances, instance_node.store, instance_node.clock)
+    targets = open_mailboxes(str(tmp_path), instance_node.store, client.settings, UnreadLimit(1, 1))
+    hand_over, successors = (
+        HandOver(client, targets, children),
+        Successors(instance_node.instances, instance_node.store),
+    )
+    Reconciler(client, instance_node.instances, children, hand_over, successors).recover(str(tmp_path), 0)
+    assert bool(instance_node.instances.run_by(process)) == is_seen_alive
     assert bool(rows.held(agents)) == is_seen_alive
-    assert not has_ended(node, agents)
-    node.end(process)
+    assert not has_ended(instance_node, agents)
+    instance_node.end(process)
     assert not rows.held(agents)
-    assert has_ended(node, agents) == is_seen_dead
+    assert has_ended(instance_node, agents) == is_seen_dead
 
 
-def test_a_parked_conversation_has_ended_even_if_its_entry_has_no_namespace(node: Node) -> None:
-    process = node.process()
-    session = node.join(U, "codex", process=process, shared=True)
+def test_a_parked_conversation_has_ended_even_if_its_entry_has_no_namespace(instance_node: Node) -> None:
+    process = instance_node.process()
+    session = instance_node.join(U, "codex", process=process, shared=True)
     entry = {"host": BOX.declared_host, "harness": "codex", "instance": U, "conversation": U}
     agents = {"api": entry | {"shared_pid": process.pid, "shared_start": process.start}}
-    assert not has_ended(node, agents)
-    node.instances.park(session)
-    assert has_ended(node, agents)
+    assert not has_ended(instance_node, agents)
+    instance_node.instances.park(session)
+    assert has_ended(instance_node, agents)
 
 
 @pytest.mark.parametrize("spelling", ["complete", "start as text", "invalid pid"])
-def test_a_row_keeps_its_handle_unless_the_entry_names_another_process(node: Node, spelling: str) -> None:
-    process, rows = node.process(), Rows(BOX, node.store)
+def test_a_row_keeps_its_handle_unless_the_entry_names_another_process(instance_node: Node, spelling: str) -> None:
+    process, rows = instance_node.process(), Rows(BOX, instance_node.store)
     agents, row = make_registry(process, spelling), rows.give(process.pid, process.start)
     rows.declare(row, "api", agents)
     assert rows.holder("api", agents) == row
-    assert rows.holder("api", make_registry(node.process())) == ""
+    assert rows.holder("api", make_registry(instance_node.process())) == ""
 
 
-def test_an_entry_with_an_invalid_pid_is_listed(node: Node) -> None:
-    listed = make_recipients(node).listed(make_registry(node.process(), "invalid pid"), lambda *_: True)
+def test_an_entry_with_an_invalid_pid_is_listed(instance_node: Node) -> None:
+    listed = make_recipients(instance_node).listed(
+        make_registry(instance_node.process(), "invalid pid"), lambda *_: True
+    )
     assert [row.address for row in listed] == [f"api@u.{BOX.declared_host}"]
 
 

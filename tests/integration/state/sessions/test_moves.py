@@ -4,10 +4,8 @@ import pytest
 from support import held
 from support.agents import U, V
 from support.federation import NFS4, TALK, Member
-from support.jobs import gated, until_notice
+from support.jobs import until_notice
 from support.world import until
-
-__all__ = ["gated"]
 
 pytestmark = pytest.mark.slow
 

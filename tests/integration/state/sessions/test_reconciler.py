@@ -1,7 +1,7 @@
 """Which changes of a session's record make the wake loop rebuild its map of all mailboxes."""
 
 import pytest
-from support.instances import U, node
+from support.instances import U
 from support.records import update_record
 
 from sotbus.client.session import record as records
@@ -18,15 +18,16 @@ from sotbus.wire.activity import Activity
 
 pytestmark = pytest.mark.quick
 
-__all__ = ["node"]
 
-
-def test_the_mail_version_rises_only_when_mailboxes_or_partial_reads_change(node, tmp_path):
+def test_the_mail_version_rises_only_when_mailboxes_or_partial_reads_change(instance_node, tmp_path):
     client = Client(Folder(str(tmp_path)), Box.here({}), {}, Settings(), notify=print)
-    children = Children(node.instances, node.store, node.clock)
-    targets = open_mailboxes(str(tmp_path), node.store, client.settings, UnreadLimit(1, 1))
-    hand_over, successors = HandOver(client, targets, children), Successors(node.instances, node.store)
-    reconciler, record = Reconciler(client, node.instances, children, hand_over, successors), records.Record()
+    children = Children(instance_node.instances, instance_node.store, instance_node.clock)
+    targets = open_mailboxes(str(tmp_path), instance_node.store, client.settings, UnreadLimit(1, 1))
+    hand_over, successors = (
+        HandOver(client, targets, children),
+        Successors(instance_node.instances, instance_node.store),
+    )
+    reconciler, record = Reconciler(client, instance_node.instances, children, hand_over, successors), records.Record()
 
     def rises(**fields):
         before = reconciler.mail_version

@@ -3,10 +3,8 @@
 import json
 
 import pytest
-from support.agent_world import Claude, conversation, desk, kill
+from support.agent_world import Claude, conversation, kill
 from support.world import until
-
-__all__ = ["desk"]
 
 U, V = map(conversation, (1, 2))
 

@@ -13,7 +13,7 @@ from unittest.mock import patch
 import pytest
 from support.address_node import AddressNode
 from support.agents import ASK, NODE, Bench, U, V
-from support.instances import Node, node
+from support.instances import Node
 from support.subagents import parent
 
 from sotbus.comm import Box
@@ -29,8 +29,6 @@ from sotbus.state.sessions.subagents import Children
 from sotbus.wire.address import Instance
 from sotbus.wire.resolve.errors import Gone
 from sotbus.wire.resolve.local import for_parent
-
-__all__ = ["node"]
 
 
 @pytest.mark.quick
@@ -83,46 +81,46 @@ def test_nobody_reads_or_sends_as_another_sessions_subagent(bench: Bench) -> Non
 
 
 @pytest.mark.parametrize("text", ["", "a/b", "a@b", "a\n", " a", "x" * 129])
-def test_an_id_that_is_invalid_in_an_address_is_refused(node: Node, text: str) -> None:
+def test_an_id_that_is_invalid_in_an_address_is_refused(instance_node: Node, text: str) -> None:
     with pytest.raises(BadRequest):
-        Children(node.instances, node.store, node.clock).bind(Instance(U), text)
+        Children(instance_node.instances, instance_node.store, instance_node.clock).bind(Instance(U), text)
 
 
-def test_a_turn_is_known_after_a_restart_and_ends_with_its_process(node: Node) -> None:
-    children = Children(node.instances, node.store, node.clock)
-    session = node.join()
+def test_a_turn_is_known_after_a_restart_and_ends_with_its_process(instance_node: Node) -> None:
+    children = Children(instance_node.instances, instance_node.store, instance_node.clock)
+    session = instance_node.join()
     children.bind(session.instance, "a1", "reviewer")
     children.begin(session, "a2")
     assert [(one.name, one.agent_id, one.active) for one in children[session.instance]] == [
         ("reviewer", "a1", False), ("", "a2", True),
     ]  # fmt: skip
-    node.restart()
-    children = Children(node.instances, node.store, node.clock)
+    instance_node.restart()
+    children = Children(instance_node.instances, instance_node.store, instance_node.clock)
     children.load()
     assert children.end_lost() == []
     assert {one.agent_id: one.active for one in children[session.instance]} == {"a1": False, "a2": True}
     assert isinstance(session.process, ProcessId)
-    node.end(session.process)
-    assert node.join().instance == session.instance
+    instance_node.end(session.process)
+    assert instance_node.join().instance == session.instance
     assert {one.active for one in children[session.instance]} == {False}
     assert [one.agent_id for one in children.end_lost()] == ["a2"]
     assert children.end_lost() == []
 
 
-def test_a_subagent_keeps_its_name_and_its_turn_when_it_is_bound_again(node: Node) -> None:
-    children = Children(node.instances, node.store, node.clock)
-    session = node.join()
+def test_a_subagent_keeps_its_name_and_its_turn_when_it_is_bound_again(instance_node: Node) -> None:
+    children = Children(instance_node.instances, instance_node.store, instance_node.clock)
+    session = instance_node.join()
     first = children.begin(session, "a1", "reviewer")
     assert children.bind(session.instance, "a1") == first
     assert children.begin(session, "a1") == first
     assert children.bind(session.instance, "a1", "tester").active
 
 
-def test_subagents_and_tool_uses_per_session_are_limited(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_subagents_and_tool_uses_per_session_are_limited(instance_node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subagents, "MAX_CHILDREN", 2)
     monkeypatch.setattr(subagents, "MAX_TOOL_USES", 2)
-    children = Children(node.instances, node.store, node.clock)
-    session = node.join()
+    children = Children(instance_node.instances, instance_node.store, instance_node.clock)
+    session = instance_node.join()
     parent = session.instance
     children.begin(session, "a1")
     for agent_id in ("a2", "a3"):
@@ -141,16 +139,16 @@ def test_subagents_and_tool_uses_per_session_are_limited(node: Node, monkeypatch
     assert {one.agent_id for one in children[parent]} == {"a1", "a3"}
 
 
-def test_subagents_are_forgotten_with_their_session(node: Node) -> None:
-    children = Children(node.instances, node.store, node.clock)
-    session = node.join()
+def test_subagents_are_forgotten_with_their_session(instance_node: Node) -> None:
+    children = Children(instance_node.instances, instance_node.store, instance_node.clock)
+    session = instance_node.join()
     children.begin(session, "a1")
     children.forget()
     assert session.instance in children
     assert isinstance(session.process, ProcessId)
-    node.end(session.process)
-    node.clock.now += 91 * 86_400
-    node.instances.forget()
+    instance_node.end(session.process)
+    instance_node.clock.now += 91 * 86_400
+    instance_node.instances.forget()
     children.forget()
     children.load()
     assert len(children) == 0

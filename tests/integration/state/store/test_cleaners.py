@@ -7,14 +7,11 @@ import subprocess
 
 import pytest
 from support.agents import U
-from support.node_world import nodes
 from support.subagents import Parent
 from support.tools import require_tool
 from support.world import until
 
 from sotbus.state.store.cleaners import mark_state
-
-__all__ = ["nodes"]
 
 
 @pytest.fixture

@@ -7,12 +7,10 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import closing
 
 import pytest
-from support.agent_world import conversation, desk, kill
+from support.agent_world import conversation, kill
 from support.http_node import Place
 from support.jobs import read_mail
 from support.world import until
-
-__all__ = ["desk"]
 
 
 def expect(sender, to, within="1h", *options):

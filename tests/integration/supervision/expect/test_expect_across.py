@@ -3,10 +3,6 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 
-from support.federation import federation
-
-__all__ = ["federation"]
-
 
 def test_an_agent_learns_what_a_session_behind_the_hub_is_doing(federation):
     hub, east, west = map(federation.site, ("ann.hub", "ann.east", "ann.west"))

@@ -6,13 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from support.bus.serving import serving
 from support.federation import Federation
 from support.world import WAIT_S, until
 
 from sotbus import sync
-
-__all__ = ["serving"]
 
 pytestmark = pytest.mark.slow
 

@@ -4,6 +4,7 @@ import json
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -30,7 +31,7 @@ trio.run(main)
 
 
 @pytest.fixture
-def desk(nodes):
+def desk(nodes) -> Iterator[Desk]:
     (nodes.config / "sotbus").mkdir(parents=True)
     (nodes.config / "sotbus/vm.toml").write_text("[http]\nsocket = true\n")
     made = Desk(nodes, QUICK)

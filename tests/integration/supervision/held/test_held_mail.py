@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
-from support.federation import federation
 from support.held import behind_a_hub, held, linked, next_notice, sql, start, stop, until_drained
 from support.http_client import HttpClient
 from support.mcp_client import CLIENT
@@ -19,8 +18,6 @@ from support.world import ENTRY, until
 from sotbus.config import peers_edit
 
 pytestmark = pytest.mark.never_rerun
-
-__all__ = ["federation"]
 
 
 def texts(agent):

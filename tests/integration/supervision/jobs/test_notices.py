@@ -3,11 +3,9 @@
 import json
 
 import pytest
-from support.agent_world import conversation, desk
-from support.jobs import gated, listed, only_notice, read_mail, until_notice
+from support.agent_world import conversation
+from support.jobs import listed, only_notice, read_mail, until_notice
 from support.world import until
-
-__all__ = ["desk", "gated"]
 
 
 @pytest.mark.slow

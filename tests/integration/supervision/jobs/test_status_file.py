@@ -5,13 +5,10 @@ import os
 import time
 
 import pytest
-from support.agent_world import conversation, desk
-from support.jobs import gated
+from support.agent_world import conversation
 from support.world import until
 
 from sotbus.bus.jobs import folder, supervisor
-
-__all__ = ["desk", "gated"]
 
 
 @pytest.fixture

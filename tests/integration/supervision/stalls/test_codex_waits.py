@@ -9,13 +9,11 @@ from pathlib import Path
 import pytest
 from sotbus_codex.app_server import SOCKET
 from support import codex_rows as rows
-from support.agent_world import conversation, desk, kill
+from support.agent_world import conversation, kill
 from support.agents import Agent
 from support.world import until
 
 from sotbus.plugin.installed import installer_folder
-
-__all__ = ["desk"]
 
 U, V = map(conversation, (1, 2))
 

@@ -3,13 +3,11 @@
 import time
 
 import pytest
-from support.stall_night import HOUR, MINUTE, night
+from support.stall_night import HOUR, MINUTE
 
 from sotbus.machine.processes import start_ticks
 from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.wire.activity import Activity
-
-__all__ = ["night"]
 
 
 def continue_beside(first):

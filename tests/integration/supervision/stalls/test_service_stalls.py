@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import time
+from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -28,7 +29,7 @@ NAME = "the service stage"
 
 
 @pytest.fixture
-async def night(nodes, monkeypatch, mock_clock):
+async def night(nodes, monkeypatch, mock_clock) -> AsyncIterator[Night]:
     made = Night(nodes, monkeypatch, mock_clock)
     made.is_guest = False
 

@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import time
+from collections.abc import AsyncIterator
 from types import SimpleNamespace
 
 import pytest
@@ -23,7 +24,7 @@ REPORT = [("new", "unjoined")]
 
 
 @pytest.fixture
-async def night(nodes, monkeypatch, mock_clock):
+async def night(nodes, monkeypatch, mock_clock) -> AsyncIterator[Night]:
     made = Night(nodes, monkeypatch, mock_clock)
 
     def read_registry(_folder):

@@ -40,7 +40,7 @@ def unstarted(nodes, monkeypatch, mock_clock):
 
 
 @pytest.fixture
-async def night(unstarted):
+async def night(unstarted) -> Night:
     await unstarted.start()
     return unstarted
 

@@ -37,8 +37,6 @@ from support.zmq_ends import (
     Node,
     Proxy,
     eventually,
-    far,
-    near,
     proxied,
     reserved,
     serving,
@@ -49,9 +47,6 @@ from support.zmq_ends import (
 from sotbus.api import BadRequest, NotSentError, OutcomeUnknownError, SotbusError
 from sotbus.config.key_file import KeyPair
 from sotbus.testing import FakeInbound
-
-__all__ = ["far", "near"]
-
 
 PATIENT_TRIES = 3000
 """As many, a hundredth of a second apart, as only a fault takes."""

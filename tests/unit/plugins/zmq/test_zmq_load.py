@@ -24,8 +24,6 @@ from support.zmq_ends import (
     Node,
     Proxy,
     eventually,
-    far,
-    near,
     proxied,
     reserved,
     serving,
@@ -35,9 +33,6 @@ from support.zmq_ends import (
 
 from sotbus.api import NotSentError, OutcomeUnknownError
 from sotbus.testing import FakeInbound
-
-__all__ = ["far", "near"]
-
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 
