@@ -15,7 +15,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -29,6 +28,7 @@ from sotbus.bus import interrupts, server, service, service_reply, service_sende
 from sotbus.bus.blocking import MailboxReader
 from sotbus.bus.portal import HandlerCall, ServiceHandoff
 from sotbus.bus.service_reader import ServiceReader
+from sotbus.bus.values import make_message
 from sotbus.client.connection import NoResponse
 from sotbus.client.kept import KeptConnections
 from sotbus.errors import NeedsNode, NotJoined, PublicError, Refused, SotbusError
@@ -674,7 +674,7 @@ async def test_the_asker_is_told_of_a_failure(node, caplog, outcome, text):
 
 
 def test_an_error_about_an_undecodable_file_name_can_be_sent():
-    request = SimpleNamespace(raw={})
+    request = make_message(StoredMessage({}))
     assert service_reply.format_failure(request, OSError("\udcff")) == "error: OSError: \ufffd"
 
 
