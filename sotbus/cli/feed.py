@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import closing
 from queue import Queue
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from sotbus.bus.feed.box_feed import BoxFeed, make_query
 from sotbus.bus.feed.merger import Merger
@@ -26,7 +26,6 @@ from sotbus.wire.oversight import OwnBox, OwnBoxesRequest
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Iterator
-    from typing import NoReturn
 
     from sotbus.client.session.client import Client
     from sotbus.wire.feed import FeedEvent, FeedQuery, FeedRow

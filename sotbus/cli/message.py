@@ -91,7 +91,7 @@ def _print_message(client: Client, given: Namespace) -> int:
     width = len(local_stamp(stamp()))
     for fact in found.facts:
         by = " ".join(map(local_stamp, fact.by.split(" ")))  # that of held mail says until when it is held
-        if fact.state == "shown":  # the evidence is the recipient's latest poll
+        if fact.state == ReceiptState.SHOWN:  # the evidence is the recipient's latest poll
             by = f"or earlier; {by}"
         output.out(output.shown(f"  {fact.state:<14} {local_stamp(fact.at):<{width}}  {by}".rstrip()))
     return status

@@ -7,6 +7,8 @@ and a single message that is too long is printed in parts.
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from sotbus.cli import messages
@@ -17,7 +19,7 @@ from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
     from sotbus.bus.long_texts import TextPart
     from sotbus.bus.values import Message
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
     from sotbus.folder.mailbox.reader import Snapshot
     from sotbus.machine.output_limits import PageSize
 
-    Render = Callable[[StoredMessage], str]
+Render = Callable[[StoredMessage], str]
 
 NOTE_BYTES = 700
 """Maximum size of a page's first and last line, and of the notes that say how to read on."""
@@ -53,6 +55,7 @@ def find_page_size(client: Client, *, is_for_programs: bool) -> PageSize | None:
     return harnesses.output_limits(client.session.harness).shell_page
 
 
+@dataclass
 class Page:
     """The mail that one poll prints.
 
@@ -61,10 +64,9 @@ class Page:
     :param part: if the only message is too long, the part of it to print.
     """
 
-    def __init__(self, snapshots: Sequence[Snapshot], count: int = 0, part: TextPart | None = None) -> None:
-        self.snapshots = snapshots
-        self.count = count
-        self.part = part
+    snapshots: Sequence[Snapshot]
+    count: int = 0
+    part: TextPart | None = None
 
     @property
     def is_cut(self) -> bool:

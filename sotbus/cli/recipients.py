@@ -10,6 +10,8 @@ from sotbus.cli.context import open_client
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.status import EndingKind
 from sotbus.config.key import NAME_CHARACTERS
+from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import ALL, LIVE, PERSON, UP, recipient_kind, recipient_status, with_handles
 from sotbus.wire.results import Listed
 
@@ -55,7 +57,7 @@ def run_recipients(given: Namespace) -> int:
     elif (given.name or given.topic) and not (listing.recipients or given.json):
         output.out("(none)")
     for node in listing.nodes:
-        if node.status != "ok":
+        if node.status != QueryStatus.OK:
             output.err(output.shown(f"{node.node} is not listed: {node.detail or node.status}"))
         elif node.detail:
             output.err(output.shown(f"{node.node}: {node.detail}"))
@@ -81,7 +83,7 @@ def _name(item: Listed) -> str:
 
 
 def _state(item: Listed) -> str:
-    return item.state or (UP if item.kind == "service" else recipient_status(item))
+    return item.state or (UP if item.kind == RecipientKind.SERVICE else recipient_status(item))
 
 
 def _typed(address: str) -> str:

@@ -48,6 +48,7 @@ from sotbus.errors import (
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import UndecodableTextError, decode_text, did_you_mean, quoted, similar_names
 from sotbus.wire import message
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.sending import SendRequest
 
 if TYPE_CHECKING:
@@ -386,7 +387,7 @@ def _format_filed(to: str, *, is_here: bool) -> str:
 def format_result(client: Client, sent: SendResult) -> str:
     """Return the result line of a message to an address. A person at a terminal sees a session's name for its ID."""
     address = sent.to.address
-    name = sent.recipient.name if sent.recipient is not None and sent.to.kind == "instance" else ""
+    name = sent.recipient.name if sent.recipient is not None and sent.to.kind == RecipientKind.INSTANCE else ""
     if name and os.isatty(1) and not client.session.harness:
         address = f"{name}@{address.rpartition('@')[2]}"
     return output.shown(f"{sent.outcome} -> {address}" + (f": {sent.waits}" if sent.waits else ""))

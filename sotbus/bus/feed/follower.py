@@ -199,7 +199,7 @@ def _find_after_prune(mailbox: OpenMailbox, seen: _Position) -> int:
 class _StoreTail:
     """The new mail of one kind in the node's store. A message may be returned again while an earlier one is sent."""
 
-    def __init__(self, reader: BoxReader, kind: str, position: dict[str, Any] | None) -> None:
+    def __init__(self, reader: BoxReader, kind: StoredKind, position: dict[str, Any] | None) -> None:
         self._reader = reader
         self._kind = kind
         self._key = f"{STORE}/{kind}"

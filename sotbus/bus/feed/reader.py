@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import heapq
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from itertools import accumulate, groupby, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.bus.feed.entry import MOVED_ID_LENGTH, SUBAGENT, parse_filed, parse_stored
+from sotbus.bus.feed.entry import MOVED_ID_LENGTH, FeedEntry, parse_filed, parse_stored
 from sotbus.bus.feed.filters import sift_ending
 from sotbus.bus.feed.mailbox_files import MailFolder, blocks_backwards, checksum_before, messages_backwards
 from sotbus.bus.feed.sieve import ALL_LINES, Clue, Sieve, find_since
@@ -27,10 +28,9 @@ from sotbus.wire.id_endings import choose_id, has_ending
 from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+    from collections.abc import Generator, Iterable, Iterator, Mapping
     from contextlib import AbstractContextManager
 
-    from sotbus.bus.feed.entry import FeedEntry
     from sotbus.bus.feed.mailbox_files import OpenMailbox
     from sotbus.bus.feed.scope import Scope
     from sotbus.bus.feed.sorter import Sorter
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from sotbus.folder.mailbox.reader import History
     from sotbus.wire.history import MailboxParts, StoredPage
 
-    Wanted = Callable[[FeedEntry], bool]
+Wanted = Callable[[FeedEntry], bool]
 
 SORTED_MAILBOXES = 500
 """Number of the most recently written mailboxes that are read in that order."""
@@ -126,12 +126,12 @@ class SessionReader(MailReader):
                 yield _OpenHistory(_find_kind(box), opened.enter_context(history), is_polled=is_polled)
 
 
-def _find_kind(box: Mailbox) -> str:
+def _find_kind(box: Mailbox) -> RecipientKind:
     if box.owner is not None:
         return RecipientKind.HANDLE
     if box.is_service:
         return RecipientKind.SERVICE
-    return SUBAGENT if "/" in box.key else RecipientKind.INSTANCE
+    return RecipientKind.SUBAGENT if "/" in box.key else RecipientKind.INSTANCE
 
 
 def _is_copy(entry: FeedEntry) -> bool:
@@ -150,7 +150,7 @@ def _is_wanted_original(is_wanted: Wanted, copied: set[str], entry: FeedEntry) -
 class _OpenHistory:
     """An open mailbox of a scope."""
 
-    def __init__(self, kind: str, history: History, *, is_polled: bool) -> None:
+    def __init__(self, kind: RecipientKind, history: History, *, is_polled: bool) -> None:
         self.history = history
         self._is_polled = is_polled
         self._kind = kind
@@ -285,7 +285,7 @@ class BoxReader(MailReader):
                     collect(entries, mailbox.latest, has_gaps=bool(mailbox.sieve.clues))
             yield found
 
-    def stored_backwards(self, kind: str, sieve: Sieve = ALL_LINES) -> Iterator[FeedEntry]:
+    def stored_backwards(self, kind: StoredKind, sieve: Sieve = ALL_LINES) -> Iterator[FeedEntry]:
         """Yield the mail of one kind in the node's store, newest first."""
         words = sieve.clues[0].words if sieve.clues else []
         position = NO_END

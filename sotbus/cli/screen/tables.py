@@ -13,6 +13,8 @@ from sotbus.cli.caller import for_caller
 from sotbus.cli.layout import cells, padded
 from sotbus.machine.text import counted
 from sotbus.machine.times import local_stamp
+from sotbus.wire.activity import Activity
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import SHORT_ID, is_reserved, qualify
 from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES, UP
 from sotbus.wire.message import shown, shown_text
@@ -126,7 +128,7 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
         key=lambda session: (
             session.colleague,
             not (session.state == INBOX and session.unread),
-            session.state != "blocked",
+            session.state != Activity.BLOCKED,
             not (session.why or session.unread),
             session.status is None,
             not session.local,
@@ -145,7 +147,7 @@ def summary(session: Session) -> str:
 
 def reason(session: Session) -> str:
     """Return the reason why a session has not read its mail, or why it would not; ``""`` if there is none."""
-    is_held_up_otherwise = session.state != "blocked" and session.status is not None
+    is_held_up_otherwise = session.state != Activity.BLOCKED and session.status is not None
     if session.request and not is_held_up_otherwise:
         return f"asks {session.request}"
     if session.status is not None and (not session.why or session.state == PARKED):
@@ -159,7 +161,7 @@ def remedy(session: Session) -> str:
 
 def headline(overview: Overview) -> str:
     own = [session for session in overview.sessions if not session.colleague]
-    sessions = [session for session in own if session.kind != "service" and not _is_service(session)]
+    sessions = [session for session in own if session.kind != RecipientKind.SERVICE and not _is_service(session)]
     states, services = Counter(session.state for session in sessions), sum(map(_is_service, own))
     unread = sum(session.unread > 0 for session in overview.sessions)
     is_partial = any(need.kind == NeedKind.UNCHECKED and not need.target for need in overview.needs)

@@ -12,6 +12,7 @@ from sotbus.folder.registry.entry import age_s
 from sotbus.machine.text import counted
 from sotbus.state.store.store import FILE
 from sotbus.wire.message import shown
+from sotbus.wire.notices import NoticeState
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -92,10 +93,10 @@ def judge(listed: Sequence[Job], now_s: float) -> Check:
 
 
 def _is_overdue(job: Job, now_s: float) -> bool:
-    if job.dismissed or (job.notice == "unread" and job.outcome == "cancelled"):
+    if job.dismissed or (job.notice == NoticeState.UNREAD and job.outcome == "cancelled"):
         return False
-    is_waiting = job.notice == "pending" or (job.notice == "unread" and job.recipient_absent)
-    return job.notice == "undelivered" or (is_waiting and (age_s(job.ended, now_s) or 0) >= OVERDUE_S)
+    is_waiting = job.notice == NoticeState.PENDING or (job.notice == NoticeState.UNREAD and job.recipient_absent)
+    return job.notice == NoticeState.UNDELIVERED or (is_waiting and (age_s(job.ended, now_s) or 0) >= OVERDUE_S)
 
 
 def _names(found: Sequence[Job]) -> str:
