@@ -27,7 +27,8 @@ from sotbus.client.waiting import no_reply_note
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.machine.pinned_code import pin_code
 from sotbus.wire.fan_out import UNASKED, SendManyRequest
-from sotbus.wire.results import HELD, RETURNED
+from sotbus.wire.kinds import SendOutcome
+from sotbus.wire.results import RETURNED
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -159,7 +160,7 @@ class Answers:
 
     def note_sent(self, copy: CopyResult) -> None:
         self._report.add_notes(copy)
-        if copy.sent is not None and copy.sent.outcome == HELD:
+        if copy.sent is not None and copy.sent.outcome == SendOutcome.HELD:
             self._report.note(f"the copy for {copy.to} is held: {copy.sent.waits}")
 
     async def add(self, response: Response) -> None:

@@ -19,7 +19,6 @@ from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
 from sotbus.folder.folder import create_file, make_folder, make_folders, remove_quietly, write_whole
 from sotbus.folder.lock import declared, gate
-from sotbus.folder.settings import GUEST, HUB
 from sotbus.machine import installation, system
 from sotbus.machine.box import host_problem
 from sotbus.machine.files import first_line, is_there
@@ -28,6 +27,7 @@ from sotbus.package import FOLDER, __version__
 from sotbus.plugin.assembly import assemble
 from sotbus.plugin.defaults import shared_files
 from sotbus.plugin.entry_points import require_installed
+from sotbus.wire.kinds import Role
 
 WRAPPED = ("join", "leave", "send", "poll", "unread", "list")
 """Commands that get a ``comm-<command>.sh`` in the comm folder's ``bin/``."""
@@ -175,7 +175,7 @@ def _write_record(client: Client) -> int:
     try:
         record = gate.read(folder)
     except OSError as error:
-        remedy = gate.mend(topology, GUEST, "inspect the file")
+        remedy = gate.mend(topology, Role.GUEST, "inspect the file")
         hint = f"{folder.manager_record} cannot be read: {error.strerror or error}; {remedy}"
     else:
         if gate.allows(record, own):
@@ -195,7 +195,7 @@ def _is_linked_with_hub(client: Client) -> bool:
 
     path = peers.peers_file(configuration.config_folder(os.environ), client.box.declared_host)
     with suppress(ConfigError):  # doctor reports it
-        return any(peer.role == HUB for peer in peers.read(path))
+        return any(peer.role == Role.HUB for peer in peers.read(path))
     return False
 
 
@@ -271,7 +271,7 @@ def write_wrappers(client: Client) -> None:
     the folder is mounted from another machine, existing files are kept and only missing ones are written.
     """
     folder = client.folder
-    guest = gate.determine_role(folder, client.box, client.topology) == GUEST
+    guest = gate.determine_role(folder, client.box, client.topology) == Role.GUEST
     theirs = _other_product(folder.bin, folder.root + "/VERSION")
     if theirs:
         output.answer(f"wrappers skipped: {theirs} belongs to another program")
@@ -313,7 +313,7 @@ def find_scripts(client: Client) -> list[str]:
     """Return the scripts that ``sotbus init`` wrote, except the wrappers in a comm folder of another machine."""
     folder = client.folder
     paths = [os.path.expanduser(f"~/{SHIM_PATH}")]
-    if gate.determine_role(folder, client.box, client.topology) != GUEST:
+    if gate.determine_role(folder, client.box, client.topology) != Role.GUEST:
         paths += [f"{folder.bin}/comm-{name}.sh" for name in WRAPPED]
     return list(filter(_is_ours, paths))
 

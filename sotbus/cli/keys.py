@@ -27,13 +27,14 @@ from sotbus.config.loader import key_path
 from sotbus.config.peers import ADD, OVERSEE, Peer
 from sotbus.config.pool_cards import require_removable
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
-from sotbus.folder.settings import GUEST, HUB, LINKED, PEER, Topology
+from sotbus.folder.settings import Topology
 from sotbus.machine.mounts import find_mount
 from sotbus.machine.text import suggest
 from sotbus.plugin.default_locks import identity_of
 from sotbus.plugin.defaults import DefaultFolder
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -85,8 +86,9 @@ class NodeKeyContext:
 
         They let this node send to addresses on that peer.
         """
-        role = self.role() or PEER
-        return ["--allow", ",".join(GRANTS[role]), *{HUB: ["--default-route"], PEER: ["--no-view"]}.get(role, [])]
+        role = self.role() or Role.PEER
+        more: dict[str, list[str]] = {Role.HUB: ["--default-route"], Role.PEER: ["--no-view"]}
+        return ["--allow", ",".join(GRANTS[role]), *more.get(role, [])]
 
     def plugins(self) -> Plugins:
         """Return the configured plugins, loading them on the first call. *Errors*: ConfigError, PluginError."""
@@ -141,14 +143,14 @@ class NodeKeyContext:
         if not topology.configured:
             return None
         if topology.names(self.host):
-            return HUB
+            return Role.HUB
         try:
             inboxes = os.path.realpath(DefaultFolder.of(os.environ, config.comm_home).inboxes)
         except FolderError:
             return None
         mounts = box.mountinfo()
         identity = identity_of(find_mount(inboxes, mounts), box.machine_id or config.machine_id) if mounts else None
-        return LINKED if topology.at(inboxes, box).is_linked(identity, self.host) else GUEST
+        return Role.LINKED if topology.at(inboxes, box).is_linked(identity, self.host) else Role.GUEST
 
 
 def declare_keys(parser: Parser) -> None:
@@ -359,12 +361,12 @@ def _trust_advice(here: NodeKeyContext, public: str) -> Iterator[str]:
     if role is None:
         yield "  this box has no hub, so no mail to @handles crosses the link; 'sotbus link' sets one up"
         return
-    becomes = "hub and default route" if role == HUB else "spoke"
+    becomes = "hub and default route" if role == Role.HUB else "spoke"
     yield f"do not give that command to a colleague: this node would become their {becomes}"
     if identity:
-        yield f"  they need only its name, its --address, and --allow {','.join(GRANTS[PEER])}"
+        yield f"  they need only its name, its --address, and --allow {','.join(GRANTS[Role.PEER])}"
     else:
-        yield f"  to link with a colleague, run 'sotbus link --invite'{'' if role == HUB else ' on your hub'}"
+        yield f"  to link with a colleague, run 'sotbus link --invite'{'' if role == Role.HUB else ' on your hub'}"
 
 
 def _hint(here: NodeKeyContext) -> None:
@@ -407,10 +409,10 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.answer(f"allow       {', '.join(peer.allow)}")
         if not peer.public_key and not here.complete(peer).view:
             output.answer(f"view        bare names are not looked up there; send to NAME@{peer.name}, or add --view")
-    elif peer.role == PEER:
+    elif peer.role == Role.PEER:
         output.err(
             f"hint: this entry accepts no mail from {peer.name}; to grant it rights, run: sotbus keys trust "
-            f"{peer.name} --allow {','.join(GRANTS[PEER])} --no-view"
+            f"{peer.name} --allow {','.join(GRANTS[Role.PEER])} --no-view"
         )
     else:
         output.answer(f"allow       only mail to @handles; for addresses add --allow {','.join(GRANTS[peer.role])}")
@@ -422,7 +424,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.err(f"hint: {peer.name} still roams, since it has no ZeroMQ address; --address or --view ends that")
     if OVERSEE in (given.allow or ()) and peer.is_dialled_over_ssh:
         output.err(f"warning: whoever administers {peer.host} can now {oversight.EFFECT}")
-    if peer.role == LINKED and here.role() != HUB:
+    if peer.role == Role.LINKED and here.role() != Role.HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
     is_new = old is None or old.address != peer.address
     status = _done(here, servers=is_new and not (peer.public_key or peer.via))

@@ -10,6 +10,7 @@ from sotbus.cli.context import open_client
 from sotbus.client.session.autostart import make_node_client
 from sotbus.machine.times import local_stamp
 from sotbus.wire import message
+from sotbus.wire.actions import MuteAction
 from sotbus.wire.operations import MuteRequest
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ def declare_mute(parser: Parser) -> None:
 
 
 def run_mute(given: Namespace) -> int:
-    asked = MuteRequest("add", given.address, given.for_s or 0)
+    asked = MuteRequest(MuteAction.ADD, given.address, given.for_s or 0)
     output.out(f"muted {make_node_client(open_client()).call(asked).address}")
     return 0
 
@@ -47,7 +48,7 @@ def declare_unmute(parser: Parser) -> None:
 
 
 def run_unmute(given: Namespace) -> int:
-    asked = MuteRequest("remove", given.address)
+    asked = MuteRequest(MuteAction.REMOVE, given.address)
     output.out(f"unmuted {make_node_client(open_client()).call(asked).address}")
     return 0
 
@@ -59,7 +60,7 @@ def declare_mutes(parser: Parser) -> None:
 
 
 def run_mutes(given: Namespace) -> int:
-    for mute in make_node_client(open_client()).call(MuteRequest("list")).muted:
+    for mute in make_node_client(open_client()).call(MuteRequest(MuteAction.LIST)).muted:
         until = local_stamp(message.stamp(mute.until)) if mute.until else "unmuted"
         name = f"  ({mute.name})" if mute.name and os.isatty(1) else ""  # scripts read these lines
         output.out(f"{mute.address}  until {until}{name}")

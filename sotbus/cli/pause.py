@@ -11,6 +11,7 @@ from sotbus.client.pausing import change_all, change_one, changed_names
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED, UsageError
 from sotbus.plugin.own_node import own_node_name
+from sotbus.wire.actions import PauseAction
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -34,7 +35,7 @@ def declare_pause(parser: Parser) -> None:
 
 
 def run_pause(given: Namespace) -> int:
-    return _change("pause", given)
+    return _change(PauseAction.PAUSE, given)
 
 
 def declare_resume(parser: Parser) -> None:
@@ -51,7 +52,7 @@ def declare_resume(parser: Parser) -> None:
 
 
 def run_resume(given: Namespace) -> int:
-    return _change("resume", given)
+    return _change(PauseAction.RESUME, given)
 
 
 def _change(action: str, given: Namespace) -> int:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.client.session.autostart import make_node_client
-from sotbus.folder.settings import LINK
 from sotbus.machine.text import clock_difference
+from sotbus.wire.kinds import Role
 from sotbus.wire.link_states import LinkState
 from sotbus.wire.operations import NodeRequest, PeersRequest
 
@@ -35,7 +35,7 @@ def run_peers(given: Namespace) -> int:
     node = make_node_client(open_client())
     links = node.call(NodeRequest()).links  # starts the node if none runs
     peers = node.call(PeersRequest(given.node)).peers
-    others = [] if given.json or given.node else [link for link in links if link.role == LINK]
+    others = [] if given.json or given.node else [link for link in links if link.role == Role.LINK]
     if not (peers or others or given.json):
         output.out("no peers; run 'sotbus link HOST' to link another box")
     for peer in peers:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.client.session.autostart import make_node_client
+from sotbus.wire.actions import Farewell
 from sotbus.wire.operations import ReleaseRequest
 
 if TYPE_CHECKING:
@@ -44,5 +45,5 @@ def declare_release(parser: Parser) -> None:
 
 
 def run_release(given: Namespace) -> int:
-    make_node_client(open_client()).call(ReleaseRequest("closed" if given.closed else "released"))
+    make_node_client(open_client()).call(ReleaseRequest(Farewell.CLOSED if given.closed else Farewell.RELEASED))
     return 0

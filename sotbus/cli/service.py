@@ -14,6 +14,7 @@ from sotbus.client.session.record import OwnRecordEditor
 from sotbus.client.state_folder import find_state_folder
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
+from sotbus.wire.actions import ServiceAction
 from sotbus.wire.listing import service_state
 from sotbus.wire.operations import ServiceRequest
 
@@ -63,16 +64,16 @@ def run_service(given: Namespace) -> int:
     client = open_client()
     node = make_node_client(client)
     if given.token:
-        answer = node.call(ServiceRequest("register", given.name, token=True))
+        answer = node.call(ServiceRequest(ServiceAction.REGISTER, given.name, token=True))
         output.out(f"{answer.address}\n{answer.token}")
         return 0
     if given.action is None:
-        for service in node.call(ServiceRequest("list")).services:
+        for service in node.call(ServiceRequest(ServiceAction.LIST)).services:
             pause = ", paused" if service.paused else ""
             output.out(f"{service.name:<32}  {service_state(is_up=service.up)}{pause}")
         return 0
     if given.action == "release":
-        node.call(ServiceRequest("release", given.name))
+        node.call(ServiceRequest(ServiceAction.RELEASE, given.name))
         with OwnRecordEditor(client) as record:
             record.services.pop(given.name.lower(), None)
         output.out(f"released {given.name}")
@@ -86,7 +87,7 @@ def run_service(given: Namespace) -> int:
             "cannot tie the service to a process: the parent of this command has exited or is not visible",
             hint=f"start the service with 'sotbus service run {shlex.quote(given.name)} -- COMMAND'",
         )
-    answer = node.call(ServiceRequest("register", given.name, pid, start))
+    answer = node.call(ServiceRequest(ServiceAction.REGISTER, given.name, pid, start))
     if given.action == "run":
         from sotbus.machine.installation import without_launcher
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -42,9 +42,9 @@ def why_not_granted(peer: Peer, peers: Sequence[Peer], user: str) -> str:
     :param user: the user in this node's name.
     """
     for other in peers:
-        if other.role == HUB:
+        if other.role == Role.HUB:
             return f"this box is a spoke of {other.name}, and only a hub can link all boxes"
-    if peer.role != PEER or peer.same_user:
+    if peer.role != Role.PEER or peer.same_user:
         return f"{peer.name} is one of your own boxes"
     if not peer.is_federated:
         return f"the entry for {peer.name} has no 'allow'"
@@ -70,7 +70,7 @@ def why_not_covered(spoke: Peer, user: str) -> str:
 
     :param user: the user in the hub's name.
     """
-    if spoke.role not in (LINKED, GUEST):
+    if spoke.role not in (Role.LINKED, Role.GUEST):
         return f"{spoke.name} is not a spoke of this hub"
     if not (spoke.same_user and spoke.is_federated):
         return f"the hub's entry for {spoke.name} lacks 'same_user' or 'allow'"

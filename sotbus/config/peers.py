@@ -27,11 +27,11 @@ from sotbus.config.loader import peers_file as peers_file
 from sotbus.config.table import Problem, TableReader, parse, quoted, shown
 from sotbus.errors import BadRequest, ConfigError
 from sotbus.folder.registry.handles import is_handle
-from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
 from sotbus.machine.files import open_regular, read_to_end
 from sotbus.machine.times import DAY_S, duration_s, with_plain_units
 from sotbus.wire.address import UUID, Instance, is_service
 from sotbus.wire.address import parse as parse_address
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,14 +40,19 @@ if TYPE_CHECKING:
 
 TABLE = "peers"
 
-ROLES = (HUB, LINKED, GUEST, PEER)
+ROLES = (Role.HUB.value, Role.LINKED.value, Role.GUEST.value, Role.PEER.value)
 """The roles that a peer can have for this node.
 
 A peer is this node's hub, a box that has this node as its hub, a box that mounts this node's comm folder (a guest), or
 an equal.
 """
 
-COUNTERPARTS = {HUB: (LINKED, GUEST), LINKED: (HUB,), GUEST: (HUB,), PEER: (PEER,)}
+COUNTERPARTS: dict[str, tuple[Role, ...]] = {
+    Role.HUB: (Role.LINKED, Role.GUEST),
+    Role.LINKED: (Role.HUB,),
+    Role.GUEST: (Role.HUB,),
+    Role.PEER: (Role.PEER,),
+}
 """For each role that this node gives a peer, the roles that the peer may give this node in return."""
 
 SEND, REPLY, LIST, FORWARD, RELAYED = MAIL_RIGHTS = ("send", "reply", "list", "forward", "relayed")
@@ -190,7 +195,8 @@ class Peer:
     host: str
     public_key: str = field(default="", metadata=_key(_public_key, "the peer's public key, in single quotes"))
     role: str = field(
-        default=PEER, metadata=_key(_role, "the peer's role for this box (default: peer); use hub for this box's hub")
+        default=Role.PEER.value,
+        metadata=_key(_role, "the peer's role for this box (default: peer); use hub for this box's hub"),
     )
     address: str | None = field(
         default=None, metadata=_key(_address, "address to connect to, such as tcp://HOST:PORT; '' removes it")
@@ -241,7 +247,7 @@ class Peer:
     @property
     def is_colleague(self) -> bool:
         """Whether this peer is another user's node."""
-        return self.role == PEER and not self.same_user
+        return self.role == Role.PEER and not self.same_user
 
     @property
     def sees_private(self) -> bool:
@@ -249,7 +255,7 @@ class Peer:
 
         A hub or spoke without ``allow`` exchanges only mail for handles, as sot-comm does between one user's boxes.
         """
-        return self.same_user or not (self.is_federated or self.role == PEER)
+        return self.same_user or not (self.is_federated or self.role == Role.PEER)
 
     @property
     def in_view(self) -> bool:
@@ -266,7 +272,7 @@ class Peer:
         if self.marked_roaming:
             return True
         has_zmq_address = self.via in (None, "zmq") and (self.address or "").startswith("tcp://")
-        is_server = self.role == HUB or (self.is_colleague and has_zmq_address)
+        is_server = self.role == Role.HUB or (self.is_colleague and has_zmq_address)
         return not (self.view or is_server)
 
     @property
@@ -321,7 +327,7 @@ def clash(role: str, called: str) -> str:
     """
     if called not in ROLES or role not in ROLES or called in COUNTERPARTS[role]:
         return ""
-    if role == called == LINKED:
+    if role == called == Role.LINKED:
         return f"both nodes give each other the role linked: {BOTH_LINKED}"
     if role == called:
         return f"both nodes give each other the role {role}; change one to --role {COUNTERPARTS[role][0]}"
@@ -477,7 +483,7 @@ def _list_claims(peer: Peer) -> list[tuple[str, object]]:
         "public_key": peer.public_key,
         "nickname": (peer.nickname or "").lower(),
         "default_route": peer.default_route,
-        "role": peer.role == HUB,
+        "role": peer.role == Role.HUB,
     }
     return [(key, value) for key, value in claims.items() if value]
 
@@ -505,7 +511,7 @@ def _validate_together(peers: list[Peer], reader: TableReader) -> None:
             if peer.default_route and other.default_route:
                 both = f"{header(peer.name)} and {header(other.name)} both have default_route"
                 reader.wrong((*at, "default_route"), f"{both}; only one default route is allowed")
-            if peer.role == HUB == other.role:
+            if peer.role == Role.HUB == other.role:
                 reader.wrong(
                     (*at, "role"),
                     f"{header(peer.name)} and {header(other.name)} both have the role hub; only one hub is allowed",

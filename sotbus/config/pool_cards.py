@@ -12,7 +12,7 @@ from sotbus.config import peers, peers_edit
 from sotbus.config.peers import OVERSEE, Peer
 from sotbus.config.pool import card_path, members
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.folder.settings import GUEST, HUB, LINKED
+from sotbus.wire.kinds import Role
 
 
 def read_card(config_folder: str, host: str) -> Peer | None:
@@ -50,7 +50,7 @@ def trust_members(config_folder: str, host: str) -> None:
     for member in members(config_folder) if own else ():
         try:
             card = read_card(config_folder, member)
-            if own and card and (card.role == HUB) != (own.role == HUB):
+            if own and card and (card.role == Role.HUB) != (own.role == Role.HUB):
                 old = next((peer for peer in known if peer.is_called(card.name)), None)
                 if (new := _updated(old, card)) != old:
                     peers_edit.put(path, new)
@@ -63,7 +63,7 @@ def trust_members(config_folder: str, host: str) -> None:
 def _updated(old: Peer | None, card: Peer) -> Peer:
     if old is None:
         return card.with_rights(OVERSEE)  # no card has it, so that an existing entry never gains it
-    if (old.role, card.role) != (LINKED, GUEST) and old.role != card.role:  # its rights were for another role
+    if (old.role, card.role) != (Role.LINKED, Role.GUEST) and old.role != card.role:  # its rights were for another role
         return card
     kept = replace(old, role=card.role, view=False)
     if old.via:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from sotbus.machine import mounts, system
+from sotbus.wire.kinds import Role
 from sotbus.wire.label import HUMAN
 from sotbus.wire.message import MAX_TEXT_BYTES
 
@@ -29,11 +30,6 @@ HUB = "hub"
 GUEST = "guest"
 """The role of a machine that mounts another machine's comm folder. It never writes ``inbox-lock-manager``."""
 
-LINKED = "linked"
-"""The role of a machine that has its own comm folder, and exchanges mail with the main machine (hub) over a link."""
-
-LINK = "link"
-"""The role of a sot-comm box that uses this node as its hub. Its daemon declares it in its hello."""
 
 PEER = "peer"
 """The role of a node that is neither hub, guest nor linked box. No mail is exchanged with it."""
@@ -131,15 +127,15 @@ class Topology:
         """
         on_own_disk = mounts.of_lock(identity).own_disk
         if not self.configured or self.own_folder or on_own_disk or self.names(declared_host):
-            return HUB
-        return GUEST
+            return Role.HUB
+        return Role.GUEST
 
     def is_linked(self, identity: str | None, declared_host: str) -> bool:
         """Check whether this machine keeps its own mailboxes although another machine is configured as the main one.
 
         Such a machine exchanges mail with the main machine (the hub) over a link, instead of mounting its folder.
         """
-        return self.configured and not self.names(declared_host) and self.role(identity, declared_host) == HUB
+        return self.configured and not self.names(declared_host) and self.role(identity, declared_host) == Role.HUB
 
     def described(self, identity: str | None, declared_host: str) -> str:
         """Describe this machine's role (see :meth:`role`) in words, for text that is shown to the user.
@@ -148,7 +144,7 @@ class Topology:
         """
         if not self.configured:
             return ""
-        if self.role(identity, declared_host) == GUEST:
+        if self.role(identity, declared_host) == Role.GUEST:
             if identity is None:
                 return f"this box counts as a guest of {self.hub_name}, because its mount is unknown"
             return f"this box is a guest of {self.hub_name}"

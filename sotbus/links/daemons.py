@@ -15,12 +15,12 @@ import trio
 
 from sotbus.errors import FILE_HINT, Busy, Conflict, SotbusError
 from sotbus.folder.registry.handles import for_sender
-from sotbus.folder.settings import LINK
 from sotbus.machine.text import bounded
 from sotbus.machine.threads import run_in_thread
 from sotbus.protocols import NotSentError, OutcomeUnknownError
 from sotbus.state.log.log import Rate
 from sotbus.wire.frames import FrameError
+from sotbus.wire.kinds import Role
 from sotbus.wire.response import Response, read_response
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class Daemons:
         daemon.host, daemon.link = host, link
         self._note_seen(name)
         if self._log:
-            self._log.info("link up", peer=bounded(name), role=LINK)
+            self._log.info("link up", peer=bounded(name), role=Role.LINK)
 
     def detach(self, name: str, link: SocketLink, why: str) -> None:
         """Record that a connection has ended. ``why`` is empty if this node is stopping."""
@@ -92,7 +92,7 @@ class Daemons:
         self._note_seen(name)
         if self._log and why:
             up_s = round(trio.current_time() - link.opened_at, 1)
-            self._log.warning("link down", peer=bounded(name), role=LINK, up_s=up_s, reason=why)
+            self._log.warning("link down", peer=bounded(name), role=Role.LINK, up_s=up_s, reason=why)
 
     def _note_seen(self, name: str) -> None:
         if store := self._store:

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 from sotbus.config.peers import FORWARD
 from sotbus.errors import Refused
-from sotbus.folder.settings import GUEST, HUB
 from sotbus.links import rights
 from sotbus.machine.text import bounded
+from sotbus.wire.kinds import Role
 from sotbus.wire.resolve.errors import UnknownNode
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ async def relay(router: Router, peer: Peer, node: str, request: Request[R], boun
     """
     _require(peer.same_user and peer.targets is None)
     if (nodes := router.nodes.select_own(node)) == [router.recipients.node]:
-        _require(peer.role in (HUB, GUEST))
+        _require(peer.role in (Role.HUB, Role.GUEST))
         return None
     rights.require(peer, FORWARD)
     if len(nodes) != 1:

@@ -9,7 +9,7 @@ import trio
 
 from sotbus.config.peers import RELAYED, clash
 from sotbus.errors import BadRequest, Refused, SotbusError
-from sotbus.folder.settings import HUB, LINKED, Settings
+from sotbus.folder.settings import Settings
 from sotbus.links import public
 from sotbus.links.clocks import PeerClocks
 from sotbus.links.daemons import Daemons, LinkedDaemon
@@ -26,6 +26,7 @@ from sotbus.state.values import FILE_S
 from sotbus.wire.address import parse
 from sotbus.wire.boxes import PeerBox, PeerSpokeBoxes
 from sotbus.wire.history import PeerNameHint, PeerSpokeHints
+from sotbus.wire.kinds import Role
 from sotbus.wire.message_fields import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
 from sotbus.wire.oversight import OverseeRequest
@@ -152,7 +153,7 @@ class Links:
         for peer in self.peers.values():
             for spelling in {peer.name.lower(), peer.host.lower(), (peer.nickname or "").lower()}:
                 self._by_spelling.setdefault(spelling, []).append(peer)
-        self.hub = next((name for name, peer in self.peers.items() if peer.role == HUB), None)
+        self.hub = next((name for name, peer in self.peers.items() if peer.role == Role.HUB), None)
         self.federated = {name: peer for name, peer in self.peers.items() if peer.is_federated}
         self.in_view = {name: peer for name, peer in self.peers.items() if peer.in_view}
         self.known_names.keep_only(self.federated)
@@ -264,7 +265,7 @@ class Links:
 
         These are the peers with the role ``linked``, and the daemons of sot-comm boxes.
         """
-        listed = (name for name, peer in self.peers.items() if peer.role == LINKED)
+        listed = (name for name, peer in self.peers.items() if peer.role == Role.LINKED)
         return [name for name in dict.fromkeys([*listed, *self.linked_daemons()]) if name != without]
 
     def linked_daemons(self) -> dict[str, LinkedDaemon]:

@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING
 
 from sotbus.config.peers import RELAYED, REPLY
 from sotbus.folder.registry.entry import Entry
-from sotbus.folder.settings import GUEST, HUB
 from sotbus.machine.text import bounded
-from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.kinds import RecipientKind, Role
 from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
@@ -51,6 +50,6 @@ def _takes_replies(router: Router, holder: Entry) -> bool:
     if router.links.awaits_peers:  # that box may have enrolled a moment ago
         return True
     return any(
-        peer.role in (HUB, GUEST) and peer.may(REPLY) and (holder.is_on(peer.host) or peer.may(RELAYED))
+        peer.role in (Role.HUB, Role.GUEST) and peer.may(REPLY) and (holder.is_on(peer.host) or peer.may(RELAYED))
         for peer in router.links.peers.values()
     )

@@ -7,13 +7,12 @@ from typing import TYPE_CHECKING, Any
 from sotbus.config.peers import MAX_NAME, OVERSEE, RELAYED
 from sotbus.errors import BadRequest, Refused
 from sotbus.folder.registry.handles import is_handle
-from sotbus.folder.settings import LINKED, PEER
 from sotbus.links.listing import is_kind
 from sotbus.machine.text import quoted
 from sotbus.state.values import Sender
 from sotbus.wire import subcodes
 from sotbus.wire.address import NODE, Name, parse
-from sotbus.wire.kinds import Proof, RecipientKind
+from sotbus.wire.kinds import Proof, RecipientKind, Role
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.label import clean
 from sotbus.wire.message import NOTICE_SENDER
@@ -86,7 +85,7 @@ def needs_record(guest: Peer, origin: str, peers: Mapping[str, Peer], here: str)
     """
     if guest.is_called(origin) or guest.may(RELAYED):
         return False
-    return origin.lower() in {here.lower(), *(name.lower() for name, peer in peers.items() if peer.role != PEER)}
+    return origin.lower() in {here.lower(), *(name.lower() for name, peer in peers.items() if peer.role != Role.PEER)}
 
 
 def require_record(guest: Peer, origin: Mapping[str, Any], sent: Crossing | None) -> None:
@@ -154,7 +153,11 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
 
 def may_share_folder(one: Peer, other: Peer | None) -> bool:
     """Check whether two of a hub's peers might share a comm folder that is not the hub's. The hub cannot see that."""
-    return other is not None and other is not one and all(box.role == LINKED and box.same_user for box in (one, other))
+    return (
+        other is not None
+        and other is not one
+        and all(box.role == Role.LINKED and box.same_user for box in (one, other))
+    )
 
 
 def may_respond(
@@ -172,7 +175,7 @@ def may_respond(
     :param filer: the peer that the message was sent to.
     :param speaks: the peer is a colleague's hub, and the sender is on one of its boxes.
     """
-    is_offered = crossing.peer == ANY_BOX and peer.role == LINKED
+    is_offered = crossing.peer == ANY_BOX and peer.role == Role.LINKED
     if is_offered or (crossing.kind == RecipientKind.HANDLE and may_share_folder(peer, filer)):
         crossing = crossing._replace(peer=peer.name, node=peer.name)
     is_selector = (

@@ -8,13 +8,12 @@ import trio
 
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
 from sotbus.errors import Refused, SotbusError
-from sotbus.folder.settings import GUEST, HUB, LINKED
 from sotbus.links import rights
 from sotbus.links.links import LIST_S
 from sotbus.links.listing import Listing, failed, list_node
 from sotbus.links.lookup import ROAMING_S, ask_own_boxes
 from sotbus.machine.text import bounded, seconds
-from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.kinds import RecipientKind, Role
 from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.resolve.errors import Unavailable, UnknownNode
 from sotbus.wire.results import NodeAnswer, Recipients, Spoke, Spokes
@@ -130,7 +129,7 @@ def other_spokes(links: Links, caller: Peer) -> dict[str, Peer]:
     """
     rights.require(caller, LIST)
     rights.require(caller, FORWARD)
-    spokes = {name: peer for name, peer in sorted(links.peers.items()) if peer.role in (LINKED, GUEST)}
+    spokes = {name: peer for name, peer in sorted(links.peers.items()) if peer.role in (Role.LINKED, Role.GUEST)}
     may_be_own = caller.same_user or links.here.startswith(f"{caller.user}.")
     if spokes.pop(caller.name, None) is None or not may_be_own:  # another user must not learn whether there are any
         raise Refused(f"it does not count {caller.name} as a spoke of the same user", "op_denied")
@@ -145,8 +144,8 @@ def lacking_options(peer: Peer) -> str:
     """Return the options of ``keys trust`` that a hub's or a spoke's entry needs for listing through the hub."""
     needed = {
         "--same-user": peer.same_user,
-        "--default-route": peer.default_route or peer.role != HUB,
-        f"--allow {SEND},{REPLY},{LIST},{FORWARD}": peer.is_federated or peer.role == HUB,
+        "--default-route": peer.default_route or peer.role != Role.HUB,
+        f"--allow {SEND},{REPLY},{LIST},{FORWARD}": peer.is_federated or peer.role == Role.HUB,
     }
     return " ".join(option for option, is_set in needed.items() if not is_set)
 

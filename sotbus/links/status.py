@@ -10,11 +10,11 @@ import trio
 
 from sotbus.config.peers import LIST, RIGHTS
 from sotbus.errors import SotbusError
-from sotbus.folder.settings import LINK
 from sotbus.links.advice import advise, needs_person
 from sotbus.machine.text import bounded, did_you_mean
 from sotbus.machine.times import LAST_S
 from sotbus.protocols import Destination
+from sotbus.wire.kinds import Role
 from sotbus.wire.link_states import LinkWay
 from sotbus.wire.resolve.errors import UnknownNode
 from sotbus.wire.resolve.nodes import KnownNode, select, similar_nodes
@@ -134,11 +134,11 @@ def link_statuses(links: Links, reports: LinkReports) -> list[LinkStatus]:
     now = trio.current_time()
 
     def row(name: str, role: str, way: str, address: str | None, since: float | None) -> LinkStatus:
-        reported = reports.of(name) if role != LINK else {}
+        reported = reports.of(name) if role != Role.LINK else {}
         trip_s = reported.get("round_trip_s")
-        problem = links.greetings.problems.get(name) if role != LINK else None
+        problem = links.greetings.problems.get(name) if role != Role.LINK else None
         since = None if problem else since
-        why = reports.why_down(name) if role != LINK else ""
+        why = reports.why_down(name) if role != Role.LINK else ""
         diagnosis = reports.diagnose(name)
         return LinkStatus(
             node=name,
@@ -151,7 +151,7 @@ def link_statuses(links: Links, reports: LinkReports) -> list[LinkStatus]:
             hint=diagnosis.hint,
             cause=diagnosis.cause,
             advice=diagnosis.advice,
-            clash=links.clash(name) if role != LINK else "",
+            clash=links.clash(name) if role != Role.LINK else "",
             fault=str(reported.get("fault", "")),
             round_trip_s=round(trip_s, 6) if isinstance(trip_s, float) else None,
             asked_per_s=_per_s(links.asked, name),
@@ -161,7 +161,7 @@ def link_statuses(links: Links, reports: LinkReports) -> list[LinkStatus]:
         )
 
     def daemon_row(name: str, daemon: LinkedDaemon) -> LinkStatus:
-        status = row(name, LINK, LinkWay.DIALS_SOCKET, "", daemon.link.opened_at if daemon.link else None)
+        status = row(name, Role.LINK, LinkWay.DIALS_SOCKET, "", daemon.link.opened_at if daemon.link else None)
         status.update(asked_per_s=round(daemon.asked.per_s(), 3), taken_per_s=round(daemon.taken.per_s(), 3))
         if not daemon.link:
             status["why"] = daemon.why

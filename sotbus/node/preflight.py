@@ -23,7 +23,7 @@ from sotbus.errors import FolderError, RegistryUnreadable, SotbusError
 from sotbus.folder.folder import MADE_FOLDERS
 from sotbus.folder.lock import declared, gate
 from sotbus.folder.lock.managers import inbox_lock_manager
-from sotbus.folder.settings import ENDPOINT, GUEST, HUB, LINKED
+from sotbus.folder.settings import ENDPOINT
 from sotbus.machine.files import is_there, open_regular
 from sotbus.machine.runtime_folder import (
     check_private_folder,
@@ -39,6 +39,7 @@ from sotbus.state.config import NEEDED_HOOKS, own_lock, read
 from sotbus.state.store import database
 from sotbus.state.store.database import StoreError, check_folder, check_unheld
 from sotbus.state.store.migrations import MIGRATIONS
+from sotbus.wire.kinds import Role
 from sotbus.wire.operations import StatusRequest
 
 if TYPE_CHECKING:
@@ -311,7 +312,7 @@ def _record(client: Client) -> Line:
         )
     if gate.allows(record, manager.identity):
         return Line("record", f"names this box's lock manager, {manager.identity}")
-    if client.topology.role(manager.identity, box.declared_host) == GUEST:
+    if client.topology.role(manager.identity, box.declared_host) == Role.GUEST:
         return Line(
             "record", f"names another box's lock manager; this box ({manager.identity}) forwards mail to the hub"
         )
@@ -319,7 +320,7 @@ def _record(client: Client) -> Line:
         return Line("record", f"will be written: {manager.identity}")
     hint = gate.refusal_hint(folder, box, manager.identity, record, client.topology)
     return Line(
-        "record", gate.refusal(folder, box, manager.identity, record, HUB, client.topology), Severity.WARNING, hint
+        "record", gate.refusal(folder, box, manager.identity, record, Role.HUB, client.topology), Severity.WARNING, hint
     )
 
 
@@ -423,7 +424,7 @@ def _peers(setup: Setup, client: Client) -> Iterator[Line]:
     links = ", ".join(f"{peer.name} ({peer.role})" for peer in setup.peers)
     yield Line("peers", f"{links or 'none'} (in {setup.peers_path})")
     yield from _misplaced(setup, client)
-    why = "" if any(peer.role == HUB for peer in setup.peers) else _needs_hub(client)
+    why = "" if any(peer.role == Role.HUB for peer in setup.peers) else _needs_hub(client)
     relay = None if has_boxes(peer.role for peer in setup.peers) else NodeClient.relay(setup.environ, "")
     if why and relay is not None:
         try:
@@ -443,7 +444,7 @@ def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
     none from this node.
     """
     topology, host = client.topology, setup.box.declared_host
-    linked = [peer.name for peer in setup.peers if peer.role == LINKED]
+    linked = [peer.name for peer in setup.peers if peer.role == Role.LINKED]
     if linked and topology.configured and not topology.names(host):
         text = f"this box has linked boxes ({', '.join(linked)}), but the hub is {topology.hub_name}: {BOTH_LINKED}"
         yield Line(
@@ -481,6 +482,6 @@ def _needs_hub(client: Client) -> str:
         own = gate.allows(gate.read(folder), manager.identity)
     except OSError:
         own = False
-    if own or topology.role(manager.identity, box.declared_host) != GUEST:
+    if own or topology.role(manager.identity, box.declared_host) != Role.GUEST:
         return ""
     return "every send through this guest's node will fail"

@@ -12,6 +12,7 @@ from sotbus.config import loader
 from sotbus.config.node_name import check_hub, own_user
 from sotbus.errors import ConfigError, PluginError
 from sotbus.plugin.catalog import Catalog
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -110,15 +111,13 @@ class OwnNode:
         """
         from dataclasses import replace
 
-        from sotbus.folder.settings import PEER
-
         identity, own = plugins.identify(self._declared_host, peer.address), self.identity
         if identity is None:
             return peer
         if identity == own:
             return None
         same_user = peer.same_user or (own is not None and identity.owner == own.owner)
-        view = peer.view and (peer.states_view or same_user or peer.role != PEER)
+        view = peer.view and (peer.states_view or same_user or peer.role != Role.PEER)
         return replace(peer, owner=identity.owner, same_user=same_user, view=view)
 
     def peer_problem(self, peer: Peer, plugins: Plugins) -> str:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.errors import FolderError
 from sotbus.state.sessions.names import name_or_id
+from sotbus.wire.actions import PauseAction
 from sotbus.wire.resolve.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -59,8 +60,8 @@ class Pauses:
         deadline = time.monotonic() + within_s
         now = time.time()
         actions: dict[str, Callable[[Record], None]] = {
-            "pause": lambda record: record.budget.pause(now),
-            "resume": lambda record: record.budget.resume(),
+            PauseAction.PAUSE: lambda record: record.budget.pause(now),
+            PauseAction.RESUME: lambda record: record.budget.resume(),
         }
         if not after:
             self._reconciler.run()  # a session may have just started
@@ -91,7 +92,7 @@ class Pauses:
             is_meant = _id(session) == instance
         else:  # a terminal is paused only by name
             record = self._reconciler.cached(session)
-            is_meant = bool(session.harness or (action == "resume" and record and record.budget.paused))
+            is_meant = bool(session.harness or (action == PauseAction.RESUME and record and record.budget.paused))
         return is_meant and self._instances.is_live(session)
 
 

@@ -6,9 +6,6 @@ from typing import Any
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.results import PastMessage
 
-REQUEST, RESPONSE = "request", "response"
-"""The parts that a message may have in a run of requests: a question or a program's message, and a program's reply."""
-
 EX_COSTLY_PATTERN = 3
 """The exit status of a search's process whose pattern has exceeded its limits."""
 

@@ -1,4 +1,4 @@
-"""The kinds of recipient and of sender, the proofs of a sender's identity, and the outcomes of a send.
+"""The kinds of recipient, sender and box, the proofs of a sender's identity, and the outcomes of a send.
 
 A value that was read from a stored line, a database or another node may be a plain string, and one that this release
 does not know. So compare the enums of :mod:`sotbus.wire` with ``==``, not with ``is``.
@@ -44,3 +44,13 @@ class SendOutcome(StrEnum):
     DELIVERED = "delivered"
     QUEUED = "queued"  # filed for a recipient that will not read it at once
     HELD = "held"  # waiting on its sender's node for another node
+
+
+class Role(StrEnum):
+    """The role of a box among those that it exchanges mail with."""
+
+    HUB = "hub"  # it owns the comm folder, and records how its inboxes must be locked
+    GUEST = "guest"  # it mounts another box's comm folder, and never writes ``inbox-lock-manager``
+    LINKED = "linked"  # it has its own comm folder, and exchanges mail with the hub over a link
+    LINK = "link"  # a sot-comm box that uses this node as its hub; its daemon declares this in its hello
+    PEER = "peer"  # any other node

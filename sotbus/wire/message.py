@@ -152,9 +152,6 @@ def is_from_node(fields: Mapping[str, object]) -> bool:
 OWN_WORDS = "own_words"
 """The field of a notice whose text has nothing from a job, a scheduler, a peer or another user."""
 
-PERSON = "person"
-"""The ``proof`` in the origin of a message that was sent from the person's inbox."""
-
 
 PASSED, AWAITED = "passed", "awaited"
 """The fields of a message that has followed a conversation: the token of that step, and whether it is an answer."""

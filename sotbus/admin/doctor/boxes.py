@@ -10,8 +10,8 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, RIGHTS, SEND
-from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
 from sotbus.wire.boxes import ContactOutcome
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -109,14 +109,14 @@ def judge(boxes: Boxes, certified: Collection[str] = ()) -> list[BoxVerdict]:
     :param certified: the peers whose identities show that they are the user's. Their remedies omit ``--same-user``,
         which would also apply to colleagues who get a copy of the peers file.
     """
-    own, hub = boxes.own, next((contact for contact in boxes.contacts if contact.role == HUB), None)
+    own, hub = boxes.own, next((contact for contact in boxes.contacts if contact.role == Role.HUB), None)
     others = [contact for contact in boxes.contacts if contact is not hub]
-    spokes = [contact for contact in others if contact.role != PEER] if hub is None else boxes.spokes
+    spokes = [contact for contact in others if contact.role != Role.PEER] if hub is None else boxes.spokes
     has_several = len(spokes) + len(boxes.unchecked) + (hub is not None) > 1
     here = _reported(BoxVerdict(own.node), own)
     verdicts = [here, *(_contacted(contact, own.node, own, has_several) for contact in others)]
     if hub is None:
-        here.role = HUB if spokes else PEER if others else SINGLE
+        here.role = Role.HUB if spokes else Role.PEER if others else SINGLE
         here.transport, here.replies = _transports(spokes or others), _any_replies(verdicts[1:])
         _check_filing(here, own, None)
     else:
@@ -124,19 +124,19 @@ def judge(boxes: Boxes, certified: Collection[str] = ()) -> list[BoxVerdict]:
         verdicts += [_contacted(c, hub.node, hub.report, has_several) for c in spokes if c.node not in known]
         verdicts += [BoxVerdict(node, state=BoxState.UNKNOWN) for node in boxes.unchecked]
         _check_as_spoke(here, boxes, hub, has_several)
-        verdicts.append(_own_hub(boxes, hub, [verdict for verdict in verdicts if verdict.role != PEER]))
+        verdicts.append(_own_hub(boxes, hub, [verdict for verdict in verdicts if verdict.role != Role.PEER]))
     for verdict in verdicts:
         linked_with = hub.node if hub is not None and verdict is here else verdict.node
         if linked_with in certified:
             for finding in verdict.findings:
                 finding.remedy = finding.remedy.replace(SAME_USER, "")
-    return sorted(verdicts, key=lambda verdict: (verdict.role != HUB, verdict.node))
+    return sorted(verdicts, key=lambda verdict: (verdict.role != Role.HUB, verdict.node))
 
 
 def _check_as_spoke(here: BoxVerdict, boxes: Boxes, hub: BoxContact, has_several: bool) -> None:
     """Complete the verdict on this box, which has a hub."""
     own = boxes.own
-    here.role = boxes.role or (GUEST if own.is_guest else LINKED)
+    here.role = boxes.role or (Role.GUEST if own.is_guest else Role.LINKED)
     here.transport = hub.transport or None
     if hub.outcome == ContactOutcome.DOWN:
         here.replies = False
@@ -171,7 +171,7 @@ def _contacted(contact: BoxContact, asker: str, asker_report: BoxReport | None, 
     verdict = _reached(contact, asker)
     if contact.outcome == ContactOutcome.DOWN:
         return verdict
-    is_spoke = contact.role != PEER
+    is_spoke = contact.role != Role.PEER
     if contact.version:  # a box that refuses the greeting states no rights
         ends = LinkEnd(contact.node, contact.granted), LinkEnd(asker, contact.allow)
         _check_rights(verdict, *ends, contact.report, has_several and is_spoke)
@@ -188,7 +188,7 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
         verdict.state = BoxState.DOWN
         if not contact.may_be_absent:
             remedy = f"start {node}, and run 'sotbus doctor' there"
-            if contact.role != HUB:
+            if contact.role != Role.HUB:
                 remedy += f"; if it is often switched off, {roaming_remedy([node], asker)}"
             verdict.add(BoxStatus.FAULT, f"it is down: {contact.detail or 'no link'}", contact.hint or remedy)
     elif (
@@ -240,7 +240,7 @@ def hand_over_fault(guest: BoxReport, role: str, hub: BoxReport) -> BoxFinding |
         return BoxFinding(
             BoxStatus.FAULT, text, f"run 'sotbus doctor' on {guest.node}, and see shared-folders.md in the manual"
         )
-    if role != GUEST:
+    if role != Role.GUEST:
         text = f"it cannot append, and {hub.node} files mail by address only for a guest"
         return BoxFinding(BoxStatus.FAULT, text, f"on {hub.node}, run 'sotbus keys trust {guest.node} --role guest'")
     return None

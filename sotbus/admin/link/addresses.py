@@ -8,7 +8,7 @@ from dataclasses import replace
 from sotbus.admin.link.facts import LinkFacts, is_same_node
 from sotbus.config.peers import MAX_NICKNAME, Peer
 from sotbus.errors import BadRequest
-from sotbus.folder.settings import GUEST, LINKED
+from sotbus.wire.kinds import Role
 from sotbus.wire.resolve.nodes import KnownNode, select
 
 
@@ -58,7 +58,7 @@ def keep_own_hosts(box: LinkFacts, entries: Sequence[Peer]) -> list[Peer]:
 
 def describe(box: LinkFacts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
     """Yield the rows of a plan that name the addresses whose meaning these entries change."""
-    spokes = [peer.name for peer in box.peers if peer.role in (LINKED, GUEST)]
+    spokes = [peer.name for peer in box.peers if peer.role in (Role.LINKED, Role.GUEST)]
     kept = {peer.name for peer in keep_own_hosts(box, entries)}
     for host, node in _find_ambiguous(box, entries).items():
         if node in kept:

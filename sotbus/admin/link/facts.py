@@ -13,8 +13,8 @@ from sotbus.config import peers, roaming
 from sotbus.config.key import is_dotted
 from sotbus.config.peers import Peer
 from sotbus.config.peers_edit import peer_table
-from sotbus.folder.settings import GUEST, HUB, LINKED
 from sotbus.wire.fields import convert
+from sotbus.wire.kinds import Role
 
 
 @dataclass(frozen=True)
@@ -74,14 +74,14 @@ class LinkFacts:
 
     @property
     def hub_entry(self) -> Peer | None:
-        return next((peer for peer in self.peers if peer.role == HUB), None)
+        return next((peer for peer in self.peers if peer.role == Role.HUB), None)
 
     @property
     def hub_host(self) -> str:
         """The host name of this box's hub in lower case, or ``""`` if it has no hub. A box can be its own hub."""
         if self.hub_entry:
             return self.hub_entry.host.lower()
-        has_spokes = any(peer.role in (LINKED, GUEST) for peer in self.peers)
+        has_spokes = any(peer.role in (Role.LINKED, Role.GUEST) for peer in self.peers)
         return (self.host if has_spokes else self.hub).lower()  # a renamed hub's config may have its former name
 
     def entry_for(self, other: LinkFacts) -> Peer | None:
@@ -139,7 +139,7 @@ def is_same_node(old: Peer, new: Peer) -> bool:
 
 def may_reach(entries: Iterable[Peer], node: str) -> bool:
     """Check whether a box with these peers has a way to a node: a link with it, or a hub."""
-    return any(peer.role == HUB or peer.is_called(node) for peer in entries)
+    return any(peer.role == Role.HUB or peer.is_called(node) for peer in entries)
 
 
 def write_peers(entries: Iterable[Peer]) -> str:

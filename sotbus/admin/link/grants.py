@@ -10,7 +10,7 @@ from sotbus.config.all_boxes import TABLE, apply_grants, why_not_covered, why_no
 from sotbus.config.editing import ConfigEdit
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
-from sotbus.folder.settings import GUEST, LINKED
+from sotbus.wire.kinds import Role
 from sotbus.wire.results import PeerStatus
 
 
@@ -127,7 +127,7 @@ def _ungranted_rows(box: LinkFacts, entries: Sequence[Peer], after: Sequence[Pee
 
 def _left_out_rows(box: LinkFacts, peer: Peer) -> Iterator[tuple[str, str]]:
     reason = why_not_covered(peer, box.user)
-    if not reason or peer.role not in (LINKED, GUEST):
+    if not reason or peer.role not in (Role.LINKED, Role.GUEST):
         return
     yield "left out", f"colleagues will not reach {peer.name}: {reason}"
     steps = [f"run 'sotbus unlink {peer.name}'"]

@@ -31,7 +31,6 @@ from sotbus.errors import BadRequest, ConfigError, SotbusError
 from sotbus.folder.folder import remove_quietly
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.managers import acquire
-from sotbus.folder.settings import HUB, PEER
 from sotbus.links.known_spokes import KnownSpokes
 from sotbus.machine import NO_NODE, installation, port_marks, system, user_manager
 from sotbus.machine.box import Box
@@ -41,6 +40,7 @@ from sotbus.plugin.own_node import OwnNode
 from sotbus.protocols import THEN
 from sotbus.state.config import read as read_node_setup
 from sotbus.wire.boxes import NeedsRequest
+from sotbus.wire.kinds import Role
 from sotbus.wire.link_states import LinkState
 from sotbus.wire.operations import PeersRequest, StatusRequest
 from sotbus.wire.results import LinkStatus, PeerStatus
@@ -152,7 +152,7 @@ class LocalBox:
             raise ConfigError(f"{config.path}: {error}", hint="correct the file, then try again") from error
 
     def _read_other_spokes(self) -> list[str]:
-        hub = next((peer for peer in peers.read(self._peers) if peer.role == HUB), None)
+        hub = next((peer for peer in peers.read(self._peers) if peer.role == Role.HUB), None)
         if hub is None:
             return []
         spokes = KnownSpokes()
@@ -443,9 +443,9 @@ class LocalBox:
         by_default = [peer for peer in entries if peer.via in (None, config_edit.DEFAULT)]
         needed = {
             **{config_edit.plugin_setting(peer.via or config_edit.DEFAULT): True for peer in entries},
-            config_edit.HUB_HOST: any(peer.role != PEER for peer in entries),
+            config_edit.HUB_HOST: any(peer.role != Role.PEER for peer in entries),
             config_edit.LISTEN: any(not peer.address or peer.name in memo.callers for peer in by_default),
-            config_edit.FOLDER: any(peer.role == HUB for peer in entries),
+            config_edit.FOLDER: any(peer.role == Role.HUB for peer in entries),
         }
         if self._in_pool:
             needed |= dict.fromkeys((config_edit.PLUGIN, config_edit.HUB_HOST, config_edit.LISTEN), True)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from sotbus.config.peers import OVERSEE, Peer
 from sotbus.errors import BadRequest
-from sotbus.folder.settings import HUB
+from sotbus.wire.kinds import Role
 
 EFFECT = "read this box's mail, jobs, last words and dialogs, and pause its agents"
 
@@ -54,7 +54,7 @@ def describe(entry: Peer) -> Iterator[tuple[str, str]]:
     if not entry.same_user:
         return
     if entry.may(OVERSEE) and entry.targets is None:
-        where = f"{entry.host}, or your boxes that oversee it" if entry.role == HUB else entry.host
+        where = f"{entry.host}, or your boxes that oversee it" if entry.role == Role.HUB else entry.host
         yield OVERSEE, f"from {where}, you can {EFFECT}"
         return
     why = "only ssh reaches it" if entry.is_dialled_over_ssh else "its entry keeps its rights"

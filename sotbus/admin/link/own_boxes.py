@@ -15,12 +15,12 @@ from sotbus.admin.link.remote_command import SshRoute
 from sotbus.config import loader, peers
 from sotbus.config.pool import members
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.folder.settings import HUB, PEER
 from sotbus.machine import installation, ssh_command
 from sotbus.machine.text import did_you_mean, quoted
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 from sotbus.wire.boxes import NeedsRequest
+from sotbus.wire.kinds import Role
 from sotbus.wire.resolve.nodes import KnownNode, select, similar_nodes
 
 if TYPE_CHECKING:
@@ -112,7 +112,7 @@ class OwnBoxes:
 
     def _not_own(self, peer: Peer) -> BadRequest:
         """Return the refusal of a peer. An entry with an identity may be shared, so it should get no ``same_user``."""
-        may_be_own = not peer.owner and (peer.role != PEER or peer.user == self._own.user)
+        may_be_own = not peer.owner and (peer.role != Role.PEER or peer.user == self._own.user)
         if not may_be_own:
             return BadRequest(f"{peer.name} is another user's node; nothing was run", hint=self._choices([]))
         return BadRequest(
@@ -139,7 +139,7 @@ class OwnBoxes:
 
     @property
     def _hub(self) -> str:
-        return next((peer.name for peer in self._own_peers if peer.role == HUB), "")
+        return next((peer.name for peer in self._own_peers if peer.role == Role.HUB), "")
 
     @cached_property
     def _other_spokes(self) -> list[str]:

@@ -21,10 +21,10 @@ from sotbus.config.config_edit import DEFAULT
 from sotbus.config.peers import Peer
 from sotbus.config.pool_cards import require_removable
 from sotbus.errors import SotbusError
-from sotbus.folder.settings import HUB
 from sotbus.machine import ssh_command
 from sotbus.machine.text import counted
 from sotbus.wire.boxes import is_plain_word
+from sotbus.wire.kinds import Role
 from sotbus.wire.resolve.nodes import may_select
 
 UP_S = 15.0
@@ -307,7 +307,7 @@ class Pairing:
         sides = [*changes, *others]
         try:
             # The hub is first, so that it claims a shared comm folder; the listener starts before it is dialled.
-            for side, change in sorted(halves, key=lambda half: half[1].entry.role == HUB):
+            for side, change in sorted(halves, key=lambda half: half[1].entry.role == Role.HUB):
                 side.add(change, way if side is self.here else ())
             if inbox:
                 inbox.write()
@@ -466,7 +466,7 @@ def _if_gone(hub: Peer, *spokes: LinkFacts) -> str:
 def _restart_warnings(halves: Sequence[tuple[Side, Change]], transport: LinkTransport | None) -> Iterator[str]:
     """Warn if nothing will start the hub's node after a reboot."""
     for (hub, _), (_, of_spoke) in (halves, halves[::-1]):
-        if of_spoke.entry.role != HUB or (starts_by := hub.starts_by()) == NodeStarter.UNIT:
+        if of_spoke.entry.role != Role.HUB or (starts_by := hub.starts_by()) == NodeStarter.UNIT:
             continue
         link_starts_node = transport and transport.method.starts_node and of_spoke.entry.address
         if not (starts_by == NodeStarter.AUTOSTART and link_starts_node):

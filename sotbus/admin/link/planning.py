@@ -18,16 +18,16 @@ from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import FORWARD, LIST, MAX_NICKNAME, OVERSEE, RELAYED, REPLY, SEND, Peer
 from sotbus.errors import BadRequest
-from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from sotbus.admin.link.transports import LinkTransport
 
-GRANTS = {
-    HUB: (SEND, REPLY, LIST, RELAYED),
-    LINKED: (SEND, REPLY, LIST, FORWARD),
-    GUEST: (SEND, REPLY, LIST, FORWARD),
-    PEER: (SEND, REPLY, LIST),
+GRANTS: dict[str, tuple[str, ...]] = {
+    Role.HUB: (SEND, REPLY, LIST, RELAYED),
+    Role.LINKED: (SEND, REPLY, LIST, FORWARD),
+    Role.GUEST: (SEND, REPLY, LIST, FORWARD),
+    Role.PEER: (SEND, REPLY, LIST),
 }
 """The rights that a node of each role gets in a new entry, besides ``oversee``; see :mod:`.oversight`."""
 
@@ -168,7 +168,7 @@ def plan(
         )
 
     def change(box: LinkFacts, other: LinkFacts) -> Change:
-        role = PEER if hub is None else HUB if other is hub else GUEST if same_folder else LINKED
+        role = Role.PEER if hub is None else Role.HUB if other is hub else Role.GUEST if same_folder else Role.LINKED
         own_options = options if box is first else replace(options, allow=None)
         entry = _entry(box, other, role, own_options, same_user=not is_foreign, transport=transport)
         if other is listener or (transport and other.name in routes):
@@ -186,7 +186,7 @@ def plan(
         addresses.check(box, entry)
         listen = routes[box.name].listen if box is listener else ""
         planned = Change(_with_grant(box, other, entry, options), hub.host if hub else "", listen)
-        if role == HUB and not same_folder and box.needs_own_folder:
+        if role == Role.HUB and not same_folder and box.needs_own_folder:
             planned = replace(planned, own_folder=not box.folder_obstacle, folder_obstacle=box.folder_obstacle)
         return _with_renames(box, other, planned)
 
@@ -214,7 +214,7 @@ def plan_invited(
     check_distinct(own, other)
     if transport:
         _check_invited_via(own, other, address, transport, options)
-    entry = _entry(own, other, PEER, options, same_user=False, transport=transport)
+    entry = _entry(own, other, Role.PEER, options, same_user=False, transport=transport)
     entry = replace(entry, address=address or entry.address)
     entry = _customized(oversight.decide(entry, own.entry_for(other)), options)
     if options.roaming and entry.is_colleague:
@@ -278,7 +278,7 @@ def _with_renames(box: LinkFacts, other: LinkFacts, change: Change) -> Change:
 
 def _peer_entries(first: LinkFacts, second: LinkFacts) -> list[Peer]:
     entries = (first.entry_for(second), second.entry_for(first))
-    return [entry for entry in entries if entry and entry.is_federated and entry.role == PEER]
+    return [entry for entry in entries if entry and entry.is_federated and entry.role == Role.PEER]
 
 
 def _choose_hub(
@@ -382,8 +382,8 @@ def _entry(
         )
     if old and (old.is_federated or options.allow is None):
         return replace(entry, same_user=False) if options.peer else entry
-    default_route = role == HUB and not any(peer.default_route for peer in box.peers)
-    view = entry.view and role != PEER
+    default_route = role == Role.HUB and not any(peer.default_route for peer in box.peers)
+    view = entry.view and role != Role.PEER
     return replace(entry, allow=GRANTS[role], same_user=same_user, view=view, default_route=default_route)
 
 

@@ -35,7 +35,6 @@ from sotbus.errors import ConfigError, SotbusError
 from sotbus.folder.folder import remove_quietly
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.managers import is_fallback
-from sotbus.folder.settings import GUEST, HUB
 from sotbus.machine.box import Box
 from sotbus.machine.runtime_folder import runtime_folder
 from sotbus.node import systemd
@@ -44,6 +43,7 @@ from sotbus.plugin.defaults import DefaultBox
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 from sotbus.state.store.database import make_folder, network_mount
+from sotbus.wire.kinds import Role
 from sotbus.wire.resolve.nodes import KnownNode, select
 
 HOST_KEYS = (
@@ -243,10 +243,10 @@ def connect(node: NodeControl, first: str, listen: str) -> None:
 def write_card(node: NodeControl) -> None:
     """Publish this host's key and address to the other hosts. *Errors*: SotbusError, OSError."""
     host, folder = node.box.declared_host, config_folder()
-    own, role = OwnNode.of(node.config, host), HUB if node.client.topology.names(host) else GUEST
+    own, role = OwnNode.of(node.config, host), Role.HUB if node.client.topology.names(host) else Role.GUEST
     key = key_file.load_key_pair(key_path(node.config.node_key_file, folder, host)).public
     address = None
-    if role == HUB:
+    if role == Role.HUB:
         bound, port = endpoints.split(_configured_listen(node))
         address = endpoints.join(os.uname().nodename if bound in endpoints.ALL_INTERFACES else bound, port)
     card = Peer(
@@ -258,7 +258,7 @@ def write_card(node: NodeControl) -> None:
         allow=planning.GRANTS[role],
         same_user=True,
         view=False,
-        default_route=role == HUB,
+        default_route=role == Role.HUB,
     )
     text = write_peers([card])
     if text != documents.read(card_path(folder, host)):

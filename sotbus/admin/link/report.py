@@ -9,9 +9,14 @@ from sotbus.admin.link.facts import Change, LinkFacts
 from sotbus.admin.link.list_planning import ListPlan
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
-from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
+from sotbus.wire.kinds import Role
 
-ROLES = {HUB: "this box's hub", LINKED: "a linked box", GUEST: "a guest of this box's comm folder", PEER: "a peer"}
+ROLES: dict[str, str] = {
+    Role.HUB: "this box's hub",
+    Role.LINKED: "a linked box",
+    Role.GUEST: "a guest of this box's comm folder",
+    Role.PEER: "a peer",
+}
 
 
 def describe(box: LinkFacts, change: Change | None, title: str, inbox: Sequence[str] = ()) -> Iterator[str]:
@@ -85,7 +90,7 @@ def _outage_rows(colleagues: Sequence[Peer]) -> Iterator[tuple[str, str]]:
 
 def _rights(entry: Peer) -> str:
     targets = f"; only for {', '.join(entry.targets) or 'no recipient'}" if entry.targets is not None else ""
-    handles = "; also mail to any @handle" if entry.role != PEER else ""
+    handles = "; also mail to any @handle" if entry.role != Role.PEER else ""
     return f"{', '.join(entry.allow or ()) or 'nothing'}{targets}{handles}"
 
 

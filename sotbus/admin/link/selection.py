@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from sotbus.admin.link import endpoints
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
-from sotbus.folder.settings import HUB
 from sotbus.machine.text import did_you_mean, quoted
+from sotbus.wire.kinds import Role
 from sotbus.wire.resolve.nodes import KnownNode, may_select, similar_nodes
 
 
@@ -21,7 +21,7 @@ def select(peers: Sequence[Peer], node: str, ssh: Mapping[str, Sequence[str]], n
     problem = "matches several nodes" if found else "is not linked with this box"
     hint = f"choose one of: {names}" if names else ""
     for peer in peers:
-        if peer.role == HUB and not found:
+        if peer.role == Role.HUB and not found:
             hint += f"; to remove another spoke or a colleague, run this on the hub {peer.name}"
     if not found:
         known = [KnownNode(peer.user, peer.host, peer.nickname or "") for peer in peers]

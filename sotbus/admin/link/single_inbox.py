@@ -14,9 +14,9 @@ from sotbus.admin.link.facts import Change, LinkFacts
 from sotbus.admin.link.inbox_state import InboxState
 from sotbus.admin.link.side import Side
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.folder.settings import GUEST
 from sotbus.machine.text import counted
 from sotbus.wire.boxes import command_on
+from sotbus.wire.kinds import Role
 from sotbus.wire.label import HUMAN
 from sotbus.wire.resolve.nodes import KnownNode, select
 
@@ -96,7 +96,7 @@ class SingleInbox:
             if state.is_own and side.facts.is_set_up:
                 yield f"close its own inbox, {state.name}, which has no unread mail; 'sotbus unlink' reopens it"
                 others = (peer for peer in side.facts.peers if peer != side.facts.entry_for(self._home.facts))
-                if any(peer.same_user and not (state.leads_pool and peer.role == GUEST) for peer in others):
+                if any(peer.same_user and not (state.leads_pool and peer.role == Role.GUEST) for peer in others):
                     yield f"if another box uses {state.name}@{side.facts.host} as its inbox, link it with --inbox too"
 
     def write(self) -> None:

@@ -14,8 +14,8 @@ from sotbus.admin.setup.plan import SetupPlan
 from sotbus.config import loader, peers
 from sotbus.config.pool_cards import is_pooled
 from sotbus.errors import ConfigError
-from sotbus.folder.settings import GUEST, LINKED
 from sotbus.machine.text import counted
+from sotbus.wire.kinds import Role
 
 
 def remove(plan: SetupPlan, node: NodeControl, say: Callable[[str], None]) -> None:
@@ -36,7 +36,7 @@ def remove(plan: SetupPlan, node: NodeControl, say: Callable[[str], None]) -> No
         return
     with closing(LocalBox(node.box)) as local:
         entries = tuple(entry for entry in entries if not is_pooled(folder, host, entry.name))
-        spokes = [entry for entry in entries if entry.same_user and entry.role in (LINKED, GUEST)]
+        spokes = [entry for entry in entries if entry.same_user and entry.role in (Role.LINKED, Role.GUEST)]
         for entry in entries:
             where = "here, and there if ssh reaches it" if local.may_log_in(entry) else "here"
             details = []

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from sotbus.wire.address import PROGRAM_MARK, UUID
-from sotbus.wire.feed import REQUEST, RESPONSE
+from sotbus.wire.feed import RunPart
 from sotbus.wire.kinds import Proof
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.stored_message import StoredMessage
@@ -50,9 +50,9 @@ def is_from_program(stored: StoredMessage) -> bool:
 def find_part(stored: StoredMessage) -> str:
     """Return the part that a stored message would have in a run, or ``""`` if it can have none."""
     if is_from_program(stored):
-        return RESPONSE if stored.re else REQUEST
+        return RunPart.RESPONSE if stored.re else RunPart.REQUEST
     is_request = stored.is_question and not stored.re
-    return REQUEST if is_request and not stored.is_from_person else ""
+    return RunPart.REQUEST if is_request and not stored.is_from_person else ""
 
 
 class RequestRun:
@@ -84,9 +84,9 @@ class RequestRun:
         self.parts[row.part] += 1
         self.last_key = row.key
         self.ended = max(self.ended, data.at)
-        if row.part == REQUEST or not self.parts[REQUEST]:
+        if row.part == RunPart.REQUEST or not self.parts[RunPart.REQUEST]:
             self.last = data
-        if row.part == REQUEST:
+        if row.part == RunPart.REQUEST:
             self.is_verified &= data.verified
             self._is_from_program |= row.from_program
             self._is_for_program |= row.to_program
@@ -126,7 +126,7 @@ class Runs:
         if not row.part:
             return None
         data = row.message
-        names = (data.from_name, data.to_name) if row.part == REQUEST else (data.to_name, data.from_name)
+        names = (data.from_name, data.to_name) if row.part == RunPart.REQUEST else (data.to_name, data.from_name)
         if (asked := self._by_request.pop(data.re, None)) is not None:
             names = (asked.asker, asked.responder)
         run = self._by_names.get(names)
@@ -136,7 +136,7 @@ class Runs:
             run = RequestRun(*names, row)
             self._by_names[names] = run
         run.add(row)
-        if row.part == REQUEST and data.id:
+        if row.part == RunPart.REQUEST and data.id:
             self._by_request[data.id] = run
             if len(self._by_request) > REMEMBERED:
                 del self._by_request[next(iter(self._by_request))]

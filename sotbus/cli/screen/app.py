@@ -24,6 +24,7 @@ from sotbus.cli.screen.tables import StyledLine, display_name
 from sotbus.cli.screen.widgets import MARGIN, Items, Lines, wrapped
 from sotbus.client.pausing import changed_names
 from sotbus.errors import SotbusError
+from sotbus.wire.actions import PauseAction
 from sotbus.wire.boxes import is_plain_word
 from sotbus.wire.listing import INBOX, PARKED
 from sotbus.wire.message import shown
@@ -67,7 +68,7 @@ MORE_KEYS = "m feed  p pause  u resume  P pause all  U resume all  n needs you  
 
 PAGE_KEYS = {"m": ScreenPage.FEED, "f": ScreenPage.FAILURES, "n": ScreenPage.NEEDS}
 
-PAUSE_KEYS = {"p": "pause", "P": "pause", "u": "resume", "U": "resume"}
+PAUSE_KEYS = {"p": PauseAction.PAUSE, "P": PauseAction.PAUSE, "u": PauseAction.RESUME, "U": PauseAction.RESUME}
 
 FEED_KEPT_S = 10.0
 """Seconds after which the feed is read again even if the node's message counter, which can miss mail, is unchanged."""

@@ -17,12 +17,13 @@ from sotbus.folder.lock import gate
 from sotbus.folder.lock.boots import PREFIX, Boots
 from sotbus.folder.lock.holder import name_in_record
 from sotbus.folder.registry.entry import LIVE_S, PROCESS_FIELDS, Entry, age_s
-from sotbus.folder.settings import COMMON_LEAF, GUEST
+from sotbus.folder.settings import COMMON_LEAF
 from sotbus.machine import mounts, system
 from sotbus.machine.files import is_there
 from sotbus.machine.processes import pid_namespace
 from sotbus.machine.runtime_folder import NODE_LOCK
 from sotbus.machine.text import decode_text, duration
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -156,7 +157,7 @@ def _is_own_name(folder: Folder, box: Box, config_folder: str, host: str, has_jo
             return False
         if node_presence.has_run(folder, host) or any(machine != box.machine_id for _, machine, _ in _stamps(folder)):
             return False
-    if any(role == GUEST for peers in _peers_files(config_folder).values() for role in peers.values()):
+    if any(role == Role.GUEST for peers in _peers_files(config_folder).values() for role in peers.values()):
         return False
     return has_joined or (keyed == {host} and not os.path.lexists(f"{config_folder}/{box.declared_host}.toml"))
 

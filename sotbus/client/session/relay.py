@@ -15,9 +15,9 @@ from sotbus.client.node import RELAY_ENDPOINT, SOCKET, NodeClient, is_sotd_socke
 from sotbus.client.served_folder import OtherFolderError, is_same_folder, read_served_folder
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import FolderError, NeedsNode, NotHere, Refused, SotbusError
-from sotbus.folder.settings import GUEST, HUB, LINK, LINKED
 from sotbus.machine.processes import environ_at_start
 from sotbus.machine.runtime_folder import check_private_folder, peer_credentials, sotd_socket_path
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -63,7 +63,7 @@ class Relay:
         from sotbus.folder.registry.entry import Entry
 
         relay, is_listed = cls.find(client), bool(Entry.find_or_empty(agents, handle).host)
-        if relay is None or (is_listed and determine_role(client.folder, client.box, client.topology) != GUEST):
+        if relay is None or (is_listed and determine_role(client.folder, client.box, client.topology) != Role.GUEST):
             return None
         if (status := _own_status(client)) is not None:
             if status.socket == relay.endpoint.removeprefix("unix:"):  # the node has taken that daemon's place
@@ -126,7 +126,7 @@ def send_to_own_daemon(client: Client, request: FileRequest) -> None:
 
 def has_boxes(roles: Iterable[str]) -> bool:
     """Check whether a node whose links have these roles reaches other comm folders by itself."""
-    return not {HUB, LINKED, LINK}.isdisjoint(roles)
+    return not {Role.HUB, Role.LINKED, Role.LINK}.isdisjoint(roles)
 
 
 def endpoint_hint(error: SotbusError) -> str:

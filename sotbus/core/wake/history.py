@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 PID = "/pid"
 START = "/start"
 
-NO_WAKER = "no waker can reach it"
 
 _INSERT = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
 

@@ -20,9 +20,10 @@ from sotbus.errors import CannotAppend, FilingFailed
 from sotbus.folder.folder import read_start, remove_left_temps, remove_quietly, touch_folder, write_synced
 from sotbus.folder.lock.boots import REMEDY, Boots, clone_in
 from sotbus.folder.lock.managers import NONE, declared_name, inbox_lock_manager, is_fallback
-from sotbus.folder.settings import GUEST, HUB, NO_TOPOLOGY
+from sotbus.folder.settings import NO_TOPOLOGY
 from sotbus.machine import mounts, system
 from sotbus.machine.files import error_reason, is_there
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -118,7 +119,7 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
     another lock manager.
     """
     own = own_identity(folder, box)
-    if topology.role(own, box.declared_host) == GUEST:
+    if topology.role(own, box.declared_host) == Role.GUEST:
         return LEFT
     has_own = own not in (None, NONE)
     try:
@@ -141,7 +142,7 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
             f"the inbox lock record at {folder.manager_record} cannot be used: {error_reason(error)}"
         ) from error
     raise FilingFailed(
-        refusal(folder, box, own, record, HUB, topology), hint=refusal_hint(folder, box, own, record, topology)
+        refusal(folder, box, own, record, Role.HUB, topology), hint=refusal_hint(folder, box, own, record, topology)
     )
 
 
@@ -213,12 +214,12 @@ def refusal(
     box: Box,
     own: str | None,
     record: ManagerRecord | None,
-    role: str = HUB,
+    role: str = Role.HUB,
     topology: Topology = NO_TOPOLOGY,
 ) -> str:
     """Return a message that says why this machine may not append to the inboxes, and how to fix that."""
     path = folder.manager_record
-    if role == GUEST:
+    if role == Role.GUEST:
         return f"a forwarded frame reached a daemon that is not its folder's hub ({box.declared_host})"
     if own is None:
         return f"{_no_mount_reason(folder)}, so its inbox lock is unknown"
@@ -267,7 +268,7 @@ def mend(topology: Topology, role: str, first: str = "") -> str:
     steps = (f"{first}; then " if first else "") + "run 'sotbus init'"
     if topology.configured:
         steps += " (or start its node)"
-    return f"on {topology.hub_name}: {steps}" if role == GUEST else steps
+    return f"on {topology.hub_name}: {steps}" if role == Role.GUEST else steps
 
 
 def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topology, box: Box | None = None) -> str:
@@ -280,10 +281,10 @@ def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topolog
 
     hub = topology.hub_name
     if record is None:
-        return mend(topology, GUEST)
+        return mend(topology, Role.GUEST)
     manager = record.manager
     if not manager:
-        return mend(topology, GUEST, f"delete {folder.manager_record}")
+        return mend(topology, Role.GUEST, f"delete {folder.manager_record}")
     if box is not None and (advice := mismatch.advise_guest(folder, box, manager, hub)):
         return f"{advice}; or send from {hub}"
     kind = mounts.of_lock(manager)
@@ -294,7 +295,7 @@ def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topolog
         return f"mount {export} here as {hub} does ({kind.shared_as}), or send from {hub}"
     if is_fallback(manager):
         both = f"mount the folder as {mounts.for_sharing().shared_as} on {hub} and here"
-        return f"{mend(topology, GUEST, both)}; or send from {hub}"
+        return f"{mend(topology, Role.GUEST, both)}; or send from {hub}"
     return f"mount the folder here as {hub} does, with the same plugins, or send from {hub}"
 
 
@@ -336,7 +337,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
             if clone:
                 raise FilingFailed(clone, hint=REMEDY)
             return manager
-        if role == GUEST:  # a node would forward the message, but a command cannot
+        if role == Role.GUEST:  # a node would forward the message, but a command cannot
             reason = guest_reason(folder, own, record, topology, box)
         elif record is None and manager is not None and own != NONE and not topology.configured:
             try:
@@ -353,8 +354,8 @@ def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord
     """Explain why a command on the machine that owns the comm folder may not append to inboxes, and what to run."""
     if record is None and own not in (None, NONE):
         described = topology.described(own, box.declared_host)
-        return f"no inbox lock record at {folder.manager_record}, and {described}; {mend(topology, HUB)}"
-    reason = refusal(folder, box, own, record, HUB, topology)
+        return f"no inbox lock record at {folder.manager_record}, and {described}; {mend(topology, Role.HUB)}"
+    reason = refusal(folder, box, own, record, Role.HUB, topology)
     if explain(folder, box, own, record, topology):
         return reason
     if own == NONE:

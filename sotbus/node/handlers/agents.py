@@ -24,6 +24,7 @@ from sotbus.state.messages.service_mailbox import ServiceMailbox
 from sotbus.state.values import GRACE_S, CallerKind, Outgoing, hung, in_thread
 from sotbus.supervision.pruning.probes import is_probe
 from sotbus.wire import results
+from sotbus.wire.actions import MuteAction
 from sotbus.wire.address import AtHandle, parse
 from sotbus.wire.history import WholeId
 from sotbus.wire.kinds import RecipientKind, SenderKind
@@ -408,16 +409,17 @@ class AgentService:
         """
         mutes, deadline = self._pipeline.admission.mutes, trio.current_time() + bound_s
         recipient = str((await self._auth.sender(caller, bound_s)).recipient).lower()
-        if request.action == "list":
+        if request.action == MuteAction.LIST:
             return results.Mutes(muted=[self._describe_mute(*mute) for mute in mutes.of(recipient)])
-        if request.action not in ("add", "remove") or request.for_s < 0:
+        if request.action not in (MuteAction.ADD, MuteAction.REMOVE) or request.for_s < 0:
             raise BadRequest("mute: 'action' must be add, remove or list, and 'for_s' must not be negative")
         remove = partial(mutes.remove, recipient)
-        if request.action == "remove" and await in_thread(partial(remove, request.address), bound_s, self._threads):
+        remove_as_given = partial(remove, request.address)
+        if request.action == MuteAction.REMOVE and await in_thread(remove_as_given, bound_s, self._threads):
             await self._publish_mutes(bound_s)
             return results.Mutes(address=request.address)  # matched as listed, so the sender need not exist
         sender = await self._router.identity(request.address, deadline)
-        if request.action == "add":
+        if request.action == MuteAction.ADD:
             await in_thread(partial(mutes.add, recipient, sender, request.for_s), bound_s, self._threads)
         elif not await in_thread(partial(remove, sender), bound_s, self._threads):
             raise NotFound(f"{sender} is not muted", hint="run 'sotbus mutes' to list muted senders")

@@ -11,11 +11,10 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.folder.settings import GUEST
 from sotbus.links.listing import BoxQuery, Listing, failed, list_node
 from sotbus.links.spokes import describe_missing_spokes
 from sotbus.machine.text import seconds
-from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.kinds import RecipientKind, Role
 from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import LIVE, SERVICE_STATES, Filter
 from sotbus.wire.resolve.nodes import may_select
@@ -144,7 +143,7 @@ class Audience:
         """Check whether this node lists a peer's handles anyway."""
         snapshot = self._router.view.last
         is_guest = snapshot is not None and snapshot.guest
-        return peer.role == GUEST or (is_guest and peer.name == self._links.hub)
+        return peer.role == Role.GUEST or (is_guest and peer.name == self._links.hub)
 
     def _take(self, listings: list[Listing]) -> None:
         """Choose the recipients in listings that have just arrived, and those that were waiting for them."""

@@ -16,7 +16,6 @@ import trio
 from sotbus.config.peers import LIST
 from sotbus.errors import Refused, SotbusError
 from sotbus.folder.lock import gate
-from sotbus.folder.settings import HUB, PEER
 from sotbus.links import rights
 from sotbus.links.listing import failed
 from sotbus.links.routing import appender
@@ -38,6 +37,7 @@ from sotbus.wire.boxes import (
     PeerSpokeBoxes,
     WorkScope,
 )
+from sotbus.wire.kinds import Role
 from sotbus.wire.resolve.local import HERE
 
 if TYPE_CHECKING:
@@ -85,8 +85,8 @@ class BoxService:
         own = [
             peer
             for peer in links.peers.values()
-            if peer.same_user or (peer.role != PEER and (peer.user == user or not work))
-            if peer.role == HUB or not hub_only
+            if peer.same_user or (peer.role != Role.PEER and (peer.user == user or not work))
+            if peer.role == Role.HUB or not hub_only
         ]
 
         async def ask_peers() -> None:

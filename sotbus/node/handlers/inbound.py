@@ -11,7 +11,6 @@ import trio
 
 from sotbus.core.send.admission import PeerCharge
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
-from sotbus.folder.settings import PEER
 from sotbus.links import public
 from sotbus.links.late_questions import LateQuestions
 from sotbus.links.outages import RateLimited
@@ -20,6 +19,7 @@ from sotbus.machine.text import bounded
 from sotbus.state.standstill import Standstill
 from sotbus.state.values import FILE_S, LINK_S, Caller
 from sotbus.wire import link_frames, subcodes
+from sotbus.wire.kinds import Role
 from sotbus.wire.message import MANY
 from sotbus.wire.peer_operations import PeerAllRecipients, PeerRecipients, PeerSend
 from sotbus.wire.releases import can_link
@@ -137,7 +137,7 @@ class NodeInbound:
             under_entry.value -= 1
 
     async def _charge_and_perform(self, request: LinkRequest, caller: Caller, age_s: float) -> dict[str, Any]:
-        if caller.kind != PEER or self._rates is None:
+        if caller.kind != Role.PEER or self._rates is None:
             return await self._perform(request, caller, age_s)
         caller.peer_charge = charge = PeerCharge(self._rates, caller.name)
         fields = _claimed_fields(request)
@@ -178,7 +178,7 @@ class NodeInbound:
         try:
             result = await self._service.perform(request.op, request.payload, caller, age_s)
         except SotbusError as error:
-            self.counts["refused"] += caller.kind == PEER and error.code == "op_denied"
+            self.counts["refused"] += caller.kind == Role.PEER and error.code == "op_denied"
             return refusal_payload(error) if self._links.sees_private(caller.name) else public.filter_error(error)
         if not self._links.sees_private(caller.name):
             result = public.filter_result(request.op, result)

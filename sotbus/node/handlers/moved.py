@@ -13,12 +13,11 @@ import trio
 
 from sotbus.config.peers import SEND
 from sotbus.errors import BadRequest, Refused, SotbusError
-from sotbus.folder.settings import HUB
 from sotbus.links import folder_nodes, rights
 from sotbus.machine.text import bounded
 from sotbus.state.values import Sender, in_thread
 from sotbus.supervision.following import FILE
-from sotbus.wire.kinds import SenderKind
+from sotbus.wire.kinds import Role, SenderKind
 from sotbus.wire.operations import AckRequest, SendRequest
 from sotbus.wire.peer_operations import PeerMoved
 from sotbus.wire.resolve.errors import NotFound, UnknownNode
@@ -107,7 +106,7 @@ class MovedService:
             _require(node == self._node)
             await self._forwarder.file(request.session, StoredMessage(request.body), bound_s)
             return {}
-        _require(node == peer.name or peer.role == HUB)
+        _require(node == peer.name or peer.role == Role.HUB)
         session = known[-1]
         label = self._router.recipients.names.of_session(session)
         public_label = session.handle if session.has_private_label else None

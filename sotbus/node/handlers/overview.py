@@ -16,7 +16,6 @@ from sotbus.bus.values import as_data, parse_message
 from sotbus.client.session.mail import filed_at
 from sotbus.errors import FILE_HINT, BadRequest, NotHere
 from sotbus.folder.mailbox import reader
-from sotbus.folder.settings import LINK
 from sotbus.links.spokes import ALSO_MISSING
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.needs import in_order
@@ -25,7 +24,7 @@ from sotbus.state.paging import Paging
 from sotbus.state.values import GRACE_S, in_thread
 from sotbus.supervision.overview_remote import with_remote, with_work
 from sotbus.wire import message
-from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.kinds import RecipientKind, Role
 from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import LIVE, Filter
 from sotbus.wire.peer_operations import NOT_LIVE
@@ -328,7 +327,9 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
         if not link.up:
             problem = f"link down: {link.why or 'not connected'}"
             remedy = (
-                "check its sotd and its ssh login" if link.role == LINK else f"start its node, or {DOCTOR_HINT} there"
+                "check its sotd and its ssh login"
+                if link.role == Role.LINK
+                else f"start its node, or {DOCTOR_HINT} there"
             )
             hint = link.hint or link.advice or f"if that box is online, {remedy}"
             problem += f"; {ALSO_MISSING}" if link.node == hub else ""

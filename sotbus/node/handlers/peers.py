@@ -12,7 +12,6 @@ from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
 from sotbus.errors import BadRequest, Conflict, Refused, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.handles import is_handle
-from sotbus.folder.settings import GUEST, HUB
 from sotbus.links import colleagues, folder_nodes, public, rights
 from sotbus.links.reply_path import why_no_reply
 from sotbus.links.spoke_relay import SpokeRelay
@@ -28,7 +27,7 @@ from sotbus.state.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed
 from sotbus.supervision.expect.asks import CHECK_S
 from sotbus.wire import results
 from sotbus.wire.address import Name, Subagent, parse
-from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.kinds import RecipientKind, Role
 from sotbus.wire.listing import Filter
 from sotbus.wire.message import check_sender, stamp
 from sotbus.wire.message_fields import CROSSING_FIELDS, check_fields, pick_fields
@@ -333,8 +332,8 @@ class PeerService:
         # Handle mail in a shared comm folder never crosses a link, so look for it in the inbox instead.
         snapshot = await self._router.snapshot(deadline)
         is_shared = snapshot.guest or not Entry.find_or_empty(snapshot.agents, got).is_on(self._router.host)
-        is_from_guest = peer.role == GUEST and not snapshot.guest
-        if (is_from_guest or (peer.role == HUB and is_shared)) and (sender.node == peer.name or peer.may(RELAYED)):
+        is_from_guest = peer.role == Role.GUEST and not snapshot.guest
+        if (is_from_guest or (peer.role == Role.HUB and is_shared)) and (sender.node == peer.name or peer.may(RELAYED)):
             entry = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)
             if entry is not None and (entry.node == self._node or is_from_guest):
                 return entry

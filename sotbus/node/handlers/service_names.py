@@ -11,6 +11,7 @@ from sotbus.client.session import service_mark
 from sotbus.errors import BadRequest
 from sotbus.state.values import in_thread
 from sotbus.wire import results
+from sotbus.wire.actions import ServiceAction
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -39,14 +40,14 @@ class ServiceNames:
 
     async def answer(self, request: ServiceRequest, caller: Caller, bound_s: float) -> results.Services:
         """Carry out a request's action. *Errors*: SotbusError."""
-        if request.action in ("register", "release"):
+        if request.action in (ServiceAction.REGISTER, ServiceAction.RELEASE):
             self._router.view.changed()
-        if request.action == "register":
+        if request.action == ServiceAction.REGISTER:
             return await in_thread(partial(self._register, request, caller), bound_s, self._threads)
-        if request.action == "release":
+        if request.action == ServiceAction.RELEASE:
             await self._release(request.name, caller, bound_s)
             return results.Services()
-        if request.action == "list":
+        if request.action == ServiceAction.LIST:
             return await self._list(bound_s)
         raise BadRequest("service: 'action' must be register, release or list")
 

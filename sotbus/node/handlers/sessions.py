@@ -17,6 +17,7 @@ from sotbus.state.sessions.names import name_in_commands
 from sotbus.state.values import in_thread
 from sotbus.supervision.pruning.probes import Probes
 from sotbus.wire import results
+from sotbus.wire.actions import Boundary, Farewell, PauseAction
 from sotbus.wire.address import Name
 from sotbus.wire.resolve.local import claims_on
 
@@ -150,7 +151,7 @@ class SessionService:
 
     async def pause(self, request: ops.PauseRequest, caller: Caller, bound_s: float) -> results.Paused:
         """Pause or resume sessions or a service. Any process of this user may ask, since it could edit their files."""
-        if request.action not in ("pause", "resume"):
+        if request.action not in tuple(PauseAction):
             raise BadRequest("pause: 'action' must be pause or resume")
         if bool(request.address) == request.everyone:
             raise BadRequest("pause: give either 'address' or 'everyone'")
@@ -164,13 +165,15 @@ class SessionService:
                 instance = await self._router.own_session(request.address, deadline)
                 service = self._service_pauses.find_session(instance, agents)
             if service is not None:
-                change_service = partial(self._service_pauses.change, service, is_paused=request.action == "pause")
+                change_service = partial(
+                    self._service_pauses.change, service, is_paused=request.action == PauseAction.PAUSE
+                )
                 await in_thread(change_service, bound_s, self._threads)
                 await self._router.snapshot(deadline, trio.current_time())  # so that the next send says so
                 return results.Paused(sessions=[service.name])
         change = partial(self._pauses.change, request.action, instance, request.after, bound_s / 4)
         sessions, stopped_after = await in_thread(change, bound_s, self._threads)
-        if request.action == "resume":
+        if request.action == PauseAction.RESUME:
             self._wakes.schedule.changed(*sessions)
         paused = results.Paused(sessions=sorted(map(name_in_commands, sessions)))
         if stopped_after:
@@ -187,7 +190,7 @@ class SessionService:
 
     async def release(self, request: ops.ReleaseRequest, caller: Caller, bound_s: float) -> None:
         """End the caller's session permanently."""
-        if request.ended not in ("closed", "released"):
+        if request.ended not in (Farewell.CLOSED, Farewell.RELEASED):
             raise BadRequest("release: 'ended' must be closed or released")
 
         def work() -> None:
@@ -228,9 +231,9 @@ class SessionService:
 
         def work() -> Child | None:
             session = self._auth.session(caller)
-            if request.action == "begin":
+            if request.action == Boundary.BEGIN:
                 return self._children.begin(session, request.agent_id, request.name)
-            if request.action == "end":
+            if request.action == Boundary.END:
                 child = self._children.end(session.instance, request.agent_id)
                 if child is not None:
                     with suppress(SotbusError):  # the periodic upkeep retries the hand-over
@@ -256,9 +259,9 @@ class SessionService:
 
         def work() -> None:
             parent = self._auth.session(caller).instance
-            if request.action == "begin":
+            if request.action == Boundary.BEGIN:
                 self._children.begin_tool(parent, request.id, request.agent_id)
-            elif request.action == "end":
+            elif request.action == Boundary.END:
                 self._children.end_tool(parent, request.id)
             else:
                 raise BadRequest("tool: 'action' must be begin or end")

@@ -18,7 +18,6 @@ from sotbus.config.peers import RELAYED
 from sotbus.core.send.admission import is_other_users_peer
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
 from sotbus.folder.registry.handles import is_handle
-from sotbus.folder.settings import GUEST, HUB, LINKED, PEER
 from sotbus.links import rights
 from sotbus.links.name_hints import NameHints
 from sotbus.links.reply_path import why_no_reply
@@ -54,6 +53,7 @@ from sotbus.wire.edits import EditsRequest
 from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
 from sotbus.wire.feed import FeedRequest
 from sotbus.wire.fields import Request
+from sotbus.wire.kinds import Role
 from sotbus.wire.message import OTHER_USER
 from sotbus.wire.oversight import OverseeRequest, OwnBoxesRequest
 from sotbus.wire.questions import OpenQuestionsRequest
@@ -88,10 +88,10 @@ AGENTS = frozenset([CallerKind.AGENT])
 OVERSEERS = AGENTS | {CallerKind.OVERSEER}
 """The callers of an operation that the person may also request from another of their boxes."""
 
-BOXES = frozenset([HUB, LINKED, GUEST])
+BOXES = frozenset([Role.HUB, Role.LINKED, Role.GUEST])
 """The roles of the peer nodes that exchange mail for handles (``@name``) with this node."""
 
-NODES = BOXES | {PEER}
+NODES = BOXES | {Role.PEER}
 
 FROM_LINKS = NODES | {CallerKind.OVERSEER}
 """The callers that say how long they wait. A hub must give up on the next node before that, or it gets the blame."""
@@ -495,7 +495,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
     operation.name: operation
     for operation in (
         _of_peers(peer_ops.PeerSend, PeerService.send),
-        _of_peers(peer_ops.GuestFile, PeerService.file_for_guest, frozenset([GUEST])),
+        _of_peers(peer_ops.GuestFile, PeerService.file_for_guest, frozenset([Role.GUEST])),
         _own(peer_ops.PeerMoved, BOXES, NodeService.moved),
         _of_peers(peer_ops.PeerRecipients, PeerService.recipients),
         _of_peers(peer_ops.PeerAllRecipients, PeerService.all_recipients),
@@ -542,7 +542,7 @@ def operation_for(name: str, kind: str) -> Operation[NodeService, Any]:
     operation = (kind in NODES and PEER_OPERATIONS.get(name)) or OPERATIONS.get(name)
     if operation is not None and kind in operation.callers:
         return operation
-    if operation is not None and kind == PEER and operation.callers >= BOXES:
+    if operation is not None and kind == Role.PEER and operation.callers >= BOXES:
         raise Refused(f"{name} is allowed only between a hub and its boxes, not for peers", "op_denied")
     raise Refused(f"unknown op: {bounded(name)}", "unknown_op")
 

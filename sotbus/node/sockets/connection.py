@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.client.kept import enter
-from sotbus.folder.settings import LINK
 from sotbus.links.links import WRITE_WAIT_S
 from sotbus.machine.namespaces import is_in_container
 from sotbus.machine.text import quoted, seconds
@@ -25,6 +24,7 @@ from sotbus.state.standstill import Standstill, elapsed_s
 from sotbus.state.values import ANSWER_S, LINK_S, Caller, CallerKind
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PROTOCOLS
 from sotbus.wire.frames import VERSION, Decoder, Frame, FrameError, encode
+from sotbus.wire.kinds import Role
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
 
 if TYPE_CHECKING:
@@ -195,7 +195,7 @@ class Connection:
             self.hello, self._version = frame.payload, frame.version
             name = frame.payload.get("name")
             self.name = name if isinstance(name, str) and name else self.name
-            self.is_link = self.process is None and frame.payload.get("role") == LINK
+            self.is_link = self.process is None and frame.payload.get("role") == Role.LINK
             named = frame.payload.get("conversation")
             if self.process is not None and isinstance(named, str):
                 self.process.conversation = named

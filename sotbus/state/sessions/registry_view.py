@@ -15,8 +15,8 @@ from sotbus.folder.lock.boots import REMEDY, clone_in
 from sotbus.folder.lock.gate import allows, read, refusal, refusal_hint
 from sotbus.folder.lock.managers import NONE, inbox_lock_manager
 from sotbus.folder.registry.registry import RegistryFile, RegistryMissing
-from sotbus.folder.settings import GUEST
 from sotbus.machine.threads import Worker
+from sotbus.wire.kinds import Role
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -162,7 +162,7 @@ class FolderView:
                     RegistryTrouble.MISSING if isinstance(error, RegistryMissing) else RegistryTrouble.UNREADABLE
                 )
         seen = RegistrySnapshot(
-            manager if may and own != NONE else None, refused, role == GUEST, self._agents, self._trouble, at
+            manager if may and own != NONE else None, refused, role == Role.GUEST, self._agents, self._trouble, at
         )
         if not (may or clone or seen.guest):
             seen.hint = refusal_hint(folder, box, own, record, topology)

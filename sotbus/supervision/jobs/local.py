@@ -294,7 +294,7 @@ class LocalJobs:
                 if is_over:
                     any_ended = True
                     if job.kind == JobKind.PID:
-                        self._end_process(job, why_over)
+                        self._end_process(job, why_over or ProcessEnd.EXITED)
                     elif deferred := self._end_command(job, why_over):
                         self._held.add(job.id)
                         held.append(deferred)
@@ -319,12 +319,12 @@ class LocalJobs:
         remove_quietly(self.folder.status(ending.job_id))
         self._held.discard(ending.job_id)
 
-    def _why_over(self, process: ProcessId) -> str:
-        """Return ``EXITED`` or another reason that a process is over, or ``""`` if it runs. *Errors*: OSError."""
+    def _why_over(self, process: ProcessId) -> ProcessEnd | None:
+        """Return the reason that a process is over, or None if it runs. *Errors*: OSError."""
         if process.boot != self._processes.boot:
-            return "the machine was restarted"
+            return ProcessEnd.REBOOTED
         if process.pidns != self._processes.pidns:
-            return "the node was restarted in another PID namespace"
+            return ProcessEnd.OUT_OF_SIGHT
         try:
             fields = stat_fields(process.pid, self._processes.proc)
         except PermissionError:  # hidepid: the pid now belongs to another user's process
@@ -334,9 +334,9 @@ class LocalJobs:
         is_same_process = len(fields) > STAT_START and fields[STAT_START] == str(process.start)
         if not is_same_process:  # the pid was reused
             return ProcessEnd.EXITED
-        return ""
+        return None
 
-    def _end_process(self, job: TrackedJob, why: str) -> None:
+    def _end_process(self, job: TrackedJob, why: ProcessEnd) -> None:
         """Record the end of a tracked process. Only its parent learns its exit status."""
         if why == ProcessEnd.EXITED:
             detail = "the process has exited; a tracked process has no exit status, so check its output"
@@ -344,13 +344,13 @@ class LocalJobs:
             duration_s = _age_s(job) if is_end_time_known else None
             status = replace(job.status, detail=detail, duration_s=duration_s)
         else:
-            status = replace(job.status, detail=why)
+            status = replace(job.status, detail=str(why))
         self._table.update([(job.id, replace(status, outcome=JobOutcome.UNKNOWN))])
 
-    def _end_command(self, job: TrackedJob, why: str) -> Ending | None:
+    def _end_command(self, job: TrackedJob, why: ProcessEnd | None) -> Ending | None:
         """Record the end of a supervised command, if it has one; but return it if schedulers must be asked first.
 
-        :param why: the reason that the supervisor is over, or ``""``. It must be determined before the status file is
+        :param why: the reason that the supervisor is over, or None. It must be determined before the status file is
             read, because a supervisor writes the file just before it exits.
 
         *Errors*: OSError.
@@ -369,7 +369,7 @@ class LocalJobs:
         self._store_end(ending, answers={})
         return None
 
-    def _end_without_result(self, job: TrackedJob, why: str, written: dict[str, Any] | None) -> None:
+    def _end_without_result(self, job: TrackedJob, why: ProcessEnd, written: dict[str, Any] | None) -> None:
         """Record an unknown outcome for a command whose supervisor is gone, or forget it if it never started.
 
         :param why: the reason that the supervisor is gone.
@@ -380,7 +380,7 @@ class LocalJobs:
             with suppress(NotFound):
                 self._table.forget(job.id)
         else:
-            detail = why
+            detail = str(why)
             if why == ProcessEnd.EXITED:
                 detail = self._lost(written or {})
             status = replace(job.status, outcome=JobOutcome.UNKNOWN, detail=detail)

@@ -12,6 +12,7 @@ from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.machine.files import error_reason
 from sotbus.state.filing import removal
 from sotbus.state.messages.index import Writes
+from sotbus.wire.actions import Farewell
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.operations import PROBE
 
@@ -55,7 +56,7 @@ class Probes:
         with self._mutex:
             for session in self._sessions():
                 if caller is not None and session.process == caller:
-                    self._instances.release(session, "released")
+                    self._instances.release(session, Farewell.RELEASED)
             ended = [session for session in self._sessions() if self._instances.has_ended(session.instance, math.inf)]
             for session in ended:
                 self._remove_mail(session)

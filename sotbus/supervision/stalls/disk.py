@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from sotbus.state.values import Outgoing
     from sotbus.supervision.jobs.table import JobTable
 
-CANNOT_WRITE, SUBJECT = "cannot-write", "disk"
+SUBJECT = "disk"
 
 HANG_S = 600.0
 """Seconds after which the person is told of a write that hangs. A file server may only be restarting."""

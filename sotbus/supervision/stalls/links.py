@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.errors import SotbusError
-from sotbus.folder.settings import HUB
 from sotbus.links.advice import advise_without_cause, needs_person
 from sotbus.links.status import LinkReports, link_statuses
 from sotbus.machine.network import is_online
@@ -20,6 +19,7 @@ from sotbus.machine.threads import run_in_thread
 from sotbus.supervision.stalls.stall import DOWN_S, LOGIN_S, Stall
 from sotbus.supervision.stalls.wording import WorkKind, list_counts
 from sotbus.wire.address import parse
+from sotbus.wire.kinds import Role
 from sotbus.wire.link_states import LinkCause
 from sotbus.wire.needs import StallCause
 
@@ -71,7 +71,7 @@ def _should_stay_up(peer: Peer, pool: Collection[str]) -> bool:
     """Check whether neither end of a link roams. A hub is outside the view only if this box does."""
     if peer.host in pool and not peer.is_colleague:
         return True
-    is_roaming_here = peer.role == HUB and not peer.view
+    is_roaming_here = peer.role == Role.HUB and not peer.view
     return not (peer.roams or is_roaming_here)
 
 

@@ -18,7 +18,7 @@ from zmq.utils import z85
 from sotbus.config import peers, peers_edit
 from sotbus.config.peers import Peer, clash
 from sotbus.errors import BadRequest, ConfigError
-from sotbus.folder.settings import GUEST, HUB, PEER
+from sotbus.wire.kinds import Role
 
 ONE = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"
 TWO = "rq:rM>}U?@Lns47E1%kR.o@n%FcmmsL/@{H8]yf7"
@@ -56,8 +56,8 @@ def test_each_host_has_its_own_file_even_in_a_shared_home() -> None:
 
 def test_peers_are_read_in_the_files_order(path: Path) -> None:
     assert peers.read(written(path, FILE)) == (
-        Peer("ann", "labhost", ONE, HUB, "tcp://labhost:7710"),
-        Peer("bob.smith", "box2", TWO, PEER, None),
+        Peer("ann", "labhost", ONE, Role.HUB, "tcp://labhost:7710"),
+        Peer("bob.smith", "box2", TWO, Role.PEER, None),
     )
 
 
@@ -273,8 +273,8 @@ def test_a_folder_at_the_files_path_is_an_error(path: Path) -> None:
 
 
 PEERS = (
-    Peer("ann", "labhost", ONE, HUB, "tcp://labhost:7710"),
-    Peer("bob.smith", "box2.example", TWO, GUEST),
+    Peer("ann", "labhost", ONE, Role.HUB, "tcp://labhost:7710"),
+    Peer("bob.smith", "box2.example", TWO, Role.GUEST),
 )
 
 
@@ -307,7 +307,7 @@ def test_a_new_peer_is_put_at_the_end_and_the_rest_stays_as_it_is(path: Path) ->
 
 
 def test_a_changed_peer_takes_the_place_of_the_old_one_and_comments_stay(path: Path) -> None:
-    new = Peer("ann", "labhost", "0" * 40, PEER)
+    new = Peer("ann", "labhost", "0" * 40, Role.PEER)
     assert peers_edit.put(written(path, FILE), new) == PEERS[0]
     assert peers.read(str(path))[0] == new
     text = path.read_text()
@@ -333,7 +333,7 @@ DOTTED = f'[peers]\n"ann.labhost".public_key = "{ONE}"\n"bob.box".public_key = "
 @pytest.mark.parametrize("host", ["labhost", "LabHost"])
 def test_a_file_in_any_toml_layout_is_edited_correctly(path: Path, text: str, host: str) -> None:
     other = peers.read(written(path, text))[1]
-    new = Peer("ann", host, "0" * 40, HUB, "tcp://[::1]:1")
+    new = Peer("ann", host, "0" * 40, Role.HUB, "tcp://[::1]:1")
     peers_edit.put(str(path), new)
     assert set(peers.read(str(path))) == {new, other}
     third = Peer("c", "box3", "1" * 40)
@@ -362,7 +362,7 @@ def test_any_series_of_edits_keeps_the_other_peers_and_every_comment_line(path, 
     expected = {peer.name: peer for peer in peers.read(written(path, f"# first\n{text}# last\n"))}
     for number in range(25):
         user, host = draw.choice([("ann", "labhost"), ("bob", "box"), ("bob.smith", "box2")])
-        peer = Peer(user, host, f"0#{number:038}", PEER, draw.choice([None, "tcp://h:1"]))
+        peer = Peer(user, host, f"0#{number:038}", Role.PEER, draw.choice([None, "tcp://h:1"]))
         if draw.random() < 0.5:
             assert peers_edit.remove(str(path), peer.name) == expected.pop(peer.name, None)
         else:
@@ -446,7 +446,7 @@ SECOND = f'[peers."bob.box"]\npublic_key = "{TWO}"\n'
 
 
 def test_an_entry_with_every_key_is_written_and_read_back(path):
-    peer = Peer("ann", "lab", ONE, HUB, None, "lab", ("send", "relayed"), ("guard", "@a"), True, False, True)
+    peer = Peer("ann", "lab", ONE, Role.HUB, None, "lab", ("send", "relayed"), ("guard", "@a"), True, False, True)
     peers_edit.put(str(path), peer)
     assert peers.read(str(path)) == (peer,)
     assert (peer.is_federated, peer.in_view, peer.may("send"), peer.may("list")) == (True, False, True, False)

@@ -12,9 +12,10 @@ from support.world import LOCAL, MACHINE, NFS, World
 from sotbus.api import BoxFacts, FolderDelivery
 from sotbus.config.loader import Config
 from sotbus.errors import FilingFailed
-from sotbus.folder.settings import GUEST, HUB, NO_TOPOLOGY, Topology
+from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.machine.box import host_problem
 from sotbus.plugin.defaults import DefaultBox
+from sotbus.wire.kinds import Role
 
 NONE_AT = f"none@{MACHINE}"
 IDENTITIES = (LOCAL, NFS, NONE_AT, "none", "ceph mon:/", "", None)
@@ -29,7 +30,7 @@ ON_A_DISK = (LOCAL, "local x")
 @pytest.mark.parametrize("own_folder", [False, True])
 def test_without_a_topology_every_box_is_the_hub_whatever_its_mount(identity: str | None, own_folder: bool) -> None:
     alone = Topology(None, own_folder)
-    assert alone.role(identity, "vm") == HUB
+    assert alone.role(identity, "vm") == Role.HUB
     assert not alone.configured
     assert not alone.is_linked(identity, "vm")
     assert alone.described(identity, "vm") == ""
@@ -43,7 +44,7 @@ def test_the_box_that_the_topology_names_is_the_hub_whatever_its_mount_and_its_c
     named: str, host: str, identity: str | None
 ) -> None:
     topology = Topology(named)
-    assert topology.role(identity, host) == HUB
+    assert topology.role(identity, host) == Role.HUB
     assert not topology.is_linked(identity, host)
     assert topology.described(identity, host) == "this box is the folder's hub"
 
@@ -52,7 +53,7 @@ def test_the_box_that_the_topology_names_is_the_hub_whatever_its_mount_and_its_c
 @pytest.mark.parametrize("topology", [Topology("far"), Topology(relayed=True), Topology("far", relayed=True)])
 @pytest.mark.parametrize("identity", ON_A_DISK)
 def test_a_box_whose_folder_is_on_its_own_disk_is_its_hub_and_a_linked_box(topology: Topology, identity: str) -> None:
-    assert topology.role(identity, "vm") == HUB
+    assert topology.role(identity, "vm") == Role.HUB
     assert topology.is_linked(identity, "vm")
 
 
@@ -62,14 +63,14 @@ def test_a_box_whose_folder_is_on_its_own_disk_is_its_hub_and_a_linked_box(topol
     "identity", [NFS, NONE_AT, "none", "ceph mon:/", "", None, "local", f"Local {MACHINE}", f" local {MACHINE}"]
 )
 def test_any_other_box_is_a_guest(topology: Topology, identity: str | None) -> None:
-    assert topology.role(identity, "vm") == GUEST
+    assert topology.role(identity, "vm") == Role.GUEST
     assert not topology.is_linked(identity, "vm")
 
 
 @pytest.mark.parametrize("identity", IDENTITIES)
 def test_a_box_configured_to_own_its_folder_is_its_hub_on_any_mount(identity: str | None) -> None:
     topology = Topology("far", own_folder=True)
-    assert topology.role(identity, "vm") == HUB
+    assert topology.role(identity, "vm") == Role.HUB
     assert topology.is_linked(identity, "vm")
     assert not topology.is_linked(identity, "far")
 
@@ -80,12 +81,12 @@ def test_a_box_configured_to_own_its_folder_is_its_hub_on_any_mount(identity: st
 )
 def test_another_name_is_another_box(named: str, host: str) -> None:
     assert not Topology(named).names(host)
-    assert Topology(named).role(NFS, host) == GUEST
+    assert Topology(named).role(NFS, host) == Role.GUEST
 
 
 def test_an_empty_hub_or_host_name_never_matches() -> None:
     assert not Topology("").configured
-    assert Topology("", relayed=True).role(NFS, "") == GUEST
+    assert Topology("", relayed=True).role(NFS, "") == Role.GUEST
 
 
 # Where it comes from

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from sotbus.admin.doctor.check import Check, NotChecked, ok, some, warning
 from sotbus.config.all_boxes import TABLE, apply_grants, why_not_covered, why_not_granted
 from sotbus.errors import SotbusError
-from sotbus.folder.settings import GUEST, LINKED
+from sotbus.wire.kinds import Role
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def all_boxes(place: Place) -> Check:
         )
     text = f"your boxes are open to those of {some(granted)}"
     for peer in peers:
-        if peer.role in (LINKED, GUEST) and (why := why_not_covered(peer, user)):
+        if peer.role in (Role.LINKED, Role.GUEST) and (why := why_not_covered(peer, user)):
             text += f"; {peer.name} is left out: {why}"
     return ok(text)
 

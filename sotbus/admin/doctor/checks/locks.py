@@ -18,12 +18,12 @@ from sotbus.folder.lock import declared, gate, mismatch
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.holder import Holder, HolderState, check_holder, own_record, parse, read_first_line
 from sotbus.folder.lock.managers import NONE, fresh_read_doubt, is_fallback
-from sotbus.folder.settings import GUEST, HUB
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin import unused_locks
 from sotbus.plugin.default_locks import FlockManager
 from sotbus.plugin.defaults import file_systems
 from sotbus.plugin.guard import GuardedLockManager
+from sotbus.wire.kinds import Role
 
 LONG_S = 60
 """Age above which the registry lock is stuck. A write takes milliseconds, and no command waits over 10 s for it."""
@@ -129,12 +129,12 @@ def record_manager(place: Place) -> Check:
     )
     if place.config_problem is not None:
         return fault(differs, FIX_CONFIG)
-    if place.role == GUEST:
+    if place.role == Role.GUEST:
         way, problem = node_checks.way_to_hub(place)
         if way:
             text = f"the record names {found.manager}, so this box cannot file mail directly"
             return node_checks.hub_obstacle(place, text) or ok(f"{text}; its mail goes {way}{place.role_described}")
-        if any(peer.role == HUB for peer in place.peers):
+        if any(peer.role == Role.HUB for peer in place.peers):
             return fault(f"{differs}, so its mail goes through its hub", problem.remedy)
         remedy = gate.guest_remedy(place.folder, found, place.topology, place.box)
         return fault(differs, f"{remedy}; or forward mail through this box's node: {problem.remedy}")
@@ -181,7 +181,7 @@ def _remedy(place: Place, first: str = "") -> str:
     """
     if place.config_problem is not None:
         return FIX_CONFIG
-    if place.identity is None and place.role == GUEST:
+    if place.identity is None and place.role == Role.GUEST:
         return FIX_MOUNT
     return gate.mend(place.topology, place.role, first)
 

@@ -17,12 +17,13 @@ from sotbus.client.session.relay import has_boxes
 from sotbus.config.loader import setup_record
 from sotbus.errors import SotbusError
 from sotbus.folder.lock import gate
-from sotbus.folder.settings import ENDPOINT, HUB, LINK
+from sotbus.folder.settings import ENDPOINT
 from sotbus.machine import NO_NODE, system
 from sotbus.machine.text import clock_difference, counted
 from sotbus.machine.times import DAY_S
 from sotbus.wire.boxes import BoxesRequest, ContactOutcome
 from sotbus.wire.edits import EditsRequest
+from sotbus.wire.kinds import Role
 from sotbus.wire.message import shown
 from sotbus.wire.operations import PeersRequest
 from sotbus.wire.results import LinkStatus
@@ -65,7 +66,7 @@ def node(place: Place) -> Check:
         return _report_down(place, down)
     if stuck := next((link for link in place.node.links if link.hint), None):  # a colleague's
         return warning(f"running (pid {place.node.pid}), link to {stuck.node} down: {stuck.why}", stuck.hint)
-    away = [f"{link.node} ({link.why})" for link in place.node.links if link.role == LINK and not link.up]
+    away = [f"{link.node} ({link.why})" for link in place.node.links if link.role == Role.LINK and not link.up]
     if away and not found.remedy:
         return warning(
             shown(f"running (pid {place.node.pid}), but no mail reaches a sot-comm box that is down: {some(away)}"),
@@ -197,7 +198,7 @@ def _check_running(place: Place) -> Check:
         raise NotChecked(f"a daemon is running but does not report its status: {view.strange}")
     if place.topology.names(place.box.declared_host):
         return _check_hub(place)
-    if view.hub is None and files_itself(place) and not _is_linked(place) and not _has_peer(place, HUB):
+    if view.hub is None and files_itself(place) and not _is_linked(place) and not _has_peer(place, Role.HUB):
         if view.absent:
             return ok(f"{NONE_NEEDED}: this box files its mail directly")
         return ok(f"{_describe_running(place)}; no hub is configured or needed: this box files its mail directly")
@@ -216,7 +217,7 @@ def _check_hub(place: Place) -> Check:
         return ok(f"{NONE_NEEDED}: no other box is linked to this one")
     if not view.serves(place.folder.root):
         return _wrong_folder(place)
-    if any(link.role != LINK for link in view.links) and not view.holds_links:  # sot-comm boxes use the socket
+    if any(link.role != Role.LINK for link in view.links) and not view.holds_links:  # sot-comm boxes use the socket
         where = place.config_path or "the config"
         return fault(
             f"running (pid {view.pid}), but no transport plugin is configured, so other boxes cannot reach it",
@@ -262,7 +263,7 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
     if link is None:
         return "", fault(
             f"running (pid {view.pid}), but no peer has the role hub, so mail cannot reach {topology.hub_name}",
-            f"run: kill -HUP {view.pid}" if _has_peer(place, HUB) else _trust_hub(topology.hub or "HOST"),
+            f"run: kill -HUP {view.pid}" if _has_peer(place, Role.HUB) else _trust_hub(topology.hub or "HOST"),
         )
     if link.up:
         return f"through this box's node to {link.node}", ok(f"running, link to {link.node} up")

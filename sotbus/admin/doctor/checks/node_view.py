@@ -11,9 +11,9 @@ from sotbus.client.node import RELAY_ENDPOINT, NodeClient
 from sotbus.client.served_folder import is_same_folder
 from sotbus.client.session.relay import endpoint_hint
 from sotbus.errors import Busy, Refused, SotbusError
-from sotbus.folder.settings import HUB
 from sotbus.machine.runtime_folder import NODE_LOCK, find_node_sockets, folders
 from sotbus.wire import subcodes
+from sotbus.wire.kinds import Role
 from sotbus.wire.operations import StatusRequest
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class NodeView:
 
         A node has at most one hub (:mod:`sotbus.config.peers`).
         """
-        return next((link for link in self.links if link.role == HUB), None)
+        return next((link for link in self.links if link.role == Role.HUB), None)
 
     @property
     def deaf(self) -> list[str]:

@@ -17,9 +17,9 @@ from sotbus.client.state_folder import find_state_folder
 from sotbus.config.all_boxes import apply_grants, why_not_covered
 from sotbus.config.peers import FORWARD
 from sotbus.errors import SotbusError
-from sotbus.folder.settings import GUEST, LINKED
 from sotbus.links.rights import as_known
 from sotbus.wire.address import UUID
+from sotbus.wire.kinds import Role
 from sotbus.wire.listing import ALL
 from sotbus.wire.resolve.nodes import KnownNode, select
 
@@ -77,7 +77,7 @@ class TargetFinder:
         self._place = place
         self._asks_node = asks_node
         self._here = KnownNode(place.own_node.user, place.own_node.host)
-        self._spokes = {peer.name: peer for peer in place.peers if peer.role in (LINKED, GUEST)}
+        self._spokes = {peer.name: peer for peer in place.peers if peer.role in (Role.LINKED, Role.GUEST)}
         granted = apply_grants(place.peers, place.config.all_boxes or {}, self._here.user)
         self._colleagues = {peer.name for peer in granted if peer.all_boxes}
         self._state = ""
