@@ -51,7 +51,7 @@ class Unanswered(Refused):
         self.state = receipt.state if receipt else "unknown"
 
 
-class Notes:
+class AskNotes:
     """The notes of one ``ask``. For a script they are printed only if it fails, because cron mails any output."""
 
     def __init__(self, given: Namespace) -> None:
@@ -132,7 +132,7 @@ def run_ask(given: Namespace) -> int:
 
 
 def _ask(given: Namespace, waiting_for_reply: ExitStack) -> int:
-    notes = Notes(given)
+    notes = AskNotes(given)
     wait_s = wait_time(given)
     try:
         client = open_client()
@@ -199,7 +199,7 @@ def wait_time(given: Namespace) -> float:
     return wait_s
 
 
-def _send_or_explain(client: Client, given: Namespace, text: str, wait_s: float, notes: Notes) -> SendResult:
+def _send_or_explain(client: Client, given: Namespace, text: str, wait_s: float, notes: AskNotes) -> SendResult:
     """Send the question. Ctrl-C comes too late if it has left already, so say that."""
     try:
         return _send(client, given, text, wait_s, notes)
@@ -208,7 +208,7 @@ def _send_or_explain(client: Client, given: Namespace, text: str, wait_s: float,
         raise
 
 
-def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Notes) -> SendResult:
+def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: AskNotes) -> SendResult:
     """Send the question. A caller that is in no session sends anonymously, and ``given.sender`` is then its name."""
     if given.sender is not None:
         return send_request(client, given, given.targets[0], text, wait_s=wait_s)
@@ -321,7 +321,7 @@ def print_text(line: str, prefix: str = "") -> int:
     return 0
 
 
-def mark_read(client: Client, given: Namespace, line: str, notes: Notes) -> None:
+def mark_read(client: Client, given: Namespace, line: str, notes: AskNotes) -> None:
     from sotbus.bus.blocking import pass_over
 
     try:

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from sotbus.wire.results import SendResult
 
 
-class Report:
+class CopyReport:
     """The printer of one command's results. ``recipients`` counts those found, and ``sent`` their copies.
 
     :param note: prints a note.
@@ -101,7 +101,7 @@ def run_send(given: Namespace) -> int:
         client = open_client()
         choose_sender(client, given)
         text = read_text(client, given)
-        report = Report(client, given, results, _print_note)
+        report = CopyReport(client, given, results, _print_note)
         send = partial(send_copies_blocking, make_node_client(client).call, take=report.add)
 
         def attempt(_: str) -> str:
@@ -124,7 +124,7 @@ def _run_as_caller(
     given: Namespace,
     text: str,
     run: Callable[[SendManyRequest], None],
-    report: Report,
+    report: CopyReport,
     wait_s: float = 0,
 ) -> None:
     """Run the send as the caller's session, or anonymously if it is in none. *Errors*: SotbusError, also for nobody."""
@@ -148,7 +148,7 @@ def _run_as_caller(
 class Answers:
     """The printer of the replies to one ``ask``. ``status`` is the exit status that they call for."""
 
-    def __init__(self, client: Client, given: Namespace, report: Report) -> None:
+    def __init__(self, client: Client, given: Namespace, report: CopyReport) -> None:
         self._client = client
         self._given = given
         self._report = report
@@ -221,13 +221,13 @@ class Answers:
 def run_ask(given: Namespace) -> int:
     """Ask each recipient, and print each reply as it comes."""
     results = Results(given)
-    notes = ask.Notes(given)
+    notes = ask.AskNotes(given)
     try:
         client = open_client()
         choose_sender(client, given)
         text = read_text(client, given)
         foreground = ask.find_foreground(client, given)
-        report = Report(client, given, results, notes.add)
+        report = CopyReport(client, given, results, notes.add)
         answers = Answers(client, given, report)
         with exit_if_orphaned(foreground):
             _run_as_caller(client, given, text, partial(_gather, client, given, answers), report, ask.wait_time(given))
