@@ -62,7 +62,7 @@ def remove_notes(state: str, wait_ids: Iterable[str]) -> None:
 
 
 @dataclass
-class Wait:
+class AskerWait:
     """One call of ``ask`` or ``gather``. Its questions carry ``id``.
 
     The caller sets ``is_settled`` if none of them needs a withdrawal any more.
@@ -87,12 +87,12 @@ class WaitEnder:
         self._unreported: list[str] = []
 
     @asynccontextmanager
-    async def waiting(self) -> AsyncIterator[Wait]:
+    async def waiting(self) -> AsyncIterator[AskerWait]:
         """Have the node withdraw the questions of the block, however it ends.
 
         *Cancellation*: is reported at once, even while a send goes on. That takes at most 5 s.
         """
-        wait = Wait()
+        wait = AskerWait()
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._end_when_cancelled, wait)
@@ -107,7 +107,7 @@ class WaitEnder:
             first = (failures or group.exceptions)[0]
             raise first from first.__cause__
 
-    async def _end_when_cancelled(self, wait: Wait) -> None:
+    async def _end_when_cancelled(self, wait: AskerWait) -> None:
         try:
             await trio.sleep_forever()
         finally:

@@ -38,13 +38,13 @@ GATHER_PASSES = 12
 """Maximum number of scheduler passes for which it waits."""
 
 
-class Job(Generic[T]):
+class SharedJob(Generic[T]):
     """One blocking call, and its result. ``callers`` counts the calls of :meth:`SharedThread.run` that wait for it.
 
     ``error`` is the call's exception, or NoThread if it could not be made.
     """
 
-    def __init__(self, work: Callable[[], T], done: Callable[[Job[T]], object] | None) -> None:
+    def __init__(self, work: Callable[[], T], done: Callable[[SharedJob[T]], object] | None) -> None:
         self.over = trio.Event()
         self.callers = 0
         self.has_begun = False
@@ -106,21 +106,21 @@ class SharedThread:
     def __init__(self, threads: trio.CapacityLimiter, do_jobs_wait: Callable[[], bool] = lambda: False) -> None:
         self._threads = threads
         self._do_jobs_wait = do_jobs_wait
-        self._waiting: deque[Job[Any]] = deque()
-        self._finished: deque[Job[Any]] = deque()
-        self._by_key: WeakValueDictionary[Hashable, Job[Any]] = WeakValueDictionary()
+        self._waiting: deque[SharedJob[Any]] = deque()
+        self._finished: deque[SharedJob[Any]] = deque()
+        self._by_key: WeakValueDictionary[Hashable, SharedJob[Any]] = WeakValueDictionary()
         self._shared_hop: _Hop | None = None  # the hop that takes the waiting jobs
         self._slow_at = math.inf
         self._calls = 0  # since the last hop ended
         self._is_crowded = False
         self._asleep: trio.CancelScope | None = None
 
-    def add(self, work: Callable[[], T], done: Callable[[Job[T]], object] | None = None) -> Job[T]:
+    def add(self, work: Callable[[], T], done: Callable[[SharedJob[T]], object] | None = None) -> SharedJob[T]:
         """Queue a job without starting a hop: it runs in the current one, or else the next. A job may call this too.
 
         :param done: called in the trio thread when the job is over. It must not raise.
         """
-        self._waiting.append(job := Job(work, done))
+        self._waiting.append(job := SharedJob(work, done))
         return job
 
     def start(self) -> None:
@@ -128,7 +128,7 @@ class SharedThread:
         self._calls += 1
         self._continue()
 
-    def withdraw(self, job: Job[Any]) -> bool:
+    def withdraw(self, job: SharedJob[Any]) -> bool:
         """Remove a job from the queue, so that it never runs. Return False if it has begun."""
         try:
             self._waiting.remove(job)
@@ -155,7 +155,7 @@ class SharedThread:
                 self.withdraw(job)
             raise
 
-    def _find_or_add(self, work: Callable[[], T], key: Hashable) -> Job[T]:
+    def _find_or_add(self, work: Callable[[], T], key: Hashable) -> SharedJob[T]:
         job = self._by_key.get(key)
         if job is None or job.has_begun or not job.callers or job.over.is_set():  # without callers, it was withdrawn
             job = self.add(work)
@@ -235,7 +235,7 @@ class SharedThread:
             self._finished.append(first)
             report()
 
-    def _work(self, hop: _Hop, job: Job[Any]) -> None:
+    def _work(self, hop: _Hop, job: SharedJob[Any]) -> None:
         """Run a job, and then the waiting ones for as long as this is the shared hop. This runs in the thread."""
         until = time.monotonic() + HOP_S
         while True:

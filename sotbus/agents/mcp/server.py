@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from mcp.server.context import ServerRequestContext
     from mcp_types import CallToolRequestParams, CallToolResult, ListToolsResult
 
-    from sotbus.client.ended_waits import Wait
+    from sotbus.client.ended_waits import AskerWait
     from sotbus.client.session.client import Client
     from sotbus.wire.sending import SendRequest, SendResult
 
@@ -213,7 +213,7 @@ class McpServer:
             self._out.expect(request_id, call)
             return found, call
 
-    async def _await_reply(self, call: ToolCall, wait: Wait) -> dict[str, Any]:
+    async def _await_reply(self, call: ToolCall, wait: AskerWait) -> dict[str, Any]:
         """Wait for the reply to the message that the ``ask`` tool has sent, and return the tool's result."""
         question = call.question
         assert question is not None

@@ -99,7 +99,7 @@ class ToolCall:
     def ask(self) -> SendResult:
         """Send the question in the call's arguments. *Errors*: SotbusError."""
         wait_s = self.given.pop("wait", ASK_S)
-        request = self._request().replace(wait_s=wait_s)
+        request = replace(self._request(), wait_s=wait_s)
         asked_at = time.monotonic()
         sent = self.submit(request)
         self.question = SentQuestion(request, sent, asked_at, yields=True)

@@ -11,6 +11,7 @@ such a session a *row*. The requests about rows work with any sot-comm daemon, n
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import autostart
@@ -339,7 +340,7 @@ def register_session(client: Client, **named: str) -> str:
             )
     conversation = "" if "harness" in named else own_conversation(client)
     handle = own_handle(client)
-    found = make_node_client(client).call(_registration(client, handle, conversation).replace(**named))
+    found = make_node_client(client).call(replace(_registration(client, handle, conversation), **named))
     with OwnRecordEditor(client) as record:
         _store_id(client, record, found.id, handle, own_conversation(client))
         record.harness = record.harness if record.shared else named.get("harness") or record.harness

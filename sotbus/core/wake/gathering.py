@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sotbus.core.wake.status import Statuses
     from sotbus.core.wake.wakers import Wakers
     from sotbus.folder.registry.entry import Entry
-    from sotbus.machine.shared_thread import Job, SharedThread
+    from sotbus.machine.shared_thread import SharedJob, SharedThread
     from sotbus.wire.resolve.directory import RegisteredSession
 
 
@@ -55,7 +55,7 @@ class Gatherer:
         self._jobs = jobs
         self._clock = clock
 
-    async def gather(self, session: RegisteredSession, queued: Job[WakeFacts] | None) -> WakeFacts:
+    async def gather(self, session: RegisteredSession, queued: SharedJob[WakeFacts] | None) -> WakeFacts:
         """Return the facts about a session. *Errors*: SotbusError, OSError.
 
         :param queued: the result of an earlier :meth:`queue`. Without one, this takes a thread hop.
@@ -65,7 +65,7 @@ class Gatherer:
             self._jobs.start()
         return await queued.result()
 
-    def queue(self, session: RegisteredSession, agents: Mapping[str, Any]) -> Job[WakeFacts]:
+    def queue(self, session: RegisteredSession, agents: Mapping[str, Any]) -> SharedJob[WakeFacts]:
         """Queue the reading of a session's facts for the current thread hop, or else the next. No I/O."""
         last = self._find_last_wake(session)
         return self._jobs.add(partial(self._read, session, last, agents))

@@ -33,12 +33,12 @@ if TYPE_CHECKING:
     from sotbus.core.wake.status import Statuses
     from sotbus.core.wake.wakers import Wakers
     from sotbus.core.wake.watchers import Watchers
-    from sotbus.machine.shared_thread import Job
+    from sotbus.machine.shared_thread import SharedJob
     from sotbus.state.log.log import EventLog
     from sotbus.state.sessions.instances import Instances
     from sotbus.wire.resolve.directory import RegisteredSession
 
-    DueSessions = list[tuple[RegisteredSession, Job[WakeFacts] | None]]
+    DueSessions = list[tuple[RegisteredSession, SharedJob[WakeFacts] | None]]
 
 LOOK_S = 2.0
 """Seconds between the wake loop's full passes, which find mail that inotify misses, and sessions due for a retry."""

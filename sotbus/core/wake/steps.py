@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sotbus.core.wake.recording import Recorder, Result
     from sotbus.core.wake.retries import Retry
     from sotbus.core.wake.wakers import Wakers
-    from sotbus.machine.shared_thread import Job, SharedThread
+    from sotbus.machine.shared_thread import SharedJob, SharedThread
     from sotbus.wire.resolve.directory import RegisteredSession
 
 
@@ -35,7 +35,7 @@ class WakeSteps:
         self._mail = mail
         self._jobs = jobs
 
-    async def wake(self, session: RegisteredSession, queued: Job[WakeFacts] | None = None) -> Retry | None:
+    async def wake(self, session: RegisteredSession, queued: SharedJob[WakeFacts] | None = None) -> Retry | None:
         """Wake a session if a wake is due. Return when to consider it again, or None if only new mail matters.
 
         :param queued: the reading of its facts, if the loop has already queued that.
@@ -53,7 +53,7 @@ class WakeSteps:
             return await self.wake(session)
         return retry
 
-    async def wake_guarded(self, session: RegisteredSession, queued: Job[WakeFacts] | None) -> Retry | None:
+    async def wake_guarded(self, session: RegisteredSession, queued: SharedJob[WakeFacts] | None) -> Retry | None:
         """Call :meth:`wake`, but record an error or a crash instead of raising it, so that other sessions go on."""
         with Step(f"session {session.instance}"):
             try:

@@ -33,7 +33,7 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.machine.shared_thread import Job
+    from sotbus.machine.shared_thread import SharedJob
     from sotbus.plugin.folder_delivery import FolderDelivery
     from sotbus.protocols import Filing
     from sotbus.state.filing.batch import WriteTarget
@@ -144,7 +144,7 @@ class MailboxWriter:
         self._queue = FilingQueue()
         self._counts = WriterStatistics()
         self._commit: GroupCommit | None = None
-        self._job: Job[None] | None = None  # runs ``_commit``
+        self._job: SharedJob[None] | None = None  # runs ``_commit``
         self._stopping = False
 
     @property
@@ -266,7 +266,7 @@ class MailboxWriter:
     def _threads(self, commit: GroupCommit) -> SharedThread:
         return self._workers.lock_waiters if commit.waits else self._workers.writing
 
-    def _end(self, commit: GroupCommit, job: Job[None]) -> None:
+    def _end(self, commit: GroupCommit, job: SharedJob[None]) -> None:
         """Pass a finished batch's results to the callers, and start the next batch if messages are waiting.
 
         This runs in the trio thread.
