@@ -340,7 +340,8 @@ def register_session(client: Client, **named: str) -> str:
             )
     conversation = "" if "harness" in named else own_conversation(client)
     handle = own_handle(client)
-    found = make_node_client(client).call(replace(_registration(client, handle, conversation), **named))
+    changes: dict[str, Any] = dict(named)
+    found = make_node_client(client).call(replace(_registration(client, handle, conversation), **changes))
     with OwnRecordEditor(client) as record:
         _store_id(client, record, found.id, handle, own_conversation(client))
         record.harness = record.harness if record.shared else named.get("harness") or record.harness

@@ -23,9 +23,7 @@ def test_a_named_holder_is_the_server_for_as_long_as_it_runs(tmp_path, monkeypat
         monkeypatch.setattr(fcntl, "flock", refuse)
     box = Box.here(os.environ)
     path = str(tmp_path / "lock")
-    parent = holder.own_record(box, fresh=True)
-    parent.pid = str(os.getppid())
-    parent.start = start_ticks(parent.pid)
+    parent = holder.own_record(box, fresh=True)._replace(pid=str(os.getppid()), start=start_ticks(os.getppid()))
     Path(path).write_text(f"{parent}\n")
     with pytest.raises(Conflict, match=f"stage is already being served by pid {parent.pid}"):
         ServerLock(path, "stage", box)
