@@ -40,6 +40,7 @@ from sotbus.comm import Box
 from sotbus.folder.mailbox.reader import advance, look_at
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.sessions.directory import LocalRecipients
 from sotbus.state.sessions.instances import Instances
 from sotbus.state.sessions.services import ServiceTable
@@ -215,7 +216,7 @@ def _alternate(places: Sequence[NodePlace], wake: str) -> dict[str, Traffic]:
 
 def _send_and_read(place: NodePlace, recipients: Iterator[str], length_s: float) -> int:
     """Send ``PER_S`` messages a second for ``length_s``, and return how many. Each is read ``TURN_S`` later."""
-    reader = place.client("reader").with_folder(StateMail(f"{place.base}/state/sotbus", "instance"))
+    reader = place.client("reader").with_folder(StateMail(DEFAULTS, f"{place.base}/state/sotbus", "instance"))
     ids, lag = list(islice(recipients, int(length_s * PER_S))), int(TURN_S * PER_S)
     with place.connect_agent() as sock:
         begun = time.monotonic()

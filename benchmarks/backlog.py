@@ -13,6 +13,7 @@ from benchmarks.harness import at_most, memory_mib, sized, until_idle
 from benchmarks.node_place import NodePlace
 from benchmarks.round_trip import Contender
 from sotbus.client.state_folder import StateMail
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
 
@@ -41,7 +42,9 @@ class Drain:
         self._mailbox = place.comm / "inbox" / f"{NAME}.jsonl"
         if reader == "pages":
             environ["TOKEN"] = place.sotbus("service", "register", NAME, "--token").split()[-1]
-            self._mailbox = Path(StateMail(str(place.base / "state" / "sotbus"), RecipientKind.SERVICE).inbox(NAME))
+            self._mailbox = Path(
+                StateMail(DEFAULTS, str(place.base / "state" / "sotbus"), RecipientKind.SERVICE).inbox(NAME)
+            )
         self._programs = Contender(stack, node, place.base / "log", environ, PROGRAMS)
         self._programs.start("client", sys.executable, reader)
 

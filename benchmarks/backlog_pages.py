@@ -29,6 +29,7 @@ from sotbus.client.session.mail import Mailbox
 from sotbus.client.state_folder import StateMail
 from sotbus.core.wake.backlog import read_backlog
 from sotbus.folder.mailbox import reader
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
 
@@ -82,7 +83,7 @@ def _node(stack: ExitStack, base: Path) -> tuple[NodePlace, int]:
 
 
 def _service_mailbox(place: NodePlace, name: str) -> Path:
-    return Path(StateMail(str(place.base / "state" / "sotbus"), RecipientKind.SERVICE).inbox(name))
+    return Path(StateMail(DEFAULTS, str(place.base / "state" / "sotbus"), RecipientKind.SERVICE).inbox(name))
 
 
 def mcp_inbox(stack: ExitStack, base: Path, size: int) -> Step:

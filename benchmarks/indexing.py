@@ -17,6 +17,7 @@ from benchmarks.harness import RegressionLimit, at_most, cpu_s, sized
 from benchmarks.node_place import NodePlace
 from benchmarks.past_mail import Party, PastMail
 from sotbus.client.state_folder import StateMail
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.messages.index import FILE
 
 MESSAGES = sized(2_000_000, 4000)
@@ -88,7 +89,7 @@ class Timer:
 
 def _write_past(place: NodePlace, own: Party) -> str:
     """Write a year's mail among past sessions, and return the ID of a question to ``own`` that it has answered."""
-    StateMail(str(place.base / "state" / "sotbus"), "instance").ensure()
+    StateMail(DEFAULTS, str(place.base / "state" / "sotbus"), "instance").ensure()
     (place.base / "state" / "sotbus").chmod(0o700)
     mail = PastMail(place)
     each, period_s = MESSAGES // GROUPS, 365 * DAY_S / GROUPS

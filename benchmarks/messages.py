@@ -16,6 +16,7 @@ from benchmarks.aging import Sender, unlimited_place
 from benchmarks.harness import RegressionLimit, at_most, in_blocks, ms, ratio, sized, timed, until_idle
 from benchmarks.node_place import NodePlace
 from sotbus.client.state_folder import FOLDERS, StateMail
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.messages.fates import Fates
 from sotbus.state.messages.index import MessageIndex
 from sotbus.state.messages.messages import MessageQueries
@@ -66,7 +67,7 @@ def receipts(base: Path) -> None:
     """What became of one of a million messages."""
     state = str(base / "state")
     store = Store(f"{state}/node.db")
-    folders = {kind: StateMail(state, kind) for kind in FOLDERS}
+    folders = {kind: StateMail(DEFAULTS, state, kind) for kind in FOLDERS}
     for folder in folders.values():
         folder.ensure()
     place = NodePlace(base, "vm")
@@ -113,7 +114,7 @@ def turns(base: Path) -> None:
             finally:
                 ended.set()
             sending.result()
-    mailbox = Path(StateMail(str(place.base / "state" / "sotbus"), "instance").inbox(own.id))
+    mailbox = Path(StateMail(DEFAULTS, str(place.base / "state" / "sotbus"), "instance").inbox(own.id))
     if (count := mailbox.read_bytes().count(b"\n")) != LEFT:
         raise RuntimeError(f"the session got {count} of its subagent's {LEFT} messages")
     print(f"the end of a turn with {LEFT} unread messages: {took_s:.2f} s; sends to others meanwhile: {ms(meanwhile)}")

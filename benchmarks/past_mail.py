@@ -19,6 +19,7 @@ from sotbus.client.state_folder import StateMail
 from sotbus.comm import Folder
 from sotbus.folder.folder import replace_file
 from sotbus.folder.mailbox import cursor
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.messages.lines import new_ulid
 from sotbus.wire import message
 
@@ -61,8 +62,8 @@ class PastMail:
         self._node = place.name
         self._state = place.base / "state" / "sotbus"
         self._handles = Folder(str(place.comm))
-        self._instances = StateMail(str(self._state), "instance")
-        self._services = StateMail(str(self._state), "service")
+        self._instances = StateMail(DEFAULTS, str(self._state), "instance")
+        self._services = StateMail(DEFAULTS, str(self._state), "service")
         self._chance = random.Random(0)
         self._texts = [json.dumps(text, ensure_ascii=False) for text in varied_texts(1000)]
         self._lines: dict[Mailbox, list[str]] = {}

@@ -16,6 +16,7 @@ from benchmarks.node_place import NodePlace
 from benchmarks.past_mail import varied_texts
 from sotbus.client.state_folder import StateMail
 from sotbus.folder.mailbox.reader import advance, look_at
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ class Session:
 
 
 def _work(place: NodePlace, number: int, ids: list[str], joined: Barrier, sent: Synchronized[int]) -> None:
-    mail = place.client("reader").with_folder(StateMail(str(place.base / "state" / "sotbus"), "instance"))
+    mail = place.client("reader").with_folder(StateMail(DEFAULTS, str(place.base / "state" / "sotbus"), "instance"))
     with closing(Sender(place, ids[number])) as sender:
         session = Session(sender, mail, ids[:number] + ids[number + 1 :])
         joined.wait()

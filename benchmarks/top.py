@@ -17,6 +17,7 @@ from benchmarks.node_place import SOTBUS, NodePlace, free_address, must, sending
 from sotbus.client.connection import encode
 from sotbus.client.state_folder import StateMail
 from sotbus.folder.mailbox.reader import advance, look_at
+from sotbus.plugin.catalog import DEFAULTS
 
 SESSIONS = sized(1000, 5)
 PER_S = 100
@@ -82,7 +83,7 @@ def _watch(places: list[NodePlace]) -> None:
             pids.append(stack.enter_context(place.running(links=min(1, len(pids)))))
             ids = stack.enter_context(crowd(place, SESSIONS // len(places), watchers=True))
             place.register()
-            reader = place.client("reader").with_folder(StateMail(f"{place.base}/state/sotbus", "instance"))
+            reader = place.client("reader").with_folder(StateMail(DEFAULTS, f"{place.base}/state/sotbus", "instance"))
             sock = stack.enter_context(place.connect_agent())
             sessions += [(name, sock, reader) for name in ids]
         environ = node.environ | {"TERM": "xterm-256color"}

@@ -15,6 +15,7 @@ from sotbus.cli.reading import MailView, choose_count, format_since
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.state_folder import StateMail, find_state_folder
 from sotbus.errors import GateRefused, NotHere, NotJoined, SotbusError
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.wire.boxes import command_on
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.sending import NameRequest
@@ -111,7 +112,7 @@ def _note_other_sessions(client: Client, given: Namespace, scope: Scope) -> None
     name = given.handle or scope.polled[0].owner
     if not name or name.startswith("@") or given.json or not feed_hints.is_for_person(client):
         return
-    folder = StateMail(find_state_folder(client)[0], RecipientKind.INSTANCE)
+    folder = StateMail(DEFAULTS, find_state_folder(client)[0], RecipientKind.INSTANCE)
     bearers = ask_for_bearers(client, name).sessions
     others = {bearer.id for bearer in bearers} - {box.key for box in (*scope.polled, *scope.related)}
     if any(os.path.exists(folder.inbox(instance)) for instance in others):

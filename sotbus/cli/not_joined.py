@@ -11,6 +11,7 @@ from sotbus.client.session.former_hosts import former_hosts
 from sotbus.client.session.session import ROOT_SUFFIX
 from sotbus.config.loader import config_folder
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable
+from sotbus.plugin.defaults import shared_files
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -62,7 +63,7 @@ def _elsewhere(client: Client) -> list[SelfFile]:
     found = []
     for path in paths:
         try:
-            file = self_file.read(path)
+            file = self_file.read(shared_files, path)
         except FolderError:
             continue
         if file is not None and file.handle in agents:

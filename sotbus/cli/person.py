@@ -14,6 +14,7 @@ from sotbus.client.session.record import Records
 from sotbus.errors import NeedsNode
 from sotbus.machine import confinement, shells
 from sotbus.machine.runtime_folder import peer_credentials
+from sotbus.plugin.defaults import harnesses
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -23,7 +24,7 @@ def is_plain_terminal(client: Client) -> bool:
     """Check that this command was typed at a terminal that is no session, and belongs to no agent or container."""
     if not shells.is_typed(client.box.proc) or _has_joined(client):
         return False
-    if any(client.environ.get(name) for name in (SERVICE_VARIABLE, *list_agent_variables())):
+    if any(client.environ.get(name) for name in (SERVICE_VARIABLE, *list_agent_variables(harnesses))):
         return False
     return _is_beside_node(client)
 

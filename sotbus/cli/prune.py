@@ -42,6 +42,7 @@ from sotbus.folder.registry import handles
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine import system
 from sotbus.machine.text import ago, bounded, counted
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.messages.lines import canonical_id
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import HUMAN
@@ -236,7 +237,7 @@ def _address_mailboxes(client: Client) -> tuple[list[Mailbox], list[str]]:
     boxes: list[Mailbox] = []
     files: list[str] = []
     for kind in (RecipientKind.INSTANCE, RecipientKind.SERVICE):
-        folder_client = client.with_folder(StateMail(state, kind))
+        folder_client = client.with_folder(StateMail(DEFAULTS, state, kind))
         listed = _files(folder_client)
         boxes += (box for box in _mailboxes_among(folder_client, listed) if box.key not in persons)
         files += listed

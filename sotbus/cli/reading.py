@@ -18,6 +18,7 @@ from sotbus.client.session.node_presence import is_contained
 from sotbus.client.state_folder import FOLDERS, StateMail, find_state_folder, is_foreign_state
 from sotbus.errors import Refused, SotbusError
 from sotbus.machine.text import bounded
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.wire import message, quotations
 from sotbus.wire.history import BearersRequest, SessionNameRequest, StoredLine
 from sotbus.wire.kinds import RecipientKind
@@ -108,7 +109,7 @@ class MailView:
         state, is_announced = find_state_folder(self.client)
         folders: dict[str, Client] = {RecipientKind.HANDLE: self.client}
         if is_announced or not is_foreign_state(self.client, state):
-            folders |= {kind: self.client.with_folder(StateMail(state, kind)) for kind in FOLDERS}
+            folders |= {kind: self.client.with_folder(StateMail(DEFAULTS, state, kind)) for kind in FOLDERS}
         return folders
 
     def read_thread(self, typed: str) -> list[FeedEntry | None]:

@@ -169,7 +169,7 @@ def _start(
     agent = harnesses.named(harnesses.recognise_harness(command[:1]))
     if agent:
         command = list(agent.harness.spawn_command(command, has_task=has_task, has_node=_has_node(client)))
-    environ = without_launcher(without_identity(client.environ)) | {
+    environ = without_launcher(without_identity(harnesses, client.environ)) | {
         "SOT_COMM_SELF_FILE": spawn.self_file,
         "PWD": folder,
     }
@@ -179,7 +179,7 @@ def _start(
     elif client.settings.terminal is not None:
         terminal = terminals.TerminalProgram(client.settings.terminal, folder, environ)
     else:
-        terminal = terminals.TmuxSession(spawn.handle, folder, without_identity(client.environ))
+        terminal = terminals.TmuxSession(spawn.handle, folder, without_identity(harnesses, client.environ))
     with terminal:
         try:
             terminal.open()

@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Protocol
 
 from sotbus.errors import FolderError
-from sotbus.folder.folder import Folder, make_folders, read_file, replace_file
-from sotbus.folder.lock.managers import FlockManager
-from sotbus.machine import mounts
+from sotbus.folder.folder import Folder, SharedFiles, make_folders, replace_file
+from sotbus.folder.lock.managers import FileLockManager
+from sotbus.machine.box import DefaultPlugins
 from sotbus.machine.files import error_reason
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def announce_state(client: Located, state: str) -> None:
     if find_state_folder(client) != (state, True):
         make_folders(client.folder.state)
         replace_file(_announcement(client), os.fsencode(state))
-    if _read_path(f"{state}/{SERVED_FILE}") != client.folder.root:
+    if _read_path(client.folder.files, f"{state}/{SERVED_FILE}") != client.folder.root:
         replace_file(f"{state}/{SERVED_FILE}", os.fsencode(client.folder.root))
 
 
@@ -73,7 +73,7 @@ def find_state_folder(client: Located) -> tuple[str, bool]:
     A node publishes that path in the comm folder (by default ``~/.sot-comm``). If none has done so, the path comes from
     the config and the environment, and ``is_published`` is false.
     """
-    announced = _read_path(_announcement(client))
+    announced = _read_path(client.folder.files, _announcement(client))
     if os.path.isabs(announced):
         return announced, True
     return state_path(client.environ, client.settings.node_state), False
@@ -84,7 +84,7 @@ def is_foreign_state(client: Located, state: str) -> bool:
 
     A caller that also names a socket has chosen that socket's node, and may read its mail.
     """
-    served = _read_path(f"{state}/{SERVED_FILE}") if client.folder.is_named else ""
+    served = _read_path(client.folder.files, f"{state}/{SERVED_FILE}") if client.folder.is_named else ""
     if not served:
         return False
     from sotbus.client.node import SOCKET, is_sotd_socket
@@ -96,9 +96,9 @@ def is_foreign_state(client: Located, state: str) -> bool:
     return not is_same_folder(served, client.folder.root)
 
 
-def _read_path(file: str) -> str:
+def _read_path(files: SharedFiles, file: str) -> str:
     try:
-        return os.fsdecode(read_file(file))
+        return os.fsdecode(files.read(file))
     except OSError:
         return ""
 
@@ -112,6 +112,11 @@ def _announcement(client: Located) -> str:
     return f"{client.folder.state}/state-folder.{client.box.declared_host}"
 
 
+def mail_root(state: str, kind: str) -> str:
+    """Return the path of the :class:`StateMail` for one kind of recipient."""
+    return f"{state}/mail/{FOLDERS[kind]}"
+
+
 class StateMail(Folder):
     """The mailboxes in the node's state folder for one kind of recipient: sessions, services or subagents.
 
@@ -121,11 +126,13 @@ class StateMail(Folder):
 
     __slots__ = ()
 
-    def __init__(self, state: str, kind: str) -> None:
-        super().__init__(f"{state}/mail/{FOLDERS[kind]}")
+    def __init__(self, plugins: DefaultPlugins, state: str, kind: str) -> None:
+        super().__init__(mail_root(state, kind), plugins=plugins)
         self.inboxes = self.cursors = self.state = self.root
-        disk = next(fs for fs in mounts.known() if fs.own_disk)  # on any mount, only this box uses the folder
-        self.manager: LockManager = FlockManager(f"{disk.lock_name} state folder")
+        disk = next(
+            fs for fs in plugins.file_systems.known() if fs.own_disk
+        )  # on any mount, only this box uses the folder
+        self.manager: LockManager = FileLockManager(f"{disk.lock_name} state folder", plugins.file_systems)
         self.own_manager = self.manager
 
     def inbox(self, key: str) -> str:

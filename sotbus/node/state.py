@@ -19,6 +19,7 @@ from sotbus.folder.settings import Settings
 from sotbus.machine.harnesses import make_harness_kind
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.times import DAY_S
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.harnesses import sessions_in_all_profiles
 from sotbus.state.filing.batch import WriteTarget
 from sotbus.state.filing.settling import settle_open
@@ -294,7 +295,7 @@ def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLi
     """
     targets = {}
     for kind in FOLDERS:
-        folder = StateMail(state, kind)
+        folder = StateMail(DEFAULTS, state, kind)
         folder.ensure()
         keep_folder(folder.root)
         folder.manager = Writes(folder.manager)

@@ -21,6 +21,7 @@ from sotbus.config.loader import cache_folder
 from sotbus.errors import NotJoined, RegistryUnreadable, SlotTaken
 from sotbus.folder.registry.entry import SPAWNING, Entry
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import wording
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ def has_lost_id(client: Client, record: Record) -> bool:
 
 def _saved_entry(client: Client) -> Entry | None:
     """Return the registry entry of the handle in the session's self file, or None if there is none to be read."""
-    own = self_file.read(client.session.own_path)
+    own = self_file.read(shared_files, client.session.own_path)
     try:
         return client.registry.find(own.handle) if own is not None else None
     except RegistryUnreadable:

@@ -17,6 +17,8 @@ from sotbus.client.state_folder import StateMail, find_state_folder, is_foreign_
 from sotbus.errors import BadHandle, NotHere, NotJoined, Refused, RegistryUnreadable, SotbusError
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import bounded
+from sotbus.plugin.catalog import DEFAULTS
+from sotbus.plugin.defaults import harnesses
 from sotbus.wire.boxes import command_on
 from sotbus.wire.history import Bearers, BearersRequest
 from sotbus.wire.kinds import RecipientKind
@@ -47,7 +49,7 @@ class Scope(NamedTuple):
 
 def is_agent(client: Client) -> bool:
     """Check whether an agent runs this command. In a sandbox, only its variables may show that."""
-    return bool(client.session.harness) or any(map(client.environ.get, list_agent_variables()))
+    return bool(client.session.harness) or any(map(client.environ.get, list_agent_variables(harnesses)))
 
 
 def may_read(client: Client, boxes: Iterable[Mailbox]) -> bool:
@@ -123,7 +125,7 @@ def find_service_mailbox(client: Client, name: str, *, or_released: bool = False
     is_released = claim == ""
     if claim in (None, PERSON_CLAIM) or (is_released and not or_released):
         return None
-    return Mailbox(client.with_folder(StateMail(state, RecipientKind.SERVICE)), name.lower())
+    return Mailbox(client.with_folder(StateMail(DEFAULTS, state, RecipientKind.SERVICE)), name.lower())
 
 
 def _for_label(client: Client, bearer: Bearer) -> Scope:
@@ -162,7 +164,9 @@ def list_followed_mailboxes(client: Client, instances: set[str]) -> list[Mailbox
             instances.add(record.instance)
             is_ours = partial(_has_id, records.RecordReader(path), record.instance)
             boxes.append(
-                Mailbox(client.with_folder(StateMail(state, RecipientKind.INSTANCE)), record.instance, is_ours)
+                Mailbox(
+                    client.with_folder(StateMail(DEFAULTS, state, RecipientKind.INSTANCE)), record.instance, is_ours
+                )
             )
     return boxes
 
@@ -182,7 +186,7 @@ def _for_session(client: Client, inboxes: list[Mailbox], handle: str, instance: 
     services = [name for name, claim in record.services.items() if is_running and state and _holds(state, name, claim)]
     for kind, key in list_mailboxes(record, (), services, lambda name: _find_entry(client, name)):
         if kind != RecipientKind.HANDLE and state:
-            boxes.append(Mailbox(client.with_folder(StateMail(state, kind)), key))
+            boxes.append(Mailbox(client.with_folder(StateMail(DEFAULTS, state, kind)), key))
         elif (
             kind == RecipientKind.HANDLE and key != handle and record.turn.activity and is_handle(key)
         ):  # a terminal polls only one
@@ -200,7 +204,7 @@ def _list_related(client: Client, record: records.Record) -> list[Mailbox]:
     keys += [(RecipientKind.INSTANCE, name) for name in dict.fromkeys(earlier)]
     if not (keys and (state := _find_state(client))):
         return []
-    return [Mailbox(client.with_folder(StateMail(state, kind)), key) for kind, key in keys]
+    return [Mailbox(client.with_folder(StateMail(DEFAULTS, state, kind)), key) for kind, key in keys]
 
 
 def _find_state(client: Client) -> str:

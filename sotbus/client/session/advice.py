@@ -8,7 +8,6 @@ from sotbus.client.session.recipient_note import will_be_woken
 from sotbus.client.session.record import load_own_record
 from sotbus.client.session.record_parts import REFILL_S
 from sotbus.client.session.states import PauseReason
-from sotbus.machine import harnesses
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -30,7 +29,7 @@ def for_job(client: Client) -> str:
         )
     if is_woken:
         return "One message will wake you when it ends. Do not wait or poll for it; you can end your turn."
-    if harnesses.named(client.session.harness):
+    if client.box.harnesses.named(client.session.harness):
         return "You will get one message when it ends, but it will not wake you; wait for it with 'sotbus poll --wait'."
     return "You will get one message when it ends; read it with 'sotbus poll --wait'."
 

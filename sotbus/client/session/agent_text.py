@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.record import Records
 from sotbus.client.session.self_file import row_leaf
 from sotbus.client.state_folder import find_state_folder
-from sotbus.folder.folder import create_file, make_folders, read_file, remove_quietly
+from sotbus.folder.folder import create_file, make_folders, remove_quietly
 
 if TYPE_CHECKING:
     from sotbus.client.session.record import Record
@@ -65,7 +65,9 @@ def load_text(client: Located, record: Record, kind: TextKind, at: float) -> str
     if not at:
         return ""
     try:
-        stored_at, _, text = read_file(_path(client, record, kind)).decode(errors="replace").partition("\n")
+        stored_at, _, text = (
+            client.folder.files.read(_path(client, record, kind)).decode(errors="replace").partition("\n")
+        )
     except OSError:
         return ""
     return text if stored_at == repr(at) else ""

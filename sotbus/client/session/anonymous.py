@@ -53,7 +53,7 @@ def default_name(client: Client) -> str:
     That is its handle if it has joined where the node cannot verify it, as in a container. Otherwise it is ``script``.
     """
     try:
-        own = self_file.read(client.session.own_path)
+        own = self_file.read(client.folder.files, client.session.own_path)
         if own and client.session.recorded_by(client.registry.find(own.handle)):
             return clean_script_name(own.handle)
         return clean_script_name(client.foreign_handle() or SCRIPT)

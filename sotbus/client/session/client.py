@@ -130,7 +130,9 @@ class Client(Context):
             session = session_here(self.folder, self.box, self.environ, root, parent, below=self.acts_for)
             session.subagent = subagent
         elif session.harness:
-            session.subagent = find_subagent(session.harness, self.environ, session.shell_pid, self.box.proc)
+            session.subagent = find_subagent(
+                session.harness, self.environ, session.shell_pid, self.box.proc, harnesses=self.box.harnesses
+            )
         session.find_elsewhere = self._find_elsewhere
         if session.conversation and session.shared.pid and not session.guarded and self._is_fork(session):
             session.become_fork()
@@ -180,7 +182,7 @@ class Client(Context):
         """
         if os.path.lexists(session.fork_path):
             return True
-        usual = self_file.read(session.own_path)
+        usual = self_file.read(self.folder.files, session.own_path)
         try:
             entry = self.registry.find(usual.handle) if usual else None
         except RegistryUnreadable:
@@ -226,7 +228,7 @@ class Client(Context):
             return False  # a script's own $SOT_COMM_SELF_FILE is valid in one project only
         for root in filter(None, (record.root_for(folder), *record.handles)):
             there = self._session_in(root)
-            own = self_file.read(there.own_path)
+            own = self_file.read(self.folder.files, there.own_path)
             if own is not None and own.root == root:
                 there.subagent = session.subagent  # an MCP call may have named it
                 self._project, self._session = Project(root, own.repo), there
@@ -279,7 +281,7 @@ class Client(Context):
                 agents = None
         session, root = self.session, self.project.root
         session.check_named()
-        own = self_file.read(session.own_path)
+        own = self_file.read(self.folder.files, session.own_path)
         if own is not None and own.root == root:
             entry = Entry.find(agents, own.handle) if agents is not None else None
             session.check_gate(entry)
@@ -291,7 +293,7 @@ class Client(Context):
             return self.identity(agents, check=check, reads=reads)
         if own is not None:
             self.notify(f"note: ignoring {session.own_path}: it holds @{own.handle} for another project, {own.root}")
-        elif self_file.legacy(session.own_path)[0]:
+        elif self_file.legacy(self.folder.files, session.own_path)[0]:
             self.notify(f"note: ignoring {session.own_path}: it has no valid root= line")
         shared = self._shared()
         if shared is not None and shared.root == root and agents is not None:
@@ -313,9 +315,9 @@ class Client(Context):
         """
         if self._session is None:
             path = pinned_path(self.environ, self.folder, self.box.declared_host)
-            saved = self_file.read(path) if path else None
+            saved = self_file.read(self.folder.files, path) if path else None
             return saved.handle if saved else ""
-        saved = self_file.read(self._session.own_path)
+        saved = self_file.read(self.folder.files, self._session.own_path)
         return saved.handle if saved else self.foreign_handle()
 
     def foreign_handle(self) -> str:
@@ -323,7 +325,7 @@ class Client(Context):
 
         Outside a row, such a program saves it only in the machine-wide self file. *Errors*: FolderError.
         """
-        saved = self_file.read(self.session.own_path) or self._shared()
+        saved = self_file.read(self.folder.files, self.session.own_path) or self._shared()
         if saved is None or saved.root != self.project.root:
             return ""
         try:
@@ -342,7 +344,7 @@ class Client(Context):
         if self.session.shared_path is None or self.session.conversation:
             return None
         try:
-            return self_file.read(self.session.shared_path)
+            return self_file.read(self.folder.files, self.session.shared_path)
         except FolderError as error:
             self.notify(f"note: {error}")
             return None

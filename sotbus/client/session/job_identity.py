@@ -19,7 +19,7 @@ from sotbus.client.session.record import load_own_record
 from sotbus.client.session.session import SHARED_PID
 from sotbus.errors import NotJoined
 from sotbus.folder.registry.handles import is_handle
-from sotbus.machine import harnesses
+from sotbus.machine.harnesses import HarnessTable
 from sotbus.machine.processes import JOB_VARIABLE
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ IDENTITY_VARIABLES = (
 """The variables that identify a session, besides those of the agent programs."""
 
 
-def list_agent_variables() -> set[str]:
+def list_agent_variables(harnesses: HarnessTable) -> set[str]:
     """Return the names of the variables that agent programs set for their commands."""
     names = set()
     for kind in harnesses.known():
@@ -42,9 +42,9 @@ def list_agent_variables() -> set[str]:
     return names
 
 
-def without_identity(environ: Mapping[str, str]) -> dict[str, str]:
+def without_identity(harnesses: HarnessTable, environ: Mapping[str, str]) -> dict[str, str]:
     """Return a copy of an environment without the variables that identify a session, conversation or subagent."""
-    identity = {*IDENTITY_VARIABLES, *list_agent_variables()}
+    identity = {*IDENTITY_VARIABLES, *list_agent_variables(harnesses)}
     return {name: value for name, value in environ.items() if name not in identity}
 
 
@@ -63,4 +63,4 @@ def job_environment(client: Client) -> dict[str, str]:
         pass
     handles.update(load_own_record(client).handles.values())
     marker = ":".join((os.urandom(6).hex(), *sorted(filter(is_handle, handles))))
-    return without_identity(client.environ) | {JOB_VARIABLE: marker}
+    return without_identity(client.box.harnesses, client.environ) | {JOB_VARIABLE: marker}

@@ -27,7 +27,7 @@ from sotbus.errors import (
     RegistryWriteFailed,
     SlotTaken,
 )
-from sotbus.folder.folder import open_regular, sync_folder
+from sotbus.folder.folder import sync_folder
 from sotbus.folder.mailbox import reader
 from sotbus.folder.registry import default_handles, handles
 from sotbus.folder.registry.entry import LIVE_S, Entry
@@ -104,12 +104,12 @@ def choose_handle(
     if handles.is_handle(previous) and not is_taken(previous) and _may_resume(client, Entry.find(agents, previous)):
         return previous, ""
 
-    saved = self_file.read(session.own_path)
+    saved = self_file.read(client.folder.files, session.own_path)
     if saved is not None and saved.root == root and is_free_for_project(saved.handle):
         return saved.handle, ""
 
     if session.shared_path is not None and not session.conversation:
-        last_joined = self_file.read(session.shared_path)
+        last_joined = self_file.read(client.folder.files, session.shared_path)
         if last_joined is not None and last_joined.root == root and is_free_for_project(last_joined.handle):
             entry = Entry.find(agents, last_joined.handle)
             is_withheld = not as_sot_comm and _is_withheld_leftover(client, last_joined.handle, entry)
@@ -212,7 +212,7 @@ def owner_before(client: Client, agents: Mapping[str, Any], inboxes: ProjectInbo
 
     Return None if that was the caller's project, and ``""`` if it is unknown.
     """
-    own, root = self_file.read(client.session.own_path), Entry.find_or_empty(agents, handle).root
+    own, root = self_file.read(client.folder.files, client.session.own_path), Entry.find_or_empty(agents, handle).root
     if root == client.project.root or (own is not None and (own.handle, own.root) == (handle, client.project.root)):
         return None
     return root or inboxes.find_other_root(handle)
@@ -224,7 +224,7 @@ def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]
     A session that is identified by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` has one handle across all projects.
     Any other session has one per project, so only its entries in this project are deleted.
     """
-    session, own = client.session, self_file.read(client.session.own_path)
+    session, own = client.session, self_file.read(client.folder.files, client.session.own_path)
     host, root, guarded = client.box.declared_host, client.project.root, session.guarded
     left: list[str] = []
     for handle, entry in Entry.items(agents):
@@ -419,7 +419,7 @@ def join(
     session.check_named()
     session.check_names()
     _check_slot(client, repin)
-    saved = self_file.read(session.own_path)
+    saved = self_file.read(client.folder.files, session.own_path)
     saved_entry = None
     if saved is not None:
         with suppress(RegistryUnreadable):
@@ -669,11 +669,11 @@ def _check_slot(client: Client, repin: bool) -> None:
     session, project = client.session, client.project
     # In the self-file folder, even a damaged file is a self file. Elsewhere, it could be anything.
     if os.path.dirname(session.own_path) != client.folder.selves:
-        self_file.check_replaceable(session.own_path)
+        self_file.check_replaceable(client.folder.files, session.own_path)
     if repin or not session.guarded:
         return
-    there = self_file.read(session.own_path)
-    other, repo = self_file.legacy(session.own_path)
+    there = self_file.read(client.folder.files, session.own_path)
+    other, repo = self_file.legacy(client.folder.files, session.own_path)
     if there is not None and there.root != project.root:
         raise SlotTaken(
             f"{session.own_path} holds @{there.handle} for another project ({there.root}); nothing was written",
@@ -699,7 +699,7 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
             step = session.shared_path
             self_file.write(session.shared_path, identity)
         step = folder.inbox(identity.handle)
-        fd = open_regular(step, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+        fd = client.folder.files.open(step, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         try:
             system.sync_file(fd)
         finally:
@@ -786,7 +786,7 @@ def _drop_self_files(client: Client, identity: SelfFile) -> None:
     The machine-wide self file is removed before the session's own, so that an interrupted leave can be repeated.
     """
     for path in filter(None, (client.session.shared_path, client.session.own_path)):
-        there = self_file.read(path)
+        there = self_file.read(client.folder.files, path)
         if there is not None and (there.handle, there.root) == (identity.handle, identity.root):
             try:
                 os.unlink(path)

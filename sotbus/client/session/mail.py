@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, TypeVar
 from sotbus.client.session.budget import passes_pause
 from sotbus.client.session.mailboxes import list_mailboxes
 from sotbus.client.session.record import OwnRecordEditor, Record, RecordReader, load_own_record, own_record_path
-from sotbus.client.state_folder import StateMail, find_state_folder, is_foreign_state
+from sotbus.client.state_folder import StateMail, find_state_folder, is_foreign_state, mail_root
 from sotbus.errors import FolderError, GateRefused, NotHere, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.folder.folder import refresh_folder
 from sotbus.folder.mailbox import reader
@@ -70,7 +70,7 @@ The dict is saved when the agent is notified of mail.
 
 def claim_path(state: str, name: str) -> str:
     """Return the path of a service's claim file, which says which process may read the service's mailbox."""
-    return f"{StateMail(state, 'service').root}/{name.lower()}{CLAIM_SUFFIX}"
+    return f"{mail_root(state, 'service')}/{name.lower()}{CLAIM_SUFFIX}"
 
 
 def read_claim(state: str, name: str) -> str | None:
@@ -254,7 +254,7 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
 
 def subagent_mailbox(client: Client, agent_id: str) -> Mailbox:
     """Return the mailbox of one of this session's subagents. *Errors*: NotJoined."""
-    folder = StateMail(find_state_folder(client)[0], "subagent")
+    folder = StateMail(client.box.plugins, find_state_folder(client)[0], "subagent")
     return Mailbox(client.with_folder(folder), f"{find_parent_id(client)}/{agent_id}")
 
 
@@ -292,7 +292,7 @@ def _person_mailboxes(client: Client) -> Mailboxes:
 
     name = find_inbox(client).mailbox.lower()
     state, _ = find_state_folder(client)
-    return Mailboxes([Mailbox(client.with_folder(StateMail(state, "service")), name)])
+    return Mailboxes([Mailbox(client.with_folder(StateMail(client.box.plugins, state, "service")), name)])
 
 
 def named_inbox(client: Client, named: str) -> Mailbox:
@@ -301,7 +301,9 @@ def named_inbox(client: Client, named: str) -> Mailbox:
     *Errors*: NotHere, BadHandle, GateRefused, RegistryUnreadable, FolderError.
     """
     inbox = Mailbox(client, handles.check(named.removeprefix("@")))
-    if ancestry(os.getpid(), client.box.proc).job:  # other callers need not be identified
+    if ancestry(
+        os.getpid(), client.box.proc, harnesses=client.box.harnesses
+    ).job:  # other callers need not be identified
         client.session.check_not_barred(inbox.key, client.registry.find(inbox.key))
     if not inbox.exists() and inbox.key not in client.registry.agents():
         hint = suggest(inbox.key, client.registry.agents(), "run 'sotbus list' to list handles")
@@ -368,12 +370,12 @@ def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
         was_ours = still
         return still
 
-    return Mailbox(client.with_folder(StateMail(state, "instance")), instance, is_ours)
+    return Mailbox(client.with_folder(StateMail(client.box.plugins, state, "instance")), instance, is_ours)
 
 
 def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailbox:
     """Return a service's mailbox, which is readable only while the session holds the service."""
-    folder = client.with_folder(StateMail(state, "service"))
+    folder = client.with_folder(StateMail(client.box.plugins, state, "service"))
 
     def is_ours() -> bool:
         latest = claim and load_own_record(client).services.get(name, claim)  # the session may register again

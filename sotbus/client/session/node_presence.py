@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.folder.folder import make_folder, open_regular, replace_file
+from sotbus.folder.folder import make_folder, replace_file
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE, pid_namespace
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ class NodePresence:
         self.pidns: str | None = None
         self.runs = False
         try:
-            with open(open_regular(_path(context.folder, host)), "rb", buffering=0) as file:
+            with open(context.folder.files.open(_path(context.folder, host)), "rb", buffering=0) as file:
                 self.pidns = file.read(MAX_BYTES).decode("ascii", "replace")
                 self.runs = os.fstat(file.fileno()).st_mtime > context.clock() - FRESH_S
         except (OSError, ValueError):

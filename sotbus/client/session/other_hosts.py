@@ -6,7 +6,6 @@ import os
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.record import Records
-from sotbus.folder.folder import fresh_stat
 
 if TYPE_CHECKING:
     from sotbus.folder.context import Context
@@ -19,4 +18,8 @@ def list_other_hosts(context: Context, instance: str = "") -> list[str]:
         hosts = sorted(set(os.listdir(folder.records(""))) - {box.declared_host})
     except OSError:
         return []
-    return [host for host in hosts if not instance or fresh_stat(Records(folder, box, host).path_of_id(instance))]
+    return [
+        host
+        for host in hosts
+        if not instance or context.folder.files.fresh_stat(Records(folder, box, host).path_of_id(instance))
+    ]

@@ -16,7 +16,7 @@ from sotbus.client.session.provider import Provider
 from sotbus.client.session.record import Records, paths_in
 from sotbus.client.session.states import Restricted
 from sotbus.client.state_folder import state_path
-from sotbus.folder.folder import make_folders, read_file, remove_quietly, replace_file
+from sotbus.folder.folder import make_folders, remove_quietly, replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -86,7 +86,7 @@ def store(client: Located, record: Record, restrictions: Restrictions) -> None:
 def load(client: Located, record: Record) -> Restrictions | None:
     """Return the restrictions of a record's conversation, or None if it had some that cannot be read."""
     try:
-        stored = dict(json.loads(read_file(_path(client, record))))
+        stored = dict(json.loads(client.folder.files.read(_path(client, record))))
         provider = stored.pop("provider", None)
         return Restrictions(**stored, provider=Provider(**provider) if provider else None)
     except FileNotFoundError:

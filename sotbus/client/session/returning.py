@@ -32,7 +32,7 @@ def register_caller(client: Client) -> bool:
 
 
 def _has_joined(client: Client) -> bool:
-    own = self_file.read(client.session.own_path)
+    own = self_file.read(client.folder.files, client.session.own_path)
     return own.root == client.project.root if own else bool(client.foreign_handle())
 
 

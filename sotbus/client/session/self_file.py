@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from sotbus.errors import FolderError
-from sotbus.folder.folder import read_start, replace_file
+from sotbus.folder.folder import SharedFiles, replace_file
 from sotbus.folder.registry.handles import HANDLE_BYTES, is_handle
 from sotbus.machine.files import error_reason
 
@@ -30,35 +30,35 @@ class SelfFile:
         self.root = root
 
 
-def read(path: str) -> SelfFile | None:
+def read(files: SharedFiles, path: str) -> SelfFile | None:
     """Read a session's saved handle and project. Return None if the file is missing, incomplete or has no valid handle.
 
     *Errors*: :class:`FolderError` if the file exists but cannot be read.
     """
-    lines = _lines(path)
+    lines = _lines(files, path)
     if len(lines) < 3 or not lines[2].startswith("root=") or not lines[1].startswith("repo="):
         return None
     handle, repo, root = lines[0], lines[1][5:], lines[2][5:]
     return SelfFile(handle, repo, root) if root and is_handle(handle) else None
 
 
-def legacy(path: str) -> tuple[str, str]:
+def legacy(files: SharedFiles, path: str) -> tuple[str, str]:
     """Return the handle and project name saved in a self file, even an old file without a ``root=`` line.
 
     A missing part is ``""``.
     """
-    lines = _lines(path)
+    lines = _lines(files, path)
     return lines[0].strip(), lines[1][5:] if len(lines) > 1 and lines[1].startswith("repo=") else ""
 
 
-def check_replaceable(path: str) -> None:
+def check_replaceable(files: SharedFiles, path: str) -> None:
     """Check that writing a self file would not overwrite an unrelated file, such as a script or a token.
 
     An empty file may be replaced, and so may a self file of any release that wrote a ``repo=`` line.
 
     *Errors*: :class:`FolderError`, also if the file cannot be read.
     """
-    lines = _lines(path)
+    lines = _lines(files, path)
     if len(lines) > 1 and lines[1].startswith("repo=") and not os.fsencode(lines[0]).translate(None, HANDLE_BYTES):
         return
     if any(line.strip("\0 \t\r") for line in lines):
@@ -68,13 +68,15 @@ def check_replaceable(path: str) -> None:
         )
 
 
-def _lines(path: str) -> list[str]:
+def _lines(files: SharedFiles, path: str) -> list[str]:
     """Return the lines in a file's first 64 KiB, or one empty line if the file does not exist.
 
     *Errors*: :class:`FolderError`.
     """
     try:
-        return os.fsdecode(read_start(path, follow=True)).split("\n")  # $SOT_COMM_SELF_FILE may name a symbolic link
+        return os.fsdecode(files.read_start(path, follow=True)).split(
+            "\n"
+        )  # $SOT_COMM_SELF_FILE may name a symbolic link
     except (FileNotFoundError, NotADirectoryError):
         return [""]
     except OSError as error:

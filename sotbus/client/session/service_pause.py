@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.record import RecordReader, own_record_path
 from sotbus.client.session.states import PauseReason
 from sotbus.errors import FolderError, RegistryUnreadable
-from sotbus.folder.folder import open_regular, sync_folder
+from sotbus.folder.folder import sync_folder
 from sotbus.folder.registry.registry import RegistryFile
 from sotbus.machine.files import error_reason, is_there
 
@@ -40,7 +40,7 @@ def set_registered(folder: Folder, key: str, *, is_paused: bool) -> None:
     """Pause or resume a registered service. *Durability*: synced when this returns. *Errors*: OSError."""
     path = _mark_path(folder, key)
     if is_paused:
-        os.close(open_regular(path, os.O_WRONLY | os.O_CREAT))
+        os.close(folder.files.open(path, os.O_WRONLY | os.O_CREAT))
     elif is_there(path):
         os.unlink(path)
     else:

@@ -20,7 +20,7 @@ from sotbus.client.session.project_inboxes import ProjectInboxes
 from sotbus.client.session.register import register_session
 from sotbus.client.session.self_file import SelfFile
 from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
-from sotbus.folder.folder import make_folder, read_file, remove_quietly, replace_file
+from sotbus.folder.folder import make_folder, remove_quietly, replace_file
 from sotbus.folder.mailbox import cursor, reader
 from sotbus.folder.registry import default_handles, handles
 from sotbus.folder.registry.entry import SPAWNING, Entry
@@ -405,7 +405,7 @@ def _exited_before_joining(client: Client, handle: str, entry: Entry) -> bool:
 
 def _read_record(client: Client, handle: str) -> dict[str, Any]:
     with suppress(OSError, ValueError, TypeError):
-        return dict(json.loads(read_file(_record_path(client, handle))))
+        return dict(json.loads(client.folder.files.read(_record_path(client, handle))))
     return {}
 
 

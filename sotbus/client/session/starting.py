@@ -14,7 +14,7 @@ from sotbus.client.session.status import Facts, Start, Status, judge
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox import reader
 from sotbus.folder.registry.entry import Entry, age_s
-from sotbus.machine import harnesses
+from sotbus.machine.harnesses import HarnessTable
 from sotbus.machine.processes import own_pids, read_process, stat_fields
 from sotbus.machine.terminals import attach_command
 
@@ -43,27 +43,27 @@ def judge_spawn(client: Client, handle: str, entry: Entry) -> Status | None:
         return judge(facts, now)
     harness = program.harness
     if not harness and facts.is_alive and program.process and program.pidns == client.session.pidns:
-        harness = _find_agent(program.process.pid, client.box.proc)
+        harness = _find_agent(client.box.harnesses, program.process.pid, client.box.proc)
     if not harness:
         return None
-    facts.start.is_awaited = _joins_without_mail(program, harness) or _has_mail(client, handle)
+    facts.start.is_awaited = _joins_without_mail(client.box.harnesses, program, harness) or _has_mail(client, handle)
     if entry.is_on(client.session.host):
         facts.start.attach = _attach_command(program)
     return judge(facts, now)
 
 
-def _find_agent(leader: int, proc: str) -> str:
+def _find_agent(harnesses: HarnessTable, leader: int, proc: str) -> str:
     """Return the name of an agent program that a wrapper runs in its terminal, or ``""``."""
     for pid in own_pids(proc):
         with suppress(OSError):
             fields = stat_fields(pid, proc) or []
             is_in_terminal = pid == leader or fields[3:4] == [str(leader)]  # its session ID
-            if is_in_terminal and (process := read_process(pid, proc)) and process.harness:
+            if is_in_terminal and (process := read_process(pid, proc, harnesses=harnesses)) and process.harness:
                 return process.harness
     return ""
 
 
-def _joins_without_mail(program: Entry, harness: str) -> bool:
+def _joins_without_mail(harnesses: HarnessTable, program: Entry, harness: str) -> bool:
     """Check whether an agent should have joined although no mail waits. Some join only at their first prompt."""
     if program.fields.get("has_task"):  # if it has read that, it works without hooks
         return False

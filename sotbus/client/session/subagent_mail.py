@@ -53,7 +53,7 @@ def subagent_mailboxes(client: Client, own: Mailboxes) -> Mailboxes:
 
     :param own: the session's own mailboxes, which give its IDs.
     """
-    folder = StateMail(find_state_folder(client)[0], "subagent")
+    folder = StateMail(client.box.plugins, find_state_folder(client)[0], "subagent")
     parents = tuple(f"{box.key}/" for box in own if box.owner is None)
     try:
         names = sorted(os.listdir(folder.root)) if parents else []

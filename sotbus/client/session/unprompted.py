@@ -11,7 +11,6 @@ from sotbus.client.session.project_inboxes import ProjectInboxes
 from sotbus.client.session.record import Records
 from sotbus.client.session.session import find_project
 from sotbus.errors import RegistryUnreadable, SotbusError
-from sotbus.machine import harnesses
 from sotbus.machine.processes import (
     arguments_of,
     environ_at_start,
@@ -98,8 +97,8 @@ def _terminal(pid: int, client: Client) -> Terminal | None:
     Return None for any other process, and for an agent that would not join in the caller's comm folder.
     """
     box = client.box
-    process = read_process(pid, box.proc)
-    kind = harnesses.named(process.harness) if process and process.terminal and not process.wrapper else None
+    process = read_process(pid, box.proc, harnesses=client.box.harnesses)
+    kind = client.box.harnesses.named(process.harness) if process and process.terminal and not process.wrapper else None
     start = kind.harness.unprompted_folder(arguments_of(pid, box.proc)) if kind else None
     if kind is None or start is None or not runs_hooks(client, kind.name, pid):
         return None
@@ -111,7 +110,7 @@ def _terminal(pid: int, client: Client) -> Terminal | None:
 def runs_hooks(client: Client, harness: str, pid: int) -> bool:
     """Check whether an agent's process runs sotbus's hooks for the caller's comm folder."""
     box = client.box
-    kind = harnesses.named(harness)
+    kind = client.box.harnesses.named(harness)
     if kind is None or pid_namespace(pid, box.proc) != pid_namespace(os.getpid(), box.proc):
         return False
     own = environ_at_start(pid, box.proc)

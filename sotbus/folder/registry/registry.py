@@ -16,8 +16,6 @@ from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
 from sotbus.folder.folder import (
     ROOT_FILES,
     ROOT_PREFIXES,
-    fresh_stat,
-    read_file,
     refresh_folder,
     remove_left_temps,
     remove_quietly,
@@ -30,7 +28,6 @@ from sotbus.folder.registry import json_text
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.handles import check, is_handle
 from sotbus.folder.registry.lock import RegistryLock
-from sotbus.machine import mounts
 from sotbus.machine.files import error_reason, is_there
 from sotbus.wire.message import shown
 
@@ -155,7 +152,7 @@ class Registry:
                 return text
             except json_text.NotARegistryError as error:
                 pause = next(pauses, None)
-                if pause is None or mounts.of_mount(self.box.mount_of(self.folder.root)).own_disk:
+                if pause is None or self.box.file_system_of(self.folder.root).own_disk:
                     raise RegistryUnreadable(
                         f"{self.folder.registry}: {error}",
                         hint=f"move {self.folder.registry} aside; the next command creates an empty registry",
@@ -202,7 +199,7 @@ class Registry:
         path = self.folder.registry
         refresh_folder(self.folder.root)
         try:
-            data = read_file(path)
+            data = self.folder.files.read(path)
             if data:
                 return data
         except FileNotFoundError:
@@ -216,7 +213,7 @@ class Registry:
             time.sleep(pause)
             try:
                 touch_folder(self.folder.root)
-                data = read_file(path)
+                data = self.folder.files.read(path)
             except OSError as error:
                 reason = error.strerror or errno.errorcode.get(error.errno or 0, "an error")
                 if error.errno == errno.EFBIG:  # some callers show only the hint
@@ -357,7 +354,7 @@ def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
     """
     temp = folder.registry + ".tmp"
     try:
-        json_text.parse(read_file(temp))
+        json_text.parse(folder.files.read(temp))
         if _was_moved_aside(folder, box, os.lstat(temp).st_ctime):
             return False
         os.link(temp, folder.registry)
@@ -378,9 +375,13 @@ def _was_moved_aside(folder: Folder, box: Box, since_s: float) -> bool:
 
     *Errors*: OSError.
     """
-    if mounts.of_mount(box.mount_of(folder.root)).coherent:
+    if box.file_system_of(folder.root).coherent:
         return True
-    by_programs = (*ROOT_PREFIXES, "VERSION", *(prefix for fs in mounts.known() for prefix in fs.temp_prefixes))
+    by_programs = (
+        *ROOT_PREFIXES,
+        "VERSION",
+        *(prefix for fs in box.file_systems.known() for prefix in fs.temp_prefixes),
+    )
     with os.scandir(folder.root) as entries:
         return any(
             entry.is_file(follow_symlinks=False)
@@ -400,6 +401,7 @@ class RegistryFile:
     """A detector of changes to registry.json that checks the file's status instead of reading it."""
 
     def __init__(self, context: Context) -> None:
+        self._files = context.folder.files
         self._path = context.folder.registry
         self._known: Signature = None
 
@@ -413,7 +415,7 @@ class RegistryFile:
         self._known = None
 
     def _look(self) -> Signature:
-        now = fresh_stat(self._path)
+        now = self._files.fresh_stat(self._path)
         if now is None or abs(time.time() - now.st_mtime) < RACY_S:
             return None
         return now.st_dev, now.st_ino, now.st_size, now.st_mtime_ns, now.st_ctime_ns

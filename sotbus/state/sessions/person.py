@@ -13,6 +13,7 @@ from sotbus.client.session.mail import PERSON_CLAIM, read_claim
 from sotbus.client.state_folder import StateMail
 from sotbus.errors import ConfigError, Conflict, SotbusError
 from sotbus.machine.text import bounded
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.values import Sender
 from sotbus.wire.address import Address, Name, is_service, parse
 from sotbus.wire.boxes import command_on
@@ -44,7 +45,7 @@ def is_name_taken(name: str, client: Client, state: str, labels: Iterable[str]) 
         claim = read_claim(state, name)
         if claim == PERSON_CLAIM:
             return False
-        if claim or os.path.exists(StateMail(state, RecipientKind.SERVICE).inbox(name)):
+        if claim or os.path.exists(StateMail(DEFAULTS, state, RecipientKind.SERVICE).inbox(name)):
             return True
     in_use = list(labels)
     with suppress(SotbusError, OSError):

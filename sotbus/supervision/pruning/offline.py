@@ -12,6 +12,7 @@ from sotbus.bus.jobs.folder import JobFolder
 from sotbus.client.state_folder import FOLDERS, StateMail, find_state_folder
 from sotbus.core.wake.history import WakeHistory
 from sotbus.machine.process_watch import Processes
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.messages.index import MessageIndex
 from sotbus.state.messages.mutes import MuteLists
 from sotbus.state.messages.receipts import Receipts
@@ -49,7 +50,7 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
         successors = Successors(instances, store)
         for table in (instances, successors, children, mutes, wakes):
             table.load()
-        clients = {kind: client.with_folder(StateMail(state, kind)) for kind in FOLDERS} | {
+        clients = {kind: client.with_folder(StateMail(DEFAULTS, state, kind)) for kind in FOLDERS} | {
             RecipientKind.HANDLE: client
         }
         index = opened.enter_context(closing(MessageIndex(state, clients)))

@@ -26,6 +26,7 @@ from sotbus.machine.text import counted
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import next_tick
 from sotbus.machine.times import DAY_S
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.defaults import shared_files
 from sotbus.state.sessions.names import name_or_id
 from sotbus.state.store.database import StoreError, make_folder
@@ -113,7 +114,7 @@ def note_loss(summary_path: str, database: str) -> None:
     summary = Summary.read(summary_path)
     lost_mail = {}
     for (kind, key), name in summary.unread.items():
-        inbox_path = StateMail(state, kind).inbox(key)
+        inbox_path = StateMail(DEFAULTS, state, kind).inbox(key)
         if not os.path.exists(inbox_path):
             lost_mail[kind, key] = name
     lost = Summary(stored=summary.stored, unread=lost_mail)

@@ -17,6 +17,7 @@ from sotbus.client.state_folder import StateMail
 from sotbus.folder.mailbox import blocks, cursor, reader, shown_replies
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.machine.output_limits import OutputLimits, PageSize
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.filing.unread_limit import UnreadLimit
 from sotbus.state.messages.service_mailbox import ServiceMailbox
 from sotbus.wire import message
@@ -110,7 +111,7 @@ def test_a_lazy_snapshot_equals_a_counted_one(client, world, monkeypatch, seed):
 @pytest.mark.parametrize("later", [0, 200])
 @pytest.mark.parametrize("lazy", [False, True])
 def test_a_snapshot_passes_a_shown_reply(client, tmp_path, lazy, later):
-    folder, stamp = StateMail(str(tmp_path), "instance"), message.stamp()
+    folder, stamp = StateMail(DEFAULTS, str(tmp_path), "instance"), message.stamp()
     folder.ensure()
     with open(folder.inbox("b"), "wb") as file:
         file.write(message.encode("a", "b", "a", "x", stamp, "m", more={"re": "question"}) + LINE * later)

@@ -13,6 +13,7 @@ from sotbus.client.state_folder import StateMail
 from sotbus.core.wake.backlog import read_backlog
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.mailbox import cursor, prune, reader, shown_replies
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.filing import removal
 from sotbus.state.filing.unread_limit import UnreadLimit
 from sotbus.supervision.stalls.unread import read_unread
@@ -23,7 +24,7 @@ LONG_AGO = message.stamp(1e9)
 
 @pytest.fixture
 def box(world, tmp_path):
-    folder = StateMail(str(tmp_path), "instance")
+    folder = StateMail(DEFAULTS, str(tmp_path), "instance")
     folder.ensure()
     return Mailbox(world.client("reader").with_folder(folder), "a")
 

@@ -13,6 +13,7 @@ from sotbus.client.session.self_file import NOPANE
 from sotbus.errors import FolderError
 from sotbus.machine.processes import is_alive, pid_namespace
 from sotbus.machine.text import counted
+from sotbus.plugin.defaults import shared_files
 
 PROCESS_FILE = re.compile(
     r"__sotbus-(?!sid-|ns-)(?:tmux-(\d+)-(\d+)-\d+|[a-z][a-z_-]*-(\d+)-(\d+))(?:-ns(\d+))?-[0-9a-f]{8}\.txt$"
@@ -39,11 +40,11 @@ def self_files(place: Place) -> Check:
     for name in names:
         path = _path(place, name)
         try:
-            found = self_file.read(path)
+            found = self_file.read(shared_files, path)
         except FolderError as error:
             return fault(str(error).removeprefix("FAILED: "), f"remove it, then join again: rm {shlex.quote(path)}")
         if found is None:
-            handle, _ = self_file.legacy(path)
+            handle, _ = self_file.legacy(shared_files, path)
             problem = f"no valid root= line, so the file is ignored (content: {handle or 'nothing'!r})"
             return fault(
                 f"{path}: {problem}",
@@ -78,7 +79,7 @@ def self_handles(place: Place) -> Check:
 def _named_by(place: Place, name: str) -> set[str]:
     """Return the handle stored in the session file ``self/<name>`` as a set, which is empty if there is no handle."""
     try:
-        found = self_file.read(_path(place, name))
+        found = self_file.read(shared_files, _path(place, name))
     except FolderError:
         return set()  # the check self-files reports an unreadable file
     return {found.handle} if found else set()

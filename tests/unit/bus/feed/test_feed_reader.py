@@ -13,6 +13,7 @@ from sotbus.bus.feed.follower import FeedFollower
 from sotbus.bus.feed.mailbox_files import MailFolder
 from sotbus.bus.feed.reader import BoxReader
 from sotbus.client.state_folder import StateMail
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.wire import message
 from sotbus.wire.feed import FeedQuery
 from sotbus.wire.history import StoredKind, StoredLine, StoredPage
@@ -24,7 +25,7 @@ class Box:
     """A folder of mailboxes, and a store whose rows are texts, or None while they are being sent."""
 
     def __init__(self, world):
-        self.folder = StateMail(str(world.base / "state"), "instance")
+        self.folder = StateMail(DEFAULTS, str(world.base / "state"), "instance")
         self.folder.ensure()
         self.rows = []
         self.is_up = True

@@ -20,6 +20,7 @@ from sotbus.bus.feed.selection import NameMatcher
 from sotbus.bus.feed.sieve import ALL_LINES, FOLDED, find_since
 from sotbus.client.session.mail import Mailbox, Mailboxes
 from sotbus.client.state_folder import StateMail
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.wire import message
 from sotbus.wire.history import NO_END, Bearer
 from sotbus.wire.id_endings import has_ending
@@ -133,7 +134,7 @@ def mail(world, monkeypatch):
     """Two mailboxes of many blocks, with both kinds of reader."""
     monkeypatch.setattr(mailbox_files, "SIFTED_BYTES", 600)
     monkeypatch.setattr("sotbus.folder.mailbox.blocks.BLOCK_BYTES", 2000)
-    folder = StateMail(str(world.base / "state"), "instance")
+    folder = StateMail(DEFAULTS, str(world.base / "state"), "instance")
     folder.ensure()
     client = world.client("a").with_folder(folder)
     chance = random.Random(0)

@@ -16,6 +16,7 @@ from sotbus.client.session.session import find_project
 from sotbus.errors import BadRequest, FolderError, NotJoined, SlotTaken
 from sotbus.folder.settings import Settings
 from sotbus.machine.box import Box
+from sotbus.plugin.defaults import shared_files
 
 
 def client_of(
@@ -125,18 +126,18 @@ def test_a_write_that_fails_leaves_the_old_file_and_no_temp_file(tmp_path: Path)
 def test_a_file_names_a_handle_only_with_all_three_lines(tmp_path: Path, text: str, handle: str | None) -> None:
     path = tmp_path / "self.txt"
     path.write_bytes(text.encode())
-    found = self_file.read(str(path))
+    found = self_file.read(shared_files, str(path))
     assert (found.handle if found else None) == handle
     if found:
         assert found.root == "/p"
 
 
 def test_an_unreadable_self_file_is_an_error_and_does_not_block(tmp_path: Path) -> None:
-    assert self_file.read(str(tmp_path / "absent")) is None
+    assert self_file.read(shared_files, str(tmp_path / "absent")) is None
     os.mkfifo(tmp_path / "fifo")
     for path in (tmp_path, tmp_path / "fifo"):
         with pytest.raises(FolderError, match="cannot be read"):
-            self_file.read(str(path))
+            self_file.read(shared_files, str(path))
 
 
 # --- whom it names

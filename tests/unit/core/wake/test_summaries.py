@@ -20,6 +20,7 @@ from sotbus.errors import SotbusError
 from sotbus.folder.mailbox import blocks, cursor, reader, served, shown_replies
 from sotbus.folder.mailbox.inbox import Batch, Inbox
 from sotbus.machine import mounts
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.wire import message
 
 NOW = 1_700_000_000
@@ -90,7 +91,7 @@ def box(request, world, tmp_path):
     client = world.client("reader")
     client.ensure()
     if request.param == "instance":
-        folder = StateMail(str(tmp_path), "instance")
+        folder = StateMail(DEFAULTS, str(tmp_path), "instance")
         folder.ensure()
         client = client.with_folder(folder)
     return Mailbox(client, "a")

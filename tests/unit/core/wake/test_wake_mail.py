@@ -16,6 +16,7 @@ from sotbus.core.wake.wakers import wake_key
 from sotbus.folder.mailbox import blocks, reader, shown_replies
 from sotbus.machine import system
 from sotbus.machine.processes import ProcessId
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.defaults import file_systems
 from sotbus.wire import message
 from sotbus.wire.address import Instance
@@ -93,7 +94,7 @@ def test_one_more_message_costs_the_same_beside_a_long_backlog(client, more, mon
 @pytest.mark.parametrize("seed", range(6))
 def test_a_summary_that_follows_a_reader_equals_a_new_one(client, tmp_path, seed, monkeypatch):
     monkeypatch.setattr(blocks, "BLOCK_BYTES", 400)
-    folder = StateMail(str(tmp_path), "instance")
+    folder = StateMail(DEFAULTS, str(tmp_path), "instance")
     folder.ensure()
     chance, box, summary = random.Random(seed), Mailbox(client.with_folder(folder), "a"), None
     for step in range(150):
@@ -248,7 +249,7 @@ def test_a_write_without_an_event_is_found_by_the_sweep(client, monkeypatch):
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_running_summary_leaves_out_the_replies_that_ask_has_shown(client, tmp_path, seed):
-    folder = StateMail(str(tmp_path), "instance")
+    folder = StateMail(DEFAULTS, str(tmp_path), "instance")
     folder.ensure()
     chance, box, summary = random.Random(seed), Mailbox(client.with_folder(folder), "a"), None
     unread = []
