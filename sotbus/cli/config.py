@@ -17,9 +17,9 @@ from sotbus.config.key import OWN
 from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
-from sotbus.folder.folder import Folder
 from sotbus.folder.settings import ENDPOINT, WAIT_VARIABLES, Topology, config_pair, seconds
-from sotbus.machine import harnesses, installation, system
+from sotbus.machine import installation, system
+from sotbus.plugin.defaults import DefaultFolder, harnesses
 from sotbus.plugin.entry_points import skipped_among
 
 if TYPE_CHECKING:
@@ -331,7 +331,7 @@ def _with_effective_value(row: SettingRow, config: Config, here: Box) -> Setting
             row.note = "this machine has no ID, so it cannot file mail; run 'sotbus init'"
         case "comm.home":
             try:
-                row.value = Folder.of(os.environ, config.comm_home).root
+                row.value = DefaultFolder.of(os.environ, config.comm_home).root
             except FolderError as error:
                 row.value, row.note = None, str(error).removeprefix("FAILED: ")
             if os.environ.get("SOT_COMM_HOME"):

@@ -20,11 +20,11 @@ from sotbus.cli.parser import Parser
 from sotbus.cli.watchdog import watchdog
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, SotbusError, UsageError
-from sotbus.folder.folder import Folder
 from sotbus.folder.settings import Topology
 from sotbus.machine.box import Box
 from sotbus.machine.text import counted
 from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.defaults import DefaultFolder
 from sotbus.plugin.faults import PluginFaults
 
 LEAST_ROOM = 20
@@ -164,7 +164,7 @@ def place_here(box: Box | None = None) -> Place:
         why = "cannot locate the comm folder, because the config is invalid (see config)"
     else:
         try:
-            folder = Folder.of(environ, config.comm_home, config.trust_owner)
+            folder = DefaultFolder.of(environ, config.comm_home, config.trust_owner)
         except FolderError as error:
             why = str(error).removeprefix("FAILED: ")
     topology = Topology.of(environ, config.hub, config.own_folder)

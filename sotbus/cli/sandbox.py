@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli import context
 from sotbus.client.session import record
 from sotbus.errors import NeedsNode, NotJoined, SotbusError
-from sotbus.machine import harnesses
+from sotbus.plugin.defaults import harnesses
 from sotbus.plugin.installed import is_shell_only
 from sotbus.wire.wording import TOOLS
 

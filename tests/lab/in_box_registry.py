@@ -19,9 +19,9 @@ from lab.in_box_sharing import Notes, client_of, told
 from sotbus.client.session import outbox
 from sotbus.client.session.join import join, leave
 from sotbus.errors import RegistryLockFailed, SotbusError
-from sotbus.folder.folder import close_quietly
-from sotbus.folder.registry import registry
+from sotbus.folder.folder import SharedFiles, close_quietly
 from sotbus.folder.registry.registry import Registry
+from sotbus.plugin.defaults import shared_files
 
 TURN_PAUSE_S = 0.01
 """One tick of the guest's clock."""
@@ -32,7 +32,7 @@ SHOWN_FAULTS = 10
 def count_read_errors() -> Counter[str]:
     """From now on, what each single read of the registry's file meets: "reads", "empty", and names of errnos."""
     met: Counter[str] = Counter()
-    read_file = registry.read_file
+    read_file = shared_files.read
 
     def counted(path: str) -> bytes:
         met["reads"] += 1
@@ -44,7 +44,7 @@ def count_read_errors() -> Counter[str]:
         met["empty"] += not data
         return data
 
-    patch.object(registry, "read_file", counted).start()
+    patch.object(SharedFiles, "read", staticmethod(counted)).start()
     return met
 
 

@@ -8,7 +8,10 @@ from netns.ssh_boxes import Network
 
 pytestmark = [pytest.mark.lab, pytest.mark.usefixtures("tools")]
 
-READ = "import sys; from sotbus.folder.folder import read_start; print(read_start(sys.argv[1]).decode(), end='')"
+READ = (
+    "import sys; from sotbus.plugin.defaults import shared_files; "
+    "print(shared_files.read_start(sys.argv[1]).decode(), end='')"
+)
 
 
 @pytest.mark.parametrize("before", ["", "first\n"])

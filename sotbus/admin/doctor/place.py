@@ -13,7 +13,7 @@ from sotbus.admin.doctor.check import NotChecked
 from sotbus.client.session.client import Client
 from sotbus.config import loader as configuration
 from sotbus.errors import RegistryUnreadable, SotbusError
-from sotbus.folder.folder import Folder, read_file
+from sotbus.folder.folder import Folder
 from sotbus.folder.lock.boots import Boots
 from sotbus.folder.lock.managers import inbox_lock_manager
 from sotbus.folder.registry import json_text
@@ -21,10 +21,10 @@ from sotbus.folder.registry.handles import is_handle
 from sotbus.folder.registry.registry import Registry
 from sotbus.folder.settings import NO_TOPOLOGY, Settings, Topology
 from sotbus.machine.box import Box
-from sotbus.machine.harnesses import register
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import harnesses
-from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.catalog import DEFAULTS, Catalog
+from sotbus.plugin.defaults import shared_files
 from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
@@ -163,7 +163,9 @@ class Place:
         They are the installers of the default plugins, and those of configured plugins if the config is valid.
         """
         with suppress(NotChecked, SotbusError):  # the checks of the config and of the plugins report it
-            register(Catalog.of(self.config, self.environ, self.box.declared_host, self.faults).harnesses())
+            DEFAULTS.harnesses.register(
+                Catalog.of(self.config, self.environ, self.box.declared_host, self.faults).harnesses()
+            )
         return harnesses.installers(self.environ)
 
     @cached_property
@@ -237,7 +239,7 @@ class Place:
         except RegistryUnreadable:
             pass  # the checks diagnose the raw content
         try:
-            return read_file(self.folder.registry)
+            return shared_files.read(self.folder.registry)
         except OSError as error:
             raise NotChecked("the registry cannot be read (see registry)") from error
 

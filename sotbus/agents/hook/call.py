@@ -17,8 +17,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session.self_file import row_leaf
-from sotbus.folder.folder import make_folders, open_regular, write_whole
-from sotbus.machine import harnesses
+from sotbus.folder.folder import make_folders, write_whole
+from sotbus.plugin.defaults import harnesses, shared_files
 from sotbus.wire.message import shown, stamp
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class HookLog:
             return
         try:
             make_folders(self.folder.state)
-            fd = open_regular(f"{self.folder.state}/{LOG_NAME}", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+            fd = shared_files.open(f"{self.folder.state}/{LOG_NAME}", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
             try:
                 if os.fstat(fd).st_size > MAX_LOG_BYTES:
                     os.ftruncate(fd, 0)

@@ -20,6 +20,7 @@ from sotbus.folder.folder import Folder
 from sotbus.machine.files import has_no_reader
 from sotbus.machine.processes import SUBAGENT_COMMENT
 from sotbus.plugin.assembly import assemble
+from sotbus.plugin.defaults import DefaultFolder
 from sotbus.wire.activity import Activity
 from sotbus.wire.message import shown
 
@@ -40,7 +41,7 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
     """
     if event == "tool" and not call.fields.get("shown") and not Presence(call.environ, call.key, time.time).is_due():
         return ""
-    folder = Folder.of(call.environ, config.comm_home, config.trust_owner)
+    folder = DefaultFolder.of(call.environ, config.comm_home, config.trust_owner)
     folder.check_owner()
     log.folder = folder  # only after the owner check: never write to another user's folder
     if event != "start" and not os.path.isdir(folder.root):

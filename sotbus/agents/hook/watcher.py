@@ -18,8 +18,9 @@ from sotbus.client.session.node_presence import is_contained
 from sotbus.client.session.outbox import touch
 from sotbus.client.session.record import OwnRecordEditor, is_replaced, load_own_record
 from sotbus.errors import GateRefused, NeedsNode, SotbusError
-from sotbus.machine.pinned_code import pin_code
-from sotbus.machine.processes import ancestry, is_alive
+from sotbus.machine.processes import is_alive
+from sotbus.plugin.defaults import ancestry
+from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.hook_events import BOUNDS_S
 from sotbus.wire.operations import WaitRequest
 from sotbus.wire.wording import WAKE

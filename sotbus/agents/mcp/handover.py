@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.mail import note_unfinished_read
 from sotbus.client.session.record import OwnRecordEditor
 from sotbus.folder.mailbox.bookmark import Bookmark
-from sotbus.machine import harnesses
+from sotbus.plugin.defaults import harnesses
 
 if TYPE_CHECKING:
     from sotbus.agents.mcp.tools import ToolCall

@@ -20,7 +20,7 @@ from sotbus.client.session.questions import note_questions
 from sotbus.client.session.record import OwnRecordEditor
 from sotbus.client.session.subagent_mail import child_mailboxes
 from sotbus.folder.mailbox import reader
-from sotbus.machine import harnesses
+from sotbus.plugin.defaults import harnesses
 from sotbus.wire import message
 
 if TYPE_CHECKING:

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.session.self_file import row_leaf
 from sotbus.errors import GateRefused
-from sotbus.machine import PROC, harnesses
+from sotbus.machine import PROC
+from sotbus.machine.harnesses import HarnessTable
 from sotbus.machine.processes import arguments_of, environ_at_start
 
 if TYPE_CHECKING:
@@ -20,16 +21,18 @@ MAX_NAME_CHARACTERS = 64
 """Maximum length of a conversation ID in a file name. A longer ID is replaced by its hash."""
 
 
-def find_conversation(harness: str, environ: Mapping[str, str], below: Iterable[int] = (), proc: str = PROC) -> str:
+def find_conversation(
+    harnesses: HarnessTable, harness: str, environ: Mapping[str, str], below: Iterable[int] = (), proc: str = PROC
+) -> str:
     """Return the calling conversation's ID in a form that is safe in a file name, or ``""`` if there is none.
 
     :param environ: this process's environment.
     :param below: the processes between the harness and this process, outermost first; see :func:`named_above`.
     """
-    return _safe_in_file_name(named_above(harness, below, proc) or named_in(harness, environ))
+    return _safe_in_file_name(named_above(harnesses, harness, below, proc) or named_in(harnesses, harness, environ))
 
 
-def environ_of_daemon(harness: str, pid: int, proc: str = PROC) -> dict[str, str]:
+def environ_of_daemon(harnesses: HarnessTable, harness: str, pid: int, proc: str = PROC) -> dict[str, str]:
     """Return the initial environment of the process ``pid``, if it is an agent program's background daemon.
 
     The result is empty for any other process, or if the environment cannot be read.
@@ -45,7 +48,7 @@ def environ_of_daemon(harness: str, pid: int, proc: str = PROC) -> dict[str, str
     return environ_at_start(pid, proc) if kind is not None and kind.daemon_argument in arguments else {}
 
 
-def named_above(harness: str, below: Iterable[int], proc: str = PROC) -> str:
+def named_above(harnesses: HarnessTable, harness: str, below: Iterable[int], proc: str = PROC) -> str:
     """Return the conversation ID that an agent program set in the environment of the caller's ancestors, or ``""``.
 
     The ID comes from the ancestor nearest to the agent program that has one, because processes further down may have
@@ -58,13 +61,13 @@ def named_above(harness: str, below: Iterable[int], proc: str = PROC) -> str:
     :param below: the PIDs of the processes between the agent program and the caller, from the agent program down.
     """
     for pid in below:
-        named = named_in(harness, environ_at_start(pid, proc))
+        named = named_in(harnesses, harness, environ_at_start(pid, proc))
         if named:
             return named
     return ""
 
 
-def named_in(harness: str, environ: Mapping[str, str]) -> str:
+def named_in(harnesses: HarnessTable, harness: str, environ: Mapping[str, str]) -> str:
     """Return the conversation ID that the agent program ``harness`` has set in an environment, or ``""``."""
     kind = harnesses.named(harness)
     return kind.conversation(environ) if kind is not None else ""
@@ -104,7 +107,7 @@ def _safe_in_file_name(named: str) -> str:
     return hashlib.sha256(os.fsencode(named)).hexdigest()[:32]
 
 
-def unnamed(harness: str, pid: int) -> GateRefused:
+def unnamed(harnesses: HarnessTable, harness: str, pid: int) -> GateRefused:
     """Return the error for a call that does not identify its conversation."""
     kind = harnesses.named(harness)
     why = f": {kind.variables[0]} is not set" if kind is not None and kind.variables else ""

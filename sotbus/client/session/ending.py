@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.session.resume_prompt import resume_prompt
 from sotbus.client.session.status import EndingKind, SessionEnding
-from sotbus.machine import harnesses
+from sotbus.machine.harnesses import HarnessTable
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from sotbus.client.session.record import Record
 
 
-def find_ending(record: Record, found_at: float, *, is_local: bool) -> SessionEnding:
+def find_ending(harnesses: HarnessTable, record: Record, found_at: float, *, is_local: bool) -> SessionEnding:
     """Work out how the session of a record ended. The caller knows that it is not running.
 
     :param found_at: when that was found out. It is the time of an ending that no hook reported.
@@ -36,7 +36,9 @@ def find_ending(record: Record, found_at: float, *, is_local: bool) -> SessionEn
     )
 
 
-def resume_command(record: Record, given: Sequence[str] = (), *, is_local: bool) -> tuple[list[str], str]:
+def resume_command(
+    harnesses: HarnessTable, record: Record, given: Sequence[str] = (), *, is_local: bool
+) -> tuple[list[str], str]:
     """Return the command line that resumes a record's conversation, and the prompt that tells it to go on.
 
     The command line is empty if there is none. It lacks the prompt if the agent program cannot take one.

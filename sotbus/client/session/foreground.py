@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.mail import SERVICE_VARIABLE
 from sotbus.client.session.record import Record, RecordReader, Records, own_record_path
 from sotbus.errors import NotJoined
-from sotbus.machine import harnesses
 from sotbus.machine.processes import has_exited
 from sotbus.wire.activity import Activity
 
@@ -122,6 +121,6 @@ class Foreground:
         waited_s = self._client.clock() - self._began
         if waited_s <= SURELY_WATCHED_S:
             return False
-        kind = harnesses.named(self._client.session.harness)
+        kind = self._client.box.harnesses.named(self._client.session.harness)
         limit_s = kind.harness.foreground_s if kind is not None else 0
         return bool(0 < limit_s < waited_s + HEAD_START_S)

@@ -21,7 +21,6 @@ from sotbus.client.session.status import (
     describe_state,
     judge,
 )
-from sotbus.machine import harnesses
 from sotbus.machine.processes import is_stopped
 from sotbus.wire.activity import Activity
 from sotbus.wire.listing import DOWN, SERVICE_STATES
@@ -143,7 +142,7 @@ def judge_holder(client: Client, handle: str, entry: Entry) -> Status:
     if facts.is_alive is False and facts.record is not None:
         from sotbus.client.session.ending import find_ending
 
-        facts.ending = find_ending(facts.record, 0.0, is_local=False)  # only a node knows when
+        facts.ending = find_ending(client.box.harnesses, facts.record, 0.0, is_local=False)  # only a node knows when
     if facts.is_alive and entry.process and entry.pidns == client.session.pidns:
         facts.is_stopped = is_stopped(entry.process.pid, client.box.proc)
     if facts.record is not None and facts.record.failure.kind:
@@ -157,7 +156,7 @@ def judge_holder(client: Client, handle: str, entry: Entry) -> Status:
 
 def will_be_woken(client: Client) -> bool:
     """Check whether mail will wake the calling session once its turn has ended, unless it is paused."""
-    kind, record = harnesses.named(client.session.harness), records.load_own_record(client)
+    kind, record = client.box.harnesses.named(client.session.harness), records.load_own_record(client)
     if not (kind and record.turn.activity and record.interactive):
         return False
     if found := ask_node(client, client.box.declared_host, record.instance):

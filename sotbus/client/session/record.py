@@ -715,7 +715,9 @@ def own_conversation(client: RecordOwner, session: Session | None = None) -> str
     session = session or client.session
     if session.program_id:
         return session.program_id
-    return session.conversation or ("" if session.shared.pid else named_in(session.harness, client.environ))
+    return session.conversation or (
+        "" if session.shared.pid else named_in(client.box.harnesses, session.harness, client.environ)
+    )
 
 
 def harness_instance(client: RecordOwner, session: Session | None = None) -> str:

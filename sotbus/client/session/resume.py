@@ -58,8 +58,8 @@ class Resumable:
                 f"{quoted(name)} ran in another container, so its paths are not trusted here; nothing was started",
                 hint=RESUME_BY_HAND,
             )
-        kind = harnesses.named(record.harness)
-        if kind is None or not resume_command(record, is_local=True)[0]:
+        kind = client.box.harnesses.named(record.harness)
+        if kind is None or not resume_command(client.box.harnesses, record, is_local=True)[0]:
             raise SotbusError(
                 f"sotbus cannot resume this conversation of {shown(record.harness)}; nothing was started",
                 hint=RESUME_BY_HAND,
@@ -73,7 +73,7 @@ class Resumable:
         self.restrictions = self._load_restrictions(record, kind, given)
         self._check_provider(kind, given)
         repeated = [word for option in self.restrictions.options for word in option]
-        self.command, self.prompt = resume_command(record, [*repeated, *given], is_local=True)
+        self.command, self.prompt = resume_command(client.box.harnesses, record, [*repeated, *given], is_local=True)
 
     def _load_restrictions(self, record: Record, kind: harnesses.HarnessKind, given: Sequence[str]) -> Restrictions:
         """Return the restrictions to repeat, without the options that the user gives again, or refuse the resume."""
@@ -157,7 +157,7 @@ class Resumable:
         now = self._client.clock()
         if _last_active(record) < now - RECENT_S or self._runs(record):
             return False
-        ending = find_ending(record, now, is_local=not self._is_contained(record))
+        ending = find_ending(self._client.box.harnesses, record, now, is_local=not self._is_contained(record))
         return ending.how == EndingKind.DIED or ending.was_woken
 
     def _find_running(self, record: Record) -> str:
@@ -173,7 +173,7 @@ class Resumable:
                 return f"as @{shown(handle)}, which has not joined yet"
             if entry.instance.startswith(conversation) and not entry.is_on(client.session.host) and entry.is_live():
                 return f"on {shown(entry.host)}"
-        kind = harnesses.named(record.harness)
+        kind = self._client.box.harnesses.named(record.harness)
         listed = kind.harness.sessions(client.environ) if kind is not None else ()  # also without our hooks
         return next((f"pid {session.pid}" for session in listed if session.conversation.lower() == conversation), "")
 

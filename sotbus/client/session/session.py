@@ -20,8 +20,9 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session.self_file import NOPANE, TEMP_BYTES, find_row_id, row_leaf
 from sotbus.errors import BadRequest, FolderError, GateRefused
-from sotbus.machine import PROC, harnesses
+from sotbus.machine import PROC
 from sotbus.machine.box import MAX_LEAF_BYTES, host_problem
+from sotbus.machine.harnesses import HarnessTable
 from sotbus.machine.processes import (
     INITIAL_PID_NAMESPACE,
     Ancestry,
@@ -428,7 +429,7 @@ class Session:
         if not self.own_path:
             from sotbus.client.session.conversation import unnamed
 
-            raise unnamed(self.harness, self.shared.pid)
+            raise unnamed(self.box.harnesses, self.harness, self.shared.pid)
 
     def check_gate(self, entry: Entry | None, *, repin: bool = False) -> None:
         """Check that this process is not using an identity that it inherited from another agent or conversation.
@@ -589,8 +590,8 @@ def _identify_caller(box: Box, environ: Mapping[str, str], parent: str, below: i
 
     See :func:`session_here` for ``parent`` and ``below``.
     """
-    ancestors = ancestry(below or os.getpid(), box.proc)
-    if below and (process := read_process(below, box.proc)):
+    ancestors = ancestry(below or os.getpid(), box.proc, harnesses=box.harnesses)
+    if below and (process := read_process(below, box.proc, harnesses=box.harnesses)):
         ancestors.chain.insert(0, process)
     caller = _Caller(box, ancestors)
     agents = ancestors.layers()
@@ -598,18 +599,20 @@ def _identify_caller(box: Box, environ: Mapping[str, str], parent: str, below: i
         agent = agents[0]
         caller.agent = agent
         caller.harness = agent.harness
-        runs_several_conversations = harnesses.is_shared(agent.harness) or environ.get(SHARED_PID) == str(agent.pid)
+        runs_several_conversations = box.harnesses.is_shared(agent.harness) or environ.get(SHARED_PID) == str(agent.pid)
         if runs_several_conversations:
             below_agent = ancestors.chain[: ancestors.chain.index(agent)]
             pids_downward = [ancestor.pid for ancestor in reversed(below_agent)]
             caller.shared = (agent.pid, agent.start)
-            caller.conversation = parent or _conversation(agent.harness, environ, pids_downward, box.proc)
+            caller.conversation = parent or _conversation(
+                box.harnesses, agent.harness, environ, pids_downward, box.proc
+            )
         else:
             caller.process = (agent.pid, agent.start)
         return caller
 
     is_job = bool(ancestors.job)
-    if not is_job and _has_inherited_conversation(environ):
+    if not is_job and _has_inherited_conversation(box.harnesses, environ):
         caller.is_apart = True
         is_job = not ancestors.complete  # such as a batch task in its own PID namespace
     if is_job:
@@ -646,7 +649,7 @@ def _own_pin_and_row(caller: _Caller, environ: Mapping[str, str]) -> tuple[str, 
         return pin, row
     from sotbus.client.session.conversation import environ_of_daemon
 
-    inherited = environ_of_daemon(agent.harness, daemon.pid, caller.box.proc)
+    inherited = environ_of_daemon(caller.box.harnesses, agent.harness, daemon.pid, caller.box.proc)
     if pin == inherited.get("SOT_COMM_SELF_FILE"):
         pin = ""
     if row == inherited.get("SOT_WORKSPACE_ID"):
@@ -654,7 +657,7 @@ def _own_pin_and_row(caller: _Caller, environ: Mapping[str, str]) -> tuple[str, 
     return pin, row
 
 
-def _has_inherited_conversation(environ: Mapping[str, str]) -> bool:
+def _has_inherited_conversation(harnesses: HarnessTable, environ: Mapping[str, str]) -> bool:
     """Check whether an agent program has put a conversation ID into this environment.
 
     Without the agent among the ancestors, that identifies nobody: every task of a batch job inherits the same ID.
@@ -662,10 +665,12 @@ def _has_inherited_conversation(environ: Mapping[str, str]) -> bool:
     return any(environ.get(name) for kind in harnesses.known() for name in kind.variables)
 
 
-def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int], proc: str) -> str:
+def _conversation(
+    harnesses: HarnessTable, harness: str, environ: Mapping[str, str], below: Sequence[int], proc: str
+) -> str:
     from sotbus.client.session.conversation import find_conversation
 
-    return find_conversation(harness, environ, below, proc)
+    return find_conversation(harnesses, harness, environ, below, proc)
 
 
 def leader(ancestors: Ancestry, proc: str = PROC) -> tuple[int, str]:

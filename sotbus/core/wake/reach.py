@@ -13,8 +13,8 @@ from sotbus.core.wake.decision import NotWoken
 from sotbus.core.wake.wakers import COMMAND, HOOK, wake_key
 from sotbus.core.wake.watchers import RETURN_S, watcher_key
 from sotbus.errors import SotbusError
-from sotbus.machine import harnesses
 from sotbus.machine.threads import run_in_thread
+from sotbus.plugin.defaults import harnesses
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

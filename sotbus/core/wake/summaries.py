@@ -16,7 +16,6 @@ from sotbus.core.wake.backlog import extend_backlog, read_backlog
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox import served, shown_replies
 from sotbus.folder.mailbox.reader import Position, Snapshot
-from sotbus.machine import mounts
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -152,7 +151,7 @@ class Summaries:
         """
         device = files.mailbox.device
         if device not in self._is_coherent:
-            self._is_coherent[device] = mounts.of_mount(box.client.box.mount_of(box.path)).coherent
+            self._is_coherent[device] = box.client.box.file_system_of(box.path).coherent
         return self._is_coherent[device]
 
 

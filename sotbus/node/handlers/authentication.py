@@ -317,7 +317,7 @@ class Callers:
         Such a child might be a server that all conversations share, so its environment cannot name one. The ID that it
         sends is trusted because it can only have come from the agent program. The result is always valid Unicode.
         """
-        named = named_above(harness, family.below(process), self.processes.proc)
+        named = named_above(harnesses, harness, family.below(process), self.processes.proc)
         if not named and family.starter == process:
             named = family.said
         return named.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")

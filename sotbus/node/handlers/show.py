@@ -20,10 +20,10 @@ from sotbus.client.session.status import judge
 from sotbus.errors import BadRequest
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.routing import RunsElsewhere
-from sotbus.machine import harnesses
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.overview import escape_surrogates
 from sotbus.node.handlers.show_places import find_places
+from sotbus.plugin.defaults import harnesses
 from sotbus.state.values import in_thread
 from sotbus.wire.activity import Activity
 from sotbus.wire.address import AtHandle, Instance, Name, parse, parse_target

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.state_folder import FOLDERS
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox import cursor, shown_replies
 from sotbus.folder.mailbox.reader import look_at, read_marks
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.messages.crossings import Crossings
 from sotbus.state.messages.held_table import HeldTable
 from sotbus.state.messages.lines import ID_ENDS_WITH
@@ -329,7 +329,7 @@ class Receipts:
         path = folder.cursor(entry.mailbox)
         try:
             at = message.stamp(os.stat(path).st_mtime)
-            os.close(open_regular(path))
+            os.close(shared_files.open(path))
             read = cursor.read(path)
             if read.stamp:
                 return _fact(ReceiptState.UNKNOWN, "", f"the cursor {path} has a timestamp instead of a line count")

@@ -14,6 +14,7 @@ from sotbus.client.session.ending import find_ending, resume_command
 from sotbus.client.session.record import Record
 from sotbus.client.session.status import NEVER, EndingKind, SessionEnding
 from sotbus.machine.processes import ProcessId
+from sotbus.plugin.defaults import harnesses
 from sotbus.state.tasks import Step
 
 if TYPE_CHECKING:
@@ -113,7 +114,7 @@ class Endings:
             return run.can_resume
         record = Record()
         record.harness, record.conversation = session.harness, session.instance.uuid
-        return bool(resume_command(record, is_local=not self._processes.is_contained(session.process))[0])
+        return bool(resume_command(harnesses, record, is_local=not self._processes.is_contained(session.process))[0])
 
     def has_lost_name(self, session: RegisteredSession) -> bool:
         """Check whether a later agent has had a session's handle, so that only its ID still means this session."""
@@ -213,11 +214,11 @@ class Endings:
         elif record is None:
             ending = SessionEnding(EndingKind.ENDED, now)
         else:
-            ending = find_ending(record, now, is_local=is_local)
+            ending = find_ending(harnesses, record, now, is_local=is_local)
         is_replaced = self._successors.is_replaced(name)
         if is_replaced and not ending.was_in_turn:  # a shared process keeps a conversation open after /clear
             ending.how = EndingKind.CLOSED
-        can_resume = record is not None and bool(resume_command(record, is_local=is_local)[0])
+        can_resume = record is not None and bool(resume_command(harnesses, record, is_local=is_local)[0])
         return Run(run.process, ending.how, run.at or ending.at, ending.was_in_turn, ending.was_woken, can_resume)
 
     def _save(self, runs: dict[str, Run]) -> None:

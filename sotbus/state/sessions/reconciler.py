@@ -17,9 +17,9 @@ from sotbus.client.session.record import Record, Records
 from sotbus.client.session.session import find_pin
 from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.folder.registry.entry import Entry, age_s
-from sotbus.machine import harnesses
 from sotbus.machine.files import file_version
-from sotbus.machine.processes import ProcessId, read_process
+from sotbus.machine.processes import ProcessId
+from sotbus.plugin.defaults import harnesses, read_process
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.tasks import Step
 from sotbus.wire.address import UUID

@@ -18,7 +18,8 @@ from sotbus.client.session.session import find_project
 from sotbus.client.session.unprompted import runs_hooks
 from sotbus.errors import GateRefused, SotbusError
 from sotbus.machine import system
-from sotbus.machine.processes import environ_at_start, own_pids, read_process
+from sotbus.machine.processes import environ_at_start, own_pids
+from sotbus.plugin.defaults import read_process
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.tasks import Step
 

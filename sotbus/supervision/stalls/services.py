@@ -17,7 +17,6 @@ from sotbus.client.session.node_presence import NodePresence
 from sotbus.client.session.service_mark import read_run, service_subject
 from sotbus.client.session.status import DOWN_S, DYING_RUNS, NEVER, ObstacleKind, ServiceRun, Status, judge_service
 from sotbus.core.send.held import STILL_HELD_S
-from sotbus.folder.folder import open_regular
 from sotbus.folder.mailbox import served, shown_replies, streamed
 from sotbus.folder.mailbox.reader import UnlockedMailbox
 from sotbus.folder.mailbox.results import ResultFolder
@@ -26,6 +25,7 @@ from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.files import file_version
 from sotbus.machine.threads import run_in_thread
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.messages.passed import make_token
 from sotbus.supervision.expect.request_stage import RECORDED_AS_BEGUN, find_recorded_state
 from sotbus.supervision.stalls.replies import UnsentReplies
@@ -249,7 +249,7 @@ def _read_requests(box: Mailbox, now: float) -> tuple[int, list[_Request]]:
     running: Sequence[shown_replies.LineSpan] = ()
     with UnlockedMailbox(box.client.folder, box.key) as mailbox:
         seen = mailbox.unread()
-        with suppress(FileNotFoundError), open(open_regular(box.path), "rb") as file:
+        with suppress(FileNotFoundError), open(shared_files.open(box.path), "rb") as file:
             running = mailbox.find_running(file.fileno())
             seen.marks = streamed.find_settled(box.client.folder, box.key, mailbox, file.fileno())
     withdrawals = Withdrawals(box.client.folder, box.key)

@@ -22,11 +22,12 @@ from support.world import EXT4, World, until
 
 from sotbus.client.session.outbox import touch
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
-from sotbus.folder.folder import read_file
+from sotbus.folder.folder import SharedFiles
 from sotbus.folder.registry import json_text
 from sotbus.folder.registry import registry as module
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.registry import Registry
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = [
     pytest.mark.never_rerun,
@@ -74,7 +75,7 @@ def test_inaccessible_registry_is_reported_as_unreadable_not_missing(
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "lstat", refuse(errno.ESTALE))
-        patch.setattr(module, "read_file", refuse(errno.ENOENT))
+        patch.setattr(SharedFiles, "read", staticmethod(refuse(errno.ENOENT)))
         with pytest.raises(RegistryUnreadable, match=r"cannot be read: No such file"):
             registry.read()
         registry.create()
@@ -126,7 +127,7 @@ class Reads:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *outcomes: bytes | int) -> None:
         self.outcomes = list(outcomes)
         self.log: list[str | float] = []
-        monkeypatch.setattr(module, "read_file", self._read)
+        monkeypatch.setattr(SharedFiles, "read", staticmethod(self._read))
         monkeypatch.setattr(module, "touch_folder", lambda _path: self.log.append("folder"))
         monkeypatch.setattr(module, "refresh_folder", lambda _path: self.log.append("folder"))
         monkeypatch.setattr(time, "sleep", self.log.append)
@@ -562,7 +563,7 @@ def test_reading_an_entry_returns_a_copy(registry: Registry) -> None:
 @pytest.mark.spec("S9", "S22")
 def test_a_write_is_under_the_lock_synced_and_then_renamed(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
     log: list[str] = []
-    real_fsync, real_rename, real_read = os.fsync, os.rename, read_file
+    real_fsync, real_rename, real_read = os.fsync, os.rename, shared_files.read
     lock, path = Path(registry.folder.registry_lock), path_of(registry)
     temp = path.with_name("registry.json.tmp")
 
@@ -581,7 +582,7 @@ def test_a_write_is_under_the_lock_synced_and_then_renamed(registry: Registry, m
         log.append(f"rename {source == str(temp)} {target == str(path)} {lock.exists()}")
         real_rename(source, target)
 
-    monkeypatch.setattr(module, "read_file", read)
+    monkeypatch.setattr(SharedFiles, "read", staticmethod(read))
     monkeypatch.setattr(os, "fsync", fsync)
     monkeypatch.setattr(os, "rename", rename)
     assert registry.update(set_summary, 1) is True

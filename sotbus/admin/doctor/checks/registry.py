@@ -9,11 +9,11 @@ import stat
 from sotbus.admin.doctor.check import Check, NotChecked, fault, ok, some
 from sotbus.admin.doctor.checks.access import unreadable
 from sotbus.admin.doctor.place import Place
-from sotbus.folder.folder import read_file
 from sotbus.folder.registry import json_text
 from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import counted
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.message import shown
 
 SKEW_S = 5
@@ -34,7 +34,7 @@ def registry(place: Place) -> Check:
     if not stat.S_ISREG(mode):
         return fault(f"{path} is not a regular file", _aside(path))
     try:
-        read_file(path)
+        shared_files.read(path)
     except OSError as error:
         return unreadable(path, error)
     return ok(path)

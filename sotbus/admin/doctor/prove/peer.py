@@ -20,9 +20,9 @@ from sotbus.admin.doctor.prove.pair import PEER_FILES, BoxDescription, Pair
 from sotbus.admin.doctor.prove.probe import Steps, prove_all
 from sotbus.folder.lock import declared
 from sotbus.folder.lock.managers import NONE, declared_manager, is_fallback
-from sotbus.machine import mounts
 from sotbus.machine.mounts import Mount
 from sotbus.package import __version__
+from sotbus.plugin.defaults import file_systems
 
 WAIT_S = 60.0
 """Default time to wait for the other box."""
@@ -69,13 +69,13 @@ def party_here(place: Place, own: Sequence[Check]) -> BoxDescription:
         fstype=mount.fstype,
         source=mount.source,
         point=mount.point,
-        client=mounts.of_mount(mount).client_name(),
+        client=file_systems.of_mount(mount).client_name(),
         faults=[
             (check.name, check.text, check.remedy, check.proved)
             for check in own
             if check.status == CheckStatus.FAULT and check.name in required_checks()
         ],
-        obstacle=mounts.of_mount(mount).local_locks(mount),
+        obstacle=file_systems.of_mount(mount).local_locks(mount),
     )
 
 
@@ -108,7 +108,7 @@ def names(pair: Pair) -> Check:
             "rename one of them, or set SOT_SELF_HOST there",
         )
     if first.boot != second.boot and first.client and first.client == second.client:
-        kind = mounts.of_type(first.fstype)
+        kind = file_systems.of_type(first.fstype)
         return fault(
             f"both boxes' {kind.name} clients have the same name ({first.client.split()[0]}), so the server "
             "confuses them after a restart and drops its locks",
@@ -181,13 +181,13 @@ def mount_advice(parties: Sequence[BoxDescription], labels: Sequence[str]) -> st
                 "'sotbus link' to send all mail through one box"
             )
         return f"file mail into this folder from only one box until the locks of {parties[0].lock_manager} work"
-    steps, usual = [], mounts.for_sharing()
+    steps, usual = [], file_systems.for_sharing()
     for party, label in zip(parties, labels, strict=True):
-        kind = mounts.of_type(party.fstype)
+        kind = file_systems.of_type(party.fstype)
         if declared.named_in(party.lock_manager):
             if parties[0].fstype == parties[1].fstype:
                 continue
-        elif mounts.of_lock(party.lock_manager).network:
+        elif file_systems.of_lock(party.lock_manager).network:
             continue
         if kind.shared_as or (kind.mount_options and party.obstacle):
             steps.append(f"on {label}, mount {party.source} on {party.point} with {kind.mount_options}")

@@ -16,9 +16,9 @@ from sotbus.admin.doctor.check import Check, NotProved, fault, ok
 from sotbus.admin.doctor.checks.registry import SKEW_S
 from sotbus.admin.doctor.prove.contender import FREE_S, Contender, counted_lines, line
 from sotbus.admin.doctor.prove.pair import SIDES, Pair
-from sotbus.folder.folder import read_file, touch_folder, write_synced
-from sotbus.machine import mounts
+from sotbus.folder.folder import touch_folder, write_synced
 from sotbus.package import FOLDER
+from sotbus.plugin.defaults import file_systems, shared_files
 
 CONTEND_S = 1.0
 """How long the two test processes compete for the inbox lock in one round."""
@@ -172,7 +172,7 @@ def append(pair: Pair) -> Check:
 
 
 def _stale_remedy(pair: Pair) -> str:
-    return mounts.of_type(pair.parties[0].fstype if pair.parties else "").stale_remedy
+    return file_systems.of_type(pair.parties[0].fstype if pair.parties else "").stale_remedy
 
 
 def _read_inbox(mail: Contender) -> bytes:
@@ -234,7 +234,7 @@ def _read(path: str) -> bytes:
     for _ in range(STALE_TRIES):
         touch_folder(os.path.dirname(path))
         try:
-            return read_file(path)
+            return shared_files.read(path)
         except FileNotFoundError:
             break
         except OSError as error:

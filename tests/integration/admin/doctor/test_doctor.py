@@ -24,7 +24,6 @@ from support.world import EXT4, MACHINE, World
 from sotbus.admin.doctor import checkup
 from sotbus.admin.doctor.check import Check, CheckStatus, ok
 from sotbus.admin.doctor.checks import folder as folder_checks
-from sotbus.admin.doctor.checks import registry as registry_checks
 from sotbus.admin.doctor.checks.access import denied
 from sotbus.admin.doctor.checks.box import loadable
 from sotbus.admin.doctor.place import Place
@@ -32,10 +31,9 @@ from sotbus.admin.doctor.prove import peer, probe, round_trip
 from sotbus.cli.doctor import place_here
 from sotbus.config.loader import Config
 from sotbus.errors import ConfigError, PluginError, RegistryUnreadable
-from sotbus.folder.folder import Folder
+from sotbus.folder.folder import Folder, SharedFiles
 from sotbus.folder.lock.holder import own_record
 from sotbus.folder.mailbox.cursor import cksum
-from sotbus.folder.registry import registry
 from sotbus.folder.registry.lock import RegistryLock
 from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.machine.box import Box
@@ -586,9 +584,7 @@ def denies(path: str, *_: object) -> bytes:
 def test_the_remedy_for_an_unreadable_registry_is_chmod(seeded: World, monkeypatch: pytest.MonkeyPatch) -> None:
     path = seeded.folder.registry
     os.chmod(path, 0o000)
-    monkeypatch.setattr(registry_checks, "read_file", denies)
-    monkeypatch.setattr(registry, "read_file", denies)
-    monkeypatch.setattr("sotbus.admin.doctor.place.read_file", denies)
+    monkeypatch.setattr(SharedFiles, "read", staticmethod(denies))
     with pytest.raises(RegistryUnreadable) as caught:
         seeded.client("a").registry.read()
     assert f"chmod u+rw {path}" in caught.value.hint

@@ -29,8 +29,8 @@ from sotbus.admin.doctor.prove.contender import counted_lines, line
 from sotbus.admin.doctor.prove.pair import PEER_FILES, BoxDescription, Pair
 from sotbus.admin.doctor.prove.peer import party_here
 from sotbus.api import FlockManager
-from sotbus.folder.folder import read_file
 from sotbus.folder.lock import gate
+from sotbus.plugin.defaults import shared_files
 
 NFS4 = "21 1 0:2 / / rw,relatime - nfs4 srv:/x rw,vers=4.2,local_lock=none\n"
 A, B, C = "a" * 32, "b" * 32, "c" * 32
@@ -339,6 +339,8 @@ def test_the_rename_probe_detects_cached_misses_and_retries_estale(
 ) -> None:
     failed: list[tuple[int, str]] = []
 
+    read_file = shared_files.read
+
     def opened(path: str) -> bytes:
         key = threading.get_ident(), path
         if "/name-" in path and failed.count(key) < times:
@@ -347,7 +349,7 @@ def test_the_rename_probe_detects_cached_misses_and_retries_estale(
         return read_file(path)
 
     only(monkeypatch, "peer-rename")
-    monkeypatch.setattr(proofs, "read_file", opened)
+    monkeypatch.setattr(shared_files, "read", opened)
     assert text in both(shared)[0]["peer-rename"].text
     assert failed
 

@@ -19,8 +19,8 @@ from sotbus.core.wake.summaries import Summaries
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox import blocks, cursor, reader, served, shown_replies
 from sotbus.folder.mailbox.inbox import Batch, Inbox
-from sotbus.machine import mounts
 from sotbus.plugin.catalog import DEFAULTS
+from sotbus.plugin.defaults import file_systems
 from sotbus.wire import message
 
 NOW = 1_700_000_000
@@ -223,7 +223,7 @@ def test_a_missing_mailbox_has_no_summary_and_an_unreadable_one_is_an_error(box)
 @pytest.mark.parametrize(("kind", "reads"), [("ext4", 1), ("nfs4", 2)])
 def test_the_mailboxs_mount_decides_whether_its_status_is_trusted(box, kind, reads, monkeypatch):
     calls = []
-    monkeypatch.setattr(mounts, "of_mount", lambda _: mounts.of_type(kind))
+    monkeypatch.setattr(file_systems, "of_mount", lambda _: file_systems.of_type(kind))
     monkeypatch.setattr(summaries_module, "read_backlog", lambda *given: calls.append(1) or read_backlog(*given))
     Path(box.path).write_bytes(message.encode("b", "a", "repo", "x", message.stamp(NOW)))
     summaries = Summaries(lambda: time.time_ns() + 10**10)
