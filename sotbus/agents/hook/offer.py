@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.agents.hook import frame
 from sotbus.agents.hook.presence import Presence
@@ -37,14 +37,17 @@ FLUSH_S, LOOK_S = 1.0, 0.02
 """How long the end of a turn waits for the agent to write its transcript, and the interval between two reads of it."""
 
 
-class Offer:
+class Offer(NamedTuple):
     """A description of unread mail for the output of a hook. Each part may be empty.
 
     ``text`` holds the framed messages, and ``token`` identifies it. ``senders`` is a phrase that begins with a space
     and "from". ``summary`` is a line for the person.
     """
 
-    text = token = senders = summary = ""
+    text: str = ""
+    token: str = ""
+    senders: str = ""
+    summary: str = ""
 
     def output(self, call: HookCall, event: str, text: str) -> str:
         """Return what the hook must print to give ``text`` to its agent, and the summary to the person."""
@@ -63,14 +66,13 @@ def make_offer(
 
     *Errors*: SotbusError, OSError.
     """
-    offer = Offer()
     size = sum(seen.new_bytes for seen in snapshots)
     if not client.settings.wake_text or size > MAX_READ_BYTES:
-        return offer
+        return Offer()
     lines = [line for line in b"".join(in_order(snapshots)).split(b"\n") if line]  # a parse error would import json
     if not (mail := [stored for stored in map(StoredMessage.parse, lines) if stored is not None]):
-        return offer
-    offer.senders, offer.summary = f" from {frame.senders(mail)}", frame.summary(mail)
+        return Offer()
+    offer = Offer(senders=f" from {frame.senders(mail)}", summary=frame.summary(mail))
     now, token = message.stamp(client.clock()), os.urandom(6).hex()
     needs_poll = any(map(message.is_strange, lines)) or any(stored.is_expired(now) for stored in mail)
     may_show = has_text and call.shows_text and not needs_poll
@@ -89,7 +91,7 @@ def make_offer(
             record.mail.open_offer(token, offered=offered, told=line_counts(boxes, snapshots))
             add_questions(record, snapshots, client.clock())  # now, since its first tool call may be the answer
         Presence(client.environ, call.key, client.clock).make_due()
-        offer.text, offer.token = text, token
+        return offer._replace(text=text, token=token)
     return offer
 
 

@@ -78,10 +78,9 @@ class TurnEvent:
 
 def recorded_failure(record: Record | None) -> TurnFailure | None:
     """Return the run of failed turns in a session's record, or None if there is none."""
-    return None if record is None else _describe(record.failure)
-
-
-def _describe(run: FailureRun) -> TurnFailure | None:
+    if record is None:
+        return None
+    run = record.failure
     if run.kind not in FAILURES or not 0 < run.since <= run.at < MAX_TIME:
         return None
     resets_at = run.resets_at if 0 < run.resets_at - run.at < MAX_RESET_S else 0.0

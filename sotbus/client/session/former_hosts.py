@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.client.session import node_presence
 from sotbus.client.session.self_file import row_leaf
@@ -45,18 +45,15 @@ HOST_SEPARATOR = "__"
 """The separator after the host name in the name of a self file, which stores a session's handle."""
 
 
-class Doubt:
+class Doubt(NamedTuple):
     """The reason why a host name that has files here does not count as a former name, and what to do.
 
     With ``passes``, the name will count within ten minutes unless another machine is using it.
     """
 
-    __slots__ = ("hint", "passes", "text")
-
-    def __init__(self, text: str, hint: str = "", *, passes: bool = False) -> None:
-        self.text = text
-        self.hint = hint
-        self.passes = passes
+    text: str
+    hint: str = ""
+    passes: bool = False
 
 
 def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str, Any]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import (
@@ -19,12 +20,12 @@ from sotbus.machine import NO_NODE, system
 from sotbus.wire import message
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Iterator, Mapping
 
     from sotbus.client.session.client import Client
     from sotbus.client.session.self_file import SelfFile
 
-    NoDaemonError = Callable[[], SotbusError]
+NoDaemonError = Callable[[], SotbusError]
 
 
 class Outbox:

@@ -6,26 +6,29 @@ the old server. So only their digests are kept, and those leave out the credenti
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    class ProviderReader(Protocol):
-        """The members of a harness that describe its provider."""
 
-        @property
-        def provider_variables(self) -> Sequence[str]: ...
+class ProviderReader(Protocol):
+    """The members of a harness that describe its provider."""
 
-        def configured_variables(
-            self, environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]
-        ) -> Mapping[str, str]: ...
+    @property
+    def provider_variables(self) -> Sequence[str]: ...
+
+    def configured_variables(
+        self, environ: Mapping[str, str], folder: str, options: Sequence[Sequence[str]]
+    ) -> Mapping[str, str]: ...
 
 
 SWITCHES = {**dict.fromkeys(("0", "false", "no", "off"), ""), **dict.fromkeys(("true", "yes", "on"), "1")}
 """The other spellings of an unset variable, and of ``1``."""
 
 
+@dataclass
 class Provider:
     """The choice of an agent's model provider.
 
@@ -33,9 +36,12 @@ class Provider:
     :param configured: those that the agent's own settings set, whatever its shell has.
     """
 
-    def __init__(self, digests: Mapping[str, str], configured: Sequence[str]) -> None:
-        self.digests = dict(digests)
-        self.configured = list(configured)
+    digests: Mapping[str, str]
+    configured: Sequence[str]
+
+    def __post_init__(self) -> None:
+        self.digests = dict(self.digests)  # so that a damaged file fails when it is loaded
+        self.configured = list(self.configured)
 
     def list_changes(self, now: Provider) -> list[str]:
         """Describe each variable that differs now, without its values. An edit of the agent's settings is intended."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import BadRequest
@@ -11,7 +12,16 @@ from sotbus.machine.text import quoted
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-STATUSES = ("live", "stale", "all")
+
+class HandleStatus(StrEnum):
+    """The statuses by which handles can be filtered."""
+
+    LIVE = "live"
+    STALE = "stale"
+    ALL = "all"
+
+
+STATUSES = tuple(HandleStatus)
 
 
 def select(agents: Mapping[str, Any], now_s: float, status: str, name: str) -> tuple[list[str], int]:
@@ -26,11 +36,11 @@ def select(agents: Mapping[str, Any], now_s: float, status: str, name: str) -> t
     if status and status not in STATUSES:
         raise BadRequest(f"unknown status {quoted(status)}", hint=f"use one of: {', '.join(STATUSES)}")
     wanted = name.removeprefix("@").casefold()
-    found: dict[str, list[str]] = {"live": [], "stale": []}
+    found: dict[str, list[str]] = {HandleStatus.LIVE: [], HandleStatus.STALE: []}
     for handle in agents:
         entry = Entry.find_or_empty(agents, handle)
         if wanted in handle.casefold() or wanted in entry.repo.casefold():
-            found["live" if entry.is_live(now_s) else "stale"].append(handle)
-    everybody = found["live"] + found["stale"]
+            found[HandleStatus.LIVE if entry.is_live(now_s) else HandleStatus.STALE].append(handle)
+    everybody = found[HandleStatus.LIVE] + found[HandleStatus.STALE]
     selected = found.get(status, everybody)
     return selected, len(everybody) - len(selected)

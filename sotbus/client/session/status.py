@@ -637,7 +637,7 @@ def _person_wakes(facts: Facts, status: Status) -> bool | None:
     waits_for_user = _has_dialog(facts, status.doing) or status.delay == IN_TURN[Activity.BLOCKED]
     if is_one_shot or waits_for_user or facts.is_stopped or status.unwakeable:
         return False
-    # earlier mail has not woken it, for an unknown reason
+    # Earlier mail has not woken it, for an unknown reason.
     if status.obstacle in (ObstacleKind.UNREAD, ObstacleKind.SILENT):
         return None
     if not facts.waker or facts.is_waker_untested:
@@ -656,10 +656,10 @@ def _doing(facts: Facts) -> str:
     reported = (facts.record.turn.activity if facts.record is not None else "") or declared
     if facts.has_dialog:
         return Activity.BLOCKED
-    # no hook reports an answered dialog
+    # No hook reports an answered dialog, nor an interrupted turn.
     if facts.is_busy and facts.has_dialog is False and reported == Activity.BLOCKED:
         return Activity.WORKING
-    if facts.is_busy is False and reported in IN_TURN:  # nor an interrupted turn
+    if facts.is_busy is False and reported in IN_TURN:
         return Activity.IDLE
     if facts.is_busy or reported in IN_TURN:
         return Activity.BLOCKED if Activity.BLOCKED in (reported, declared) else Activity.WORKING
