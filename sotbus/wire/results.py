@@ -185,7 +185,7 @@ class PluginFault(Result):
     current: bool
 
 
-class Stall(Result):
+class OpenStall(Result):
     """An obstacle to waiting work that has lasted long enough to be reported to the person.
 
     ``subject`` is a session's ID, ``link NODE``, ``scheduler NAME`` or ``disk``. ``text`` begins with ``name``.
@@ -233,7 +233,7 @@ class NodeStatus(Result):
     restarts: dict[str, int]
     reloaded_at: float | None = None
     plugin_faults: list[PluginFault] = []
-    stalls: list[Stall] = []
+    stalls: list[OpenStall] = []
 
 
 class Status(Result):
@@ -300,7 +300,7 @@ class Woken(Result):
 
 
 class Dismissal(Result):
-    """A dismissed stall, with the fields of :class:`Stall`. ``dismissed`` is false if the session had none."""
+    """A dismissed stall, with the fields of :class:`OpenStall`. ``dismissed`` is false if the session had none."""
 
     subject: str
     name: str

@@ -1,1 +1,4 @@
-"""The later life of held mail: its delivery, its return to the sender, and the requests about it."""
+"""Delivery of the mail that a node holds for another node that it cannot reach.
+
+``courier`` sends it when the link is back, and ``returns`` gives it back to its sender if it cannot be delivered.
+"""

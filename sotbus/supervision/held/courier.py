@@ -81,7 +81,7 @@ THREADS = 8
 
 
 @dataclass
-class _Progress:
+class _QueueDelivery:
     """The state of one queue's delivery.
 
     :param skipped: the addresses that were found blocked in this round.
@@ -140,7 +140,7 @@ class Courier:
 
     async def _empty(self, queue: HeldQueue) -> None:
         """Make rounds of attempts until a queue is empty."""
-        progress = _Progress()
+        progress = _QueueDelivery()
         while queue.has_work():
             queue.changed, began, until = trio.Event(), trio.current_time(), 0.0
             try:
@@ -200,7 +200,7 @@ class Courier:
         detail = f"its time ran out ({queue.why or f'{queue.node} was unreachable'})"
         await self._returns.give_back(queue, left, ReturnReason.EXPIRED, detail)
 
-    async def _send_all(self, queue: HeldQueue, progress: _Progress) -> None:
+    async def _send_all(self, queue: HeldQueue, progress: _QueueDelivery) -> None:
         """Send a queue's messages in order. *Errors*: SotbusError if the rest of the queue must wait."""
         after, progress.skipped = 0, set()
         progress.tried = set()
@@ -225,7 +225,7 @@ class Courier:
                             await self._send(queue, letter, progress)
                     after, returns = letter.record.number, queue.returns
 
-    async def _withdraw_all(self, queue: HeldQueue, progress: _Progress) -> None:
+    async def _withdraw_all(self, queue: HeldQueue, progress: _QueueDelivery) -> None:
         """Send a queue's withdrawals, oldest first. *Errors*: SotbusError if the rest of the queue must wait."""
         due = deque(message_id for message_id in queue.withdrawals if message_id not in progress.tried)
         progress.tried.update(due)
@@ -245,7 +245,7 @@ class Courier:
             progress.wait_s = RETRY_MIN_S  # nothing announces that a node behind a hub has returned
             raise failures[0]
 
-    async def _withdraw(self, queue: HeldQueue, withdrawal: HeldWithdrawal, progress: _Progress) -> None:
+    async def _withdraw(self, queue: HeldQueue, withdrawal: HeldWithdrawal, progress: _QueueDelivery) -> None:
         """Try once to withdraw a question. *Errors*: SotbusError if its node does not answer."""
         if not self._askers.has(withdrawal.question):  # it was answered, or its asker waits again
             self._end_withdrawal(queue, withdrawal, is_done=False)
@@ -269,7 +269,7 @@ class Courier:
         if is_done or not any(message_id in other.withdrawals for other in self._held.queues):
             self._askers.drop(withdrawal.question)
 
-    async def _send(self, queue: HeldQueue, letter: HeldLetter, progress: _Progress) -> None:
+    async def _send(self, queue: HeldQueue, letter: HeldLetter, progress: _QueueDelivery) -> None:
         """Try once to deliver a message. *Errors*: SotbusError if the rest of the queue must wait."""
         record = letter.record
         if (earlier := record.attempt) is None:
@@ -298,7 +298,7 @@ class Courier:
             self._delivered(queue, letter)
             progress.wait_s = RETRY_MIN_S
 
-    async def _failed(self, queue: HeldQueue, letter: HeldLetter, error: SotbusError, progress: _Progress) -> None:
+    async def _failed(self, queue: HeldQueue, letter: HeldLetter, error: SotbusError, progress: _QueueDelivery) -> None:
         """Return a message that was refused, or leave it in its queue. *Errors*: ``error``, if the queue must wait."""
         record = letter.record
         if isinstance(error, NotSentError) and error.code == NotSentError.code:

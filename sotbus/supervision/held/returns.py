@@ -55,7 +55,7 @@ class Returns:
         self._thread = trio.CapacityLimiter(1)
 
     async def give_back(
-        self, queue: HeldQueue, letters: Sequence[HeldLetter], reason: str, detail: str
+        self, queue: HeldQueue, letters: Sequence[HeldLetter], reason: ReturnReason, detail: str
     ) -> list[ReturnRecord]:
         """Return messages to their senders. The caller holds the queue's lock.
 
@@ -90,7 +90,7 @@ class Returns:
         return sender if parse_instance(sender) is not None else f"{sender}@{letter.crossing.origin}"
 
 
-def _record(letter: HeldLetter, reason: str, detail: str) -> ReturnRecord:
+def _record(letter: HeldLetter, reason: ReturnReason, detail: str) -> ReturnRecord:
     record, crossing = letter.record, letter.crossing
     if record.attempt is not None:
         reason, detail = ReturnReason.OUTCOME_UNKNOWN, f"an attempt to send it got no answer, and then: {detail}"

@@ -47,7 +47,7 @@ class Alert(NamedTuple):
     line: str
 
 
-def make_alert(kind: str, who: str, why: str, text: str = "") -> Alert:
+def make_alert(kind: AlertKind, who: str, why: str, text: str = "") -> Alert:
     """Build an alert.
 
     :param who: the sender, the session or the job. Like ``text``, it is untrusted.

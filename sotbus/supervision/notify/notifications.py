@@ -18,7 +18,7 @@ from sotbus.protocols import Notification
 from sotbus.state.messages.lines import new_ulid
 from sotbus.supervision.notify import wording
 from sotbus.supervision.notify.digest import AlertKind, merge
-from sotbus.supervision.notify.table import Failure
+from sotbus.supervision.notify.table import NotifierFailure
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.results import NotifierStatus
 
@@ -176,7 +176,7 @@ class NotifierQueue:
             self._log.info("notified", plugin=self._name)
         else:
             error, hint = to_valid_unicode(str(failure)), to_valid_unicode(failure.hint)
-            self._table.set_failure(self._name, Failure(time.time(), error, hint))
+            self._table.set_failure(self._name, NotifierFailure(time.time(), error, hint))
             self._log.warning("notification failed", plugin=self._name, error=error)
 
     async def status(self) -> NotifierStatus:

@@ -26,7 +26,7 @@ SAVE_S = 2.0
 """Seconds to wait for a commit. A disk that hangs must not hold up a notification."""
 
 
-class Failure(NamedTuple):
+class NotifierFailure(NamedTuple):
     """The error of a waker's last notification. ``at`` is in seconds since the epoch."""
 
     at: float
@@ -52,7 +52,7 @@ class AlertTable:
             key: (Alert(kind, line), set(json.loads(wakers))) for key, _, kind, line, wakers in rows if line
         }
         rows = store.read("SELECT waker, at, error, hint FROM notifier_failures")
-        self.failures: dict[str, Failure] = {waker: Failure(*rest) for waker, *rest in rows}
+        self.failures: dict[str, NotifierFailure] = {waker: NotifierFailure(*rest) for waker, *rest in rows}
 
     def keep_wakers(self, wakers: Collection[str]) -> None:
         """Forget the wakers that are no longer configured. An alert that waits only for those goes to the rest."""
@@ -97,7 +97,7 @@ class AlertTable:
         values = (alert.line if wakers else "", json.dumps(sorted(wakers)), key)
         self._store.defer("UPDATE alerts SET line = ?, unsent = ? WHERE key = ?", values)
 
-    def set_failure(self, waker: str, failure: Failure | None) -> None:
+    def set_failure(self, waker: str, failure: NotifierFailure | None) -> None:
         """Record the outcome of a waker's last notification."""
         if failure is not None:
             self.failures[waker] = failure

@@ -30,7 +30,7 @@ EVENTS: dict[str, AlertKind] = {Activity.BLOCKED: AlertKind.BLOCKED, PauseReason
 
 OUTCOMES = {"succeeded": "succeeded", "failed": "failed", "cancelled": "was cancelled"}
 
-JOB_NEWS = {"job_late": "is taking longer than expected", "job_stuck": "cannot start"}
+JOB_NEWS: dict[str, str] = {NoticeKind.JOB_LATE: "is taking longer than expected", NoticeKind.JOB_STUCK: "cannot start"}
 
 
 def stall(cause: str, name: str, why: str) -> Alert:
@@ -74,7 +74,7 @@ def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: boo
 
 def _event(kind: str, notice: Mapping[str, object], *, with_text: bool) -> tuple[str, str] | None:
     """Return the subject of a notice and what happened to it, or None for an unknown kind."""
-    if kind == "unanswered":
+    if kind == NoticeKind.UNANSWERED:
         return "a question", "has had no answer"
     if kind == NoticeKind.RETURNED:
         is_unsure = notice.get("reason") == ReturnReason.OUTCOME_UNKNOWN
@@ -83,9 +83,9 @@ def _event(kind: str, notice: Mapping[str, object], *, with_text: bool) -> tuple
     if notice.get("source") == "run" and " " in name and not with_text:
         name = f"{name.partition(' ')[0]} ..."  # by default it is the command line, whose arguments may be secret
     job = f'job {notice.get("job")} "{name}"'
-    if kind == "job":
+    if kind == NoticeKind.JOB:
         return job, _job_end(notice)
-    if kind == "job_summary":
+    if kind == NoticeKind.JOB_SUMMARY:
         counts = {outcome: notice.get(outcome) for outcome in (*OUTCOMES, "unknown")}
         listed = ", ".join(f"{count} {word}" for word, count in counts.items() if count and isinstance(count, int))
         return job, f"submitted batch jobs ({listed})"

@@ -1,1 +1,4 @@
-"""Removal of the mailboxes, files and database rows that ended sessions leave behind."""
+"""Removal of the mailboxes, files and database rows that ended sessions leave behind.
+
+Begin with ``pruner``, which does the work of ``sotbus prune --ended``.
+"""

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class OldJobFile(NamedTuple):
     """A file of an ended job. ``is_unread`` is true for a log whose job has a notice that nobody has read yet."""
 
-    kind: str
+    kind: LeftoverKind
     path: str
     is_unread: bool = False
 

@@ -93,7 +93,7 @@ class Leftovers:
         except FileNotFoundError:
             return False
 
-    def files(self, *folders: str) -> Iterator[tuple[str, str]]:
+    def files(self, *folders: str) -> Iterator[tuple[LeftoverKind, str]]:
         """Yield the kind and path of each file that can be removed. *Errors*: OSError.
 
         :param folders: more folders to search for the temporary files of killed processes.

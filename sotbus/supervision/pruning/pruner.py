@@ -110,7 +110,7 @@ class Pruner:
         try:
             if os.path.realpath(request.folder) != os.path.realpath(self.client.folder.root):
                 raise BadRequest(f"the node serves another comm folder, {self.client.folder.root}; nothing was pruned")
-            return _Page(self, request).run(kind, after)
+            return _Page(self, request).run(RecipientKind(kind), after)
         except OSError as error:
             raise FolderError(
                 f"FAILED: cannot prune {error.filename or 'a mailbox'}: {error_reason(error)}",
@@ -168,7 +168,7 @@ class _Page:
         if not request.after:
             self._counts["registry entries"] = len(self._old)
 
-    def run(self, kind: str, after: str) -> Pruned:
+    def run(self, kind: RecipientKind, after: str) -> Pruned:
         note = self._why_no_inboxes() if kind == RecipientKind.HANDLE else ""
         keys = [] if note else sorted({key for key in self._keys(kind, after) if key > after})
         if kind == RecipientKind.INSTANCE:
@@ -181,7 +181,7 @@ class _Page:
             note = self._remove_job_files()
         return Pruned(counts=dict(+self._counts), mailboxes=self._mailboxes, next=following, note=note)
 
-    def _prune_some(self, kind: str, keys: Sequence[str]) -> int:
+    def _prune_some(self, kind: RecipientKind, keys: Sequence[str]) -> int:
         """Prune batches of mailboxes until the page is full or its time is over. Return how many keys were taken."""
         now = time.monotonic()
         end = now + PAGE_S * min(MAX_STRETCH, max(1, (now - self._begun) / SETUP_S))
@@ -211,7 +211,7 @@ class _Page:
             return "inboxes of handles are kept, because the comm folder does not use this machine's local disk locks"
         return ""
 
-    def _keys(self, kind: str, after: str) -> Iterable[str]:
+    def _keys(self, kind: RecipientKind, after: str) -> Iterable[str]:
         index = self._pruner.index
         keys = removal.keys_in(index.clients[kind].folder)
         if kind == RecipientKind.SUBAGENT:
@@ -222,7 +222,7 @@ class _Page:
         recorded = (os.path.basename(path).removesuffix(".json") for path in paths_in(self._leftovers.records.by_id))
         return chain(keys, recorded, (str(session.instance) for session in self._pruner.instances))
 
-    def _batch(self, kind: str, keys: Sequence[str]) -> None:
+    def _batch(self, kind: RecipientKind, keys: Sequence[str]) -> None:
         folder, request = self._pruner.index.clients[kind].folder, self._request
         keys = self._ended(kind, keys)
         lock = (folder.own_manager or self._client.writer_gate.manager()) if request.apply and keys else None
@@ -248,7 +248,7 @@ class _Page:
             ):
                 self._remove(LeftoverKind.RECORDS, record)
 
-    def _ended(self, kind: str, keys: Sequence[str]) -> list[str]:
+    def _ended(self, kind: RecipientKind, keys: Sequence[str]) -> list[str]:
         """Return those of the mailbox ``keys`` whose session has not run recently, and awaits no job."""
         leftovers, instances = self._leftovers, self._pruner.instances
         keys = [key for key in keys if key not in leftovers.in_use]
@@ -267,7 +267,7 @@ class _Page:
             and instances.has_ended(instance, self._before_s)
         ]
 
-    def _may_go(self, kind: str, mailbox: MailboxFiles) -> bool:
+    def _may_go(self, kind: RecipientKind, mailbox: MailboxFiles) -> bool:
         """Check whether a mailbox can be removed.
 
         A mailbox that is old enough may have to stay because it has unread mail or a fault. It is then added to the
@@ -312,7 +312,7 @@ class _Page:
         still = set(self._ended(RecipientKind.INSTANCE, ids))
         return [mailbox for mailbox in going if mailbox.key in still]
 
-    def _drop_messages(self, kind: str, keys: list[str]) -> None:
+    def _drop_messages(self, kind: RecipientKind, keys: list[str]) -> None:
         """Delete the database rows about these mailboxes' messages.
 
         These are their index entries, their acknowledgements, and the copies of mail that their sessions sent to other
@@ -356,7 +356,7 @@ class _Page:
                 self._remove(file.kind, file.path)
         return f"job logs kept because of unread notices: {kept} (--unread removes these too)" if kept else ""
 
-    def _remove(self, kind: str, path: str) -> None:
+    def _remove(self, kind: LeftoverKind, path: str) -> None:
         self._counts[kind] += 1
         if self._request.apply:
             with suppress(FileNotFoundError):

@@ -12,10 +12,10 @@ from sotbus.client.session.states import PauseReason
 from sotbus.client.session.status import ENDINGS, FAILURES, OBSTACLES, EndingKind, ObstacleKind, Status, judge
 from sotbus.machine.text import counted
 from sotbus.state.sessions.names import name_in_commands
-from sotbus.supervision.stalls.stall import Stall
-from sotbus.supervision.stalls.unread import PERSONS, RESULT
-from sotbus.supervision.stalls.wording import REPLY, list_counts
+from sotbus.supervision.stalls.stall import Stall, StallFamily
+from sotbus.supervision.stalls.wording import WorkKind, list_counts
 from sotbus.wire.activity import Activity
+from sotbus.wire.needs import StallCause
 from sotbus.wire.notices import NoticeKind
 
 if TYPE_CHECKING:
@@ -29,13 +29,7 @@ if TYPE_CHECKING:
 
 MAIL_S = OBSTACLES[ObstacleKind.UNREAD].patience_s
 
-# The families of obstacles. One that turns into another of its family is not reported again.
-MAIL = "mail"
-GONE = "gone"
-RETRIED = "retried"
-FINAL = "final"
-
-AWAITED = (RESULT, REPLY, PERSONS)
+AWAITED = (WorkKind.RESULT, WorkKind.REPLY, WorkKind.PERSONS_MAIL)
 """The kinds of mail that are waiting work even for a conversation that the person has closed."""
 
 ANY_KIND = ()
@@ -43,9 +37,6 @@ ANY_KIND = ()
 
 NOTICED_S = 5.0
 """Seconds by which a death may be dated after mail that followed it. It is noticed late, and mail has whole seconds."""
-
-MOVED = "moved"
-"""The cause of a stall whose session runs on another node now."""
 
 
 def running_stalls(
@@ -99,17 +90,17 @@ def _stuck_mail(stall: Stall, status: Status, record: Record | None, *, mail_at:
         patience_s=max(status.patience_s, MAIL_S),
         since=status.since or mail_at,
         counts_from=max(obstacle_since, mail_at, registered_at),
-        family=MAIL,
+        family=StallFamily.MAIL,
     )
 
 
 def _failed_turn(session: RegisteredSession, stall: Stall, status: Status, failure: TurnFailure) -> Stall:
     """Describe a run of failed turns. It is reported once while it is retried, and once if it no longer is."""
     if status.retry_at:
-        family = RETRIED
+        family = StallFamily.RETRIED
         counts_from = failure.since
     else:
-        family = FINAL
+        family = StallFamily.FINAL
         counts_from = failure.at
     return replace(
         stall,
@@ -154,7 +145,7 @@ def ended_stalls(
     if work_and_mail := list_counts(open_work + unread.counts):
         waits.append(work_and_mail)
     stall = _stall(session, status, ", ".join(waits))
-    stall = replace(stall, family=GONE, mark=status.since)
+    stall = replace(stall, family=StallFamily.GONE, mark=status.since)
     stall = _with_work(stall, {f"end-{status.since}": status.since, **unread.work(*mail_kinds)})
 
     has_late_outcome = _has_late_outcome(unread, ended_at=status.since, left_work=left_work)
@@ -198,7 +189,7 @@ def replaced_stalls(session: RegisteredSession, status: Status, unread: Unread) 
         why="was replaced by a new conversation, which has not got its mail",
         patience_s=MAIL_S,
         counts_from=max(status.since, mail_at),
-        family=GONE,
+        family=StallFamily.GONE,
     )
 
 
@@ -218,7 +209,7 @@ def moved_stalls(
         remedy = "run 'sotbus doctor --all' to check the way there"
     stall = Stall(
         subject=str(session.instance),
-        cause=MOVED,
+        cause=StallCause.MOVED,
         name=str(session.instance),
         why=f"was resumed on {node}, and its mail has not followed it",
         remedy=remedy,
@@ -227,19 +218,19 @@ def moved_stalls(
         since=mail_at,
         counts_from=max(mail_at, moved_at),
     )
-    stall = _with_work(stall, {MOVED: mail_at, **unread.work()})
+    stall = _with_work(stall, {StallCause.MOVED: mail_at, **unread.work()})
     yield _with_mail(stall, mail_at)
 
 
 def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> Iterator[Stall]:
     """Yield a stall if an awaited reply waits for a session that is paused by hand, or a terminal that has ended."""
-    reply_at = unread.since(REPLY)
+    reply_at = unread.since(WorkKind.REPLY)
     if not reply_at:
         return
-    waits = list_counts({REPLY: unread.counts[REPLY]})
+    waits = list_counts({WorkKind.REPLY: unread.counts[WorkKind.REPLY]})
     stall = _stall(session, status, waits)
     if status.obstacle in ENDINGS:
-        stall = _with_work(stall, unread.work(REPLY))
+        stall = _with_work(stall, unread.work(WorkKind.REPLY))
     yield replace(
         _with_mail(stall, reply_at),
         why=f"{stall.why}, and has not read a reply that it awaited",
@@ -248,7 +239,7 @@ def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> 
         patience_s=MAIL_S,
         since=reply_at,
         counts_from=reply_at,
-        family=REPLY,
+        family=StallFamily.REPLY,
     )
 
 

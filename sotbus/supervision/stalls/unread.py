@@ -30,10 +30,6 @@ if TYPE_CHECKING:
     from sotbus.supervision.jobs.table import JobTable
     from sotbus.wire.resolve.directory import RegisteredSession
 
-# The kinds of unread mail, besides REPLY. Each is the noun that a report uses.
-RESULT = "job result"
-PERSONS = "message from you"
-
 
 class _Letter(NamedTuple):
     """A stored message and its token."""
@@ -50,7 +46,7 @@ class _Letter(NamedTuple):
 class Unread:
     """The unread messages that would wake a session. Times are in seconds since the epoch.
 
-    :param counts: the number of each kind: ``RESULT``, ``REPLY``, ``PERSONS`` or ``OTHER``.
+    :param counts: the number of each :class:`WorkKind`.
     :param first: when the first of each kind was filed.
     :param outcome_at: when the last end of one of the session's own jobs or expectations was filed.
     :param reply: the text of the first awaited reply.
@@ -58,25 +54,25 @@ class Unread:
     """
 
     counts: Counter[str] = field(default_factory=Counter)
-    first: dict[str, float] = field(default_factory=dict)
+    first: dict[WorkKind, float] = field(default_factory=dict)
     outcome_at: float = 0.0
     reply: str = ""
-    news: dict[str, dict[str, float]] = field(default_factory=dict)
+    news: dict[WorkKind, dict[str, float]] = field(default_factory=dict)
 
-    def work(self, *kinds: str) -> dict[str, float]:
+    def work(self, *kinds: WorkKind) -> dict[str, float]:
         """Return the ``news`` of these kinds, or else of any kind, by token."""
         work: dict[str, float] = {}
         for kind in kinds or self.news:
             work.update(self.news.get(kind, {}))
         return work
 
-    def since(self, *kinds: str) -> float:
+    def since(self, *kinds: WorkKind) -> float:
         """Return when the first message of these kinds, or else of any kind, was filed; 0 if there is none."""
         wanted = kinds or self.first.keys()
         times = [at for kind, at in self.first.items() if kind in wanted]
         return min(times, default=0.0)
 
-    def add(self, letter: _Letter, kind: str) -> None:
+    def add(self, letter: _Letter, kind: WorkKind) -> None:
         """Count one unread message of this kind."""
         at = filed_at(letter.stored.ts)
         self.counts[kind] += 1
@@ -84,7 +80,7 @@ class Unread:
         if kind == WorkKind.REPLY and not self.reply:
             self.reply = letter.stored.text
 
-        is_missed_deadline = letter.notice.get("kind") == "unanswered"
+        is_missed_deadline = letter.notice.get("kind") == NoticeKind.UNANSWERED
         is_own_job = letter.notice.get("own") is True
         if not is_missed_deadline:
             self.news.setdefault(kind, {})[letter.token] = at
@@ -159,7 +155,9 @@ def read_unread(
     return unread
 
 
-def _classify(letter: _Letter, is_awaited: Callable[[StoredMessage], bool], *, with_all_replies: bool) -> str | None:
+def _classify(
+    letter: _Letter, is_awaited: Callable[[StoredMessage], bool], *, with_all_replies: bool
+) -> WorkKind | None:
     """Return the kind under which an unread message is counted, or None if it is left out."""
     notice_kind = letter.notice.get("kind")
     if notice_kind == NoticeKind.TURN_FAILED:

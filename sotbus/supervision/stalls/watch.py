@@ -59,7 +59,7 @@ BACKLOG_S = 600.0
 
 
 @dataclass
-class _Episode:
+class _StallEpisode:
     """A stall that has lasted since it was first seen. ``seen_at`` and ``due_at`` are on the :class:`AwakeClock`.
 
     :param due_at: when the stall's patience runs out.
@@ -121,7 +121,7 @@ class StallWatch:
         self._clock = AwakeClock(clock)
         self._began_at = self._clock.wall
         self._troubled_at_start: set[str] = set()
-        self._episodes: dict[Key, _Episode] = {}
+        self._episodes: dict[Key, _StallEpisode] = {}
         self._reported = dict(table.saved)
         self._unsaved: list[Report] = []
         self._copy_at = COPY_EVERY_S
@@ -129,7 +129,7 @@ class StallWatch:
         self._looking = trio.Lock()
         self._thread = trio.CapacityLimiter(1)
 
-    def open_stalls(self) -> list[results.Stall]:
+    def open_stalls(self) -> list[results.OpenStall]:
         """Describe the stalls that have outlasted their patience, and are neither over nor dismissed."""
         return [wording.describe(stall) for stall in self._listed()]
 
@@ -267,7 +267,7 @@ class StallWatch:
             return True
         return False
 
-    def _update_episode(self, stall: Stall) -> _Episode:
+    def _update_episode(self, stall: Stall) -> _StallEpisode:
         """Put a stall into the episode that it continues, or else into a new one. Return that episode."""
         episode = self._episodes.get(stall.key)
         if episode is None:
@@ -281,14 +281,14 @@ class StallWatch:
         episode.stall = stall
         return episode
 
-    def _new_episode(self, stall: Stall) -> _Episode:
+    def _new_episode(self, stall: Stall) -> _StallEpisode:
         """Begin to time a stall. The time that the machine was awake since ``counts_from`` comes off its patience."""
         now = self._clock.now
         waited_s = self._clock.since(stall.counts_from) if stall.counts_from else 0.0
         if not stall.since:
             stall = replace(stall, since=self._clock.wall)
         due_at = now + stall.patience_s - waited_s
-        return _Episode(stall, seen_at=now, due_at=due_at, is_backlog=self._is_backlog(stall))
+        return _StallEpisode(stall, seen_at=now, due_at=due_at, is_backlog=self._is_backlog(stall))
 
     def _forget_recovered(self) -> None:
         """Forget the reports of the subjects that no source finds any more, so that their next stall is reported."""
@@ -305,7 +305,7 @@ class StallWatch:
                 kept[key] = row
         self._reported = kept
 
-    def _is_urgent(self, episode: _Episode) -> bool:
+    def _is_urgent(self, episode: _StallEpisode) -> bool:
         if episode.is_backlog:
             return self._clock.now >= BACKLOG_S
         return episode.report_at <= self._clock.now
@@ -319,7 +319,7 @@ class StallWatch:
         is_old = stall.subject in self._troubled_at_start or 0 < stall.counts_from < self._began_at
         return self._is_backlog_pending() and is_old and stall.patience_s > 0
 
-    def _was_reported(self, episode: _Episode) -> bool:
+    def _was_reported(self, episode: _StallEpisode) -> bool:
         """Check whether this very episode has been reported. A dismissal counts as that, until new work waits."""
         row = self._reported.get(episode.stall.key)
         if row is None:
@@ -328,7 +328,7 @@ class StallWatch:
             return self._is_dismissed(episode.stall)
         return episode.stall.continues(row.mark)
 
-    def _unreported(self) -> list[_Episode]:
+    def _unreported(self) -> list[_StallEpisode]:
         return [episode for episode in self._episodes.values() if not self._was_reported(episode)]
 
     def _report_backlog(self) -> None:
@@ -344,7 +344,7 @@ class StallWatch:
 
     def _report_due(self) -> None:
         """Report the stalls that are due, with one report for those that share a group or a cause."""
-        mergeable: defaultdict[Key | str, list[_Episode]] = defaultdict(list)
+        mergeable: defaultdict[Key | str, list[_StallEpisode]] = defaultdict(list)
         for episode in self._unreported():
             awaits_backlog_report = episode.is_backlog and self._is_backlog_pending()
             if episode.is_fresh and not awaits_backlog_report:
@@ -424,7 +424,7 @@ class StallWatch:
             if copy_count:
                 self._on_notice()
 
-    def _covers_copies(self, episode: _Episode) -> bool:
+    def _covers_copies(self, episode: _StallEpisode) -> bool:
         """Check whether an episode's report is the alarm for the notices that wait for its subject."""
         if episode.stall.family in (
             StallFamily.GONE,
@@ -446,7 +446,7 @@ def _merge_key(stall: Stall) -> Key | str:
     return stall.group or stall.cause
 
 
-def _due_together(episodes: Sequence[_Episode], now: float) -> list[Stall]:
+def _due_together(episodes: Sequence[_StallEpisode], now: float) -> list[Stall]:
     """Choose the stalls to report now, among episodes that may share a report. Return none if the report must wait.
 
     It waits until the first episode is due, and then for any other that is ready within ``MERGE_S`` of that time.

@@ -24,9 +24,6 @@ MAX_DETAIL = 400
 """Maximum length of a text from outside sotbus, in characters."""
 
 
-REPLY, UNSENT_REPLY = "awaited reply", "unsent reply"
-
-
 class WorkKind(StrEnum):
     """A kind of work that waits. Each value is the noun that a report uses."""
 
@@ -49,9 +46,9 @@ def list_counts(counts: Mapping[str, int]) -> str:
     return ", ".join(phrases)
 
 
-def describe(stall: Stall) -> results.Stall:
+def describe(stall: Stall) -> results.OpenStall:
     """Build a stall's entry in the node's status."""
-    return results.Stall(
+    return results.OpenStall(
         subject=stall.subject,
         name=stall.name,
         cause=stall.cause,

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from sotbus.admin.doctor.place import Place
-    from sotbus.wire.results import Stall
+    from sotbus.wire.results import OpenStall
 
 EXPLAINED_BY: dict[str, str] = {
     **dict.fromkeys((*FAILURES, ObstacleKind.BUDGET, ObstacleKind.UNREAD, ObstacleKind.SILENT), "agents"),
@@ -37,7 +37,7 @@ def stalls(place: Place) -> Check:
     return summarize(place.node.status.stalls)
 
 
-def summarize(found: Sequence[Stall]) -> Check:
+def summarize(found: Sequence[OpenStall]) -> Check:
     if not found:
         return ok("none")
     texts, remedies = [], []
