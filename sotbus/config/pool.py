@@ -34,7 +34,7 @@ _FIELDS = {
 }
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class LoginPool:
     """The content of ``pool.json``.
 

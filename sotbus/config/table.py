@@ -5,8 +5,7 @@ It serves the config file, its plugin tables and the peers file.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import tomli
 
@@ -26,8 +25,7 @@ SECRET_ENDINGS = ("key", "_pw", "urls")
 """Parts and endings of key names whose values are never printed. A key that ends in ``_file`` is exempt."""
 
 
-@dataclass
-class Problem:
+class Problem(NamedTuple):
     """One error in a file.
 
     :param line: the line number, starting at 1, or None if it is unknown.

@@ -69,7 +69,7 @@ WAIT_VARIABLES = {
 """The environment variable that overrides each timeout of the config file."""
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, repr=False)
 class Topology:
     """The configuration that says which machine (the hub) owns the comm folder.
 
@@ -170,7 +170,7 @@ def config_pair(path: str, host: str) -> tuple[str, str]:
     return f"{path.removesuffix('.toml')}.{own_leaf}", path
 
 
-@dataclass(kw_only=True, eq=False)
+@dataclass(kw_only=True, eq=False, repr=False)
 class Settings:
     """A client's timeouts, limits and configured paths.
 

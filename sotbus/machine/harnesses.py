@@ -29,7 +29,7 @@ SUBCOMMANDS = ("run", "x")
 """Subcommands of bun that precede the script."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class HarnessKind:
     """The data needed to recognise one agent program (harness) and its sessions, without importing its plugin."""
 
@@ -48,7 +48,7 @@ class HarnessKind:
     has_own_test: bool
     load: Callable[[], Any]
     """Imports the plugin and returns its harness object. It is called only when the other fields are not enough."""
-    _harness: Any = field(default=None, init=False, repr=False)
+    _harness: Any = field(default=None, init=False)
 
     @classmethod
     def from_row(cls, row: Mapping[str, Any], load: Callable[[], Any]) -> HarnessKind:

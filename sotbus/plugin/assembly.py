@@ -68,8 +68,7 @@ def assemble(
         if own.path != config.path:
             new = assemble(box, environ, own, notify, Client, report)
             vars(settings).update(vars(new.settings), reread=lambda: None)
-            for name in Topology.__slots__:
-                setattr(topology, name, getattr(new.topology, name))
+            vars(topology).update(vars(new.topology))
 
     # A program may pass a config file that the environment does not select.
     own = configuration.host_file(environ, box.declared_host)

@@ -236,9 +236,9 @@ class Plugins:
             reader.wrong((PLUGIN, name), f"[plugin.{name}] cannot be read: {failed.text}")
         elif table is not None:
             reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings", is_unknown=True)
-        for problem in reader.problems:
-            problem.file, problem.line = config.locate_plugin(name) if table is None else config.locate(problem.keys)
-            problem.text = one_line(problem.text)
+        for at, problem in enumerate(reader.problems):
+            file, line = config.locate_plugin(name) if table is None else config.locate(problem.keys)
+            reader.problems[at] = problem._replace(file=file, line=line, text=one_line(problem.text))
         return reader.by_line()
 
     def file_systems(self) -> list[FileSystem]:

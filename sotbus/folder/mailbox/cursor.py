@@ -52,7 +52,7 @@ def cksum(line: bytes) -> str:
     return f"{int(f'{crc:032b}'[::-1], 2)}-{length}"
 
 
-@dataclass
+@dataclass(repr=False)
 class Cursor:
     """A reader's position in an inbox, as parsed from its cursor file.
 
@@ -142,7 +142,7 @@ def written_form(count: int, last_line: bytes) -> bytes:
     return f"{count} {cksum(last_line)}".encode() if count else b"0"
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class Hint:
     """The cached location of one line of an inbox, which saves counting lines from the start.
 

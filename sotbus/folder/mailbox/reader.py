@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from sotbus.folder.protocols import LockManager
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class Position:
     """A line boundary in an inbox: byte offset ``at``, which follows ``count`` lines.
 

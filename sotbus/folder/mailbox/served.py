@@ -41,7 +41,7 @@ REWRITE_BYTES = 16 << 10
 """Bytes that are appended to a record's file before it is started afresh."""
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class Step:
     """The lines after number ``before`` up to ``last``, which take ``size`` bytes. ``hash`` is that of the last one.
 

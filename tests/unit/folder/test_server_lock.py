@@ -28,7 +28,7 @@ def test_a_named_holder_is_the_server_for_as_long_as_it_runs(tmp_path, monkeypat
     with pytest.raises(Conflict, match=f"stage is already being served by pid {parent.pid}"):
         ServerLock(path, "stage", box)
 
-    parent.start += "0"  # an earlier process with that pid
+    parent = parent._replace(start=f"{parent.start}0")  # an earlier process with that pid
     Path(path).write_text(f"{parent}\n")
     lock = ServerLock(path, "stage", box)
     assert holder.parse(Path(path).read_text().strip()) == holder.own_record(box, fresh=True)
