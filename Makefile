@@ -51,16 +51,16 @@ kills: $(VENV)/.dev       ## SIGKILL between each pair of system calls; prints p
 other-faults: $(VENV)/.dev  ## the remaining fault tests, in one process
 	$(SUITE) -s $(ARGS)
 
-lab: $(VENV)/.dev         ## many boxes, in namespaces and in a guest kernel; they often wait for leases and links
+lab: $(VENV)/.dev         ## each kind of mail in each layout of tests/layouts, real NFS and power cuts; the boxes often wait for leases and links
 	$(SUITE) -n 3 --dist loadfile $(ARGS)
 
 lab-slow: $(VENV)/.dev    ## the lab's long runs, such as seven boxes with each kind of hub; ONLY=hub-fs selects by name
 	$(SUITE) -n 2 --dist loadgroup $(ONLY:%=-k %) $(ARGS)
 
-slurm: $(VENV)/.dev       ## jobs on real Slurm, in private namespaces; it mostly waits
+slurm: $(VENV)/.dev       ## jobs on real Slurm, with sshd and submitit in private namespaces; needs root, and mostly waits
 	$(SUITE) -n 3 --dist loadfile $(ARGS)
 
-slurm-slow: $(VENV)/.dev $(SNAKEMAKE)/bin/snakemake  ## Snakemake, and a laptop that sleeps; needs slurmdbd and MariaDB
+slurm-slow: $(VENV)/.dev $(SNAKEMAKE)/bin/snakemake  ## Snakemake, and a laptop that sleeps; needs root, slurmdbd and mariadb-server
 	SOTBUS_TEST_SNAKEMAKE="$(abspath $(SNAKEMAKE))" $(SUITE) -n 3 $(ARGS)
 
 macos: $(VENV)/.compiled  ## integration tests with the macOS back end, on a simulated Mac; MORE=--all runs them all

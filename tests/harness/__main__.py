@@ -1,6 +1,10 @@
 """``make harness``: test sotbus with the real agents and a stand-in model.
 
 Each scenario in ``scenarios/`` gets its own sandbox and home folder, and starts from ``sotbus setup --yes``.
+The sandbox reaches only loopback. A whole run takes about 90 minutes.
+
+It needs tmux, bubblewrap, socat, OpenSSH, npm, util-linux 2.38, user namespaces, and Node.js 22.19 or micromamba.
+To renew the recordings in ``tests/vectors``, run ``PYTHONPATH=tests .venv/bin/python -m harness.record NODE_MODULES``.
 
 ``PROGRAMS=FOLDER``
     Keep the agents in this folder, and install only those that are missing.

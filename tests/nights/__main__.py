@@ -1,6 +1,10 @@
-"""``make nights``: generate nights from seeds, play them, and check them. See docs/CONTRIBUTING.md.
+"""``make nights``: generate nights from seeds, play them, and check them.
 
-The order of simultaneous events can differ between replays of one story.
+A night is a random story of work and faults, with stand-ins for agents, ssh and NFS. All work must arrive or be
+reported, and no report may be false. A run takes 30 minutes, and needs gcc, iproute2 and user namespaces.
+
+``STORY=FILE`` replays a failing night, and ``SHORTEN=1`` removes the events that do not matter. Once it passes, save it
+in ``tests/nights/stories``. The order of simultaneous events can differ between replays of one story.
 """
 
 import argparse

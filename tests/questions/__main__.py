@@ -1,6 +1,9 @@
-"""``make questions``: generate runs of a service with faults from seeds, and check them. See docs/CONTRIBUTING.md.
+"""``make questions``: generate runs of a service with faults from seeds, and check them.
 
-A seed fixes the questions and the faults. Their exact timing differs between runs.
+It plays 30 runs of a service and its askers, with kills, cut links, full disks and wrong clocks. No request may begin
+twice, or once its box must know that its asker has given up. It needs user namespaces and an idle core.
+
+``SEED=N RUNS=1`` repeats a run. A seed fixes the questions and the faults, but not their exact timing.
 """
 
 import argparse

@@ -1,5 +1,7 @@
 """``make soak``: many messages among three nodes with faults, a busy service, then power cuts.
 
+Each message must arrive exactly once, and memory must stay flat. It needs the tools of ``make lab`` and 3 GB of disk.
+
 The seed selects the messages, and the order, spacing and length of the faults. Their timing still varies between runs.
 """
 
