@@ -597,8 +597,8 @@ class Bus(Replier):
         """Return the state of a message that this session has sent or received. *Errors*: NeedsNode; Refused."""
         self._check_open()
         found = await self._kept.call(MessageRequest(self._asks.first_id(message_id), self._script))
-        facts = tuple((fact.state, fact.at, fact.by) for fact in found.facts)
-        return MessageReceipt(found.id, found.state, found.address, facts)
+        facts = tuple((str(fact.state), fact.at, fact.by) for fact in found.facts)
+        return MessageReceipt(found.id, str(found.state), found.address, facts)
 
     async def track(self, job: str, *, name: str = "", to: str = "", expect_s: float | None = None) -> JobInfo:
         """Track a process or a batch job. When it ends, this session gets one message, with a :attr:`Message.notice`.
@@ -636,7 +636,8 @@ class Bus(Replier):
         _check_texts(status=status, name=name, topic=topic)
         listed = await self._read_worker.run(lambda: self._node.recipients("", status, name, topic))
         return tuple(
-            Recipient(row.kind, row.address, row.live, row.label, row.state, tuple(row.topics)) for row in listed
+            Recipient(str(row.kind), row.address, row.live, row.label, str(row.state), tuple(row.topics))
+            for row in listed
         )
 
     async def resolve(self, address: str) -> Recipient:
@@ -647,7 +648,7 @@ class Bus(Replier):
         self._check_open()
         _check_texts(address=address)
         found = await self._read_worker.run(partial(self._node.resolve, address))
-        return Recipient(found.kind, found.address, found.live)
+        return Recipient(str(found.kind), found.address, found.live)
 
     async def broadcast(self, text: str) -> Filings:
         """Send a copy of a message to every other handle, as plain mail.

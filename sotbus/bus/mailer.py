@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.session.client import NO_HANDLE
 from sotbus.errors import CannotAppend, FilingFailed, NeedsNode, NotHere, NotJoined, Refused
+from sotbus.wire.kinds import RecipientKind, SendOutcome
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -154,8 +155,8 @@ class Mailer:
                 is_here = outbox.send(handle, request.text, message_id=request.id)
         except OSError as error:  # raised before the append, which converts its own errors
             raise FilingFailed(f"the append failed: {error.strerror or error}") from error
-        to = Addressed(kind="handle", address=request.to, live=True)
-        sent = SendResult(outcome="delivered", id=request.id or "", to=to)
+        to = Addressed(kind=RecipientKind.HANDLE, address=request.to, live=True)
+        sent = SendResult(outcome=SendOutcome.DELIVERED, id=request.id or "", to=to)
         if not is_here:
             sent["forwarded"] = True
         return sent

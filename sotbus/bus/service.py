@@ -49,6 +49,7 @@ from sotbus.machine import system
 from sotbus.machine.text import quoted
 from sotbus.machine.threads import run_briefly
 from sotbus.wire.operations import MessageRequest
+from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.sending import EndWaitsRequest
 
 if TYPE_CHECKING:
@@ -547,7 +548,7 @@ class Service:
             return False
         with suppress(SotbusError):
             receipt: Receipt = await self._submit(MessageRequest(request.id))
-            return receipt.state == "replied"
+            return receipt.state == ReceiptState.REPLIED
         return False
 
     def _pass_over(self, begun: _Begun, ending: Ending) -> None:

@@ -9,6 +9,7 @@ from sotbus.bus.keywords import takes_options
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.wire import message
+from sotbus.wire.kinds import SenderKind
 from sotbus.wire.label import clean
 from sotbus.wire.message_fields import pick_shown
 from sotbus.wire.sending import ReplyKeywords
@@ -231,7 +232,7 @@ def make_message(stored: StoredMessage, *, unread: bool = False) -> Message:
 
 def _name_session(origin: Origin) -> str:
     """Return the name of the session in an origin, or ``""``. It has no ``@``, so it cannot pass for an address."""
-    if origin.kind != "instance":
+    if origin.kind != SenderKind.INSTANCE:
         return ""
     return clean(origin.handle) or origin.clean_label
 
@@ -276,7 +277,7 @@ def make_sent(sent: SendResult, ts: str) -> Sent:
     """Convert the result of a message that was sent at the timestamp ``ts``."""
     if sent.to.address.startswith("@"):
         return Sent(sent.to.address[1:], ts, id=sent.id)
-    return Sent(sent.to.address, ts, sent.outcome, sent.id)
+    return Sent(sent.to.address, ts, str(sent.outcome), sent.id)
 
 
 def make_outcome(copy: CopyResult, ts: str) -> Outcome:

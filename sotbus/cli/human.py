@@ -30,6 +30,7 @@ from sotbus.machine.times import local_stamp
 from sotbus.wire.boxes import command_on
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.message import shown_text
+from sotbus.wire.notices import NoticeKind
 from sotbus.wire.operations import DismissRequest
 from sotbus.wire.sending import OPTION_DEFAULTS
 
@@ -234,7 +235,7 @@ def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
     elif answerable and not given.json:
         command = command_on(caller.called_as, f"human reply {answerable[-1]} TEXT")
         output.err(f"hint: to answer #{answerable[-1]}, run '{command}'")
-    if not given.json and any(message.notice and message.notice.get("kind") == "stalled" for message in shown):
+    if not given.json and any(message.notice and message.notice.get("kind") == NoticeKind.STALLED for message in shown):
         output.err("note: a stall may be over by now; 'sotbus top' shows what still needs you")
 
 

@@ -10,9 +10,10 @@ from sotbus.cli.context import open_client
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.status import EndingKind
 from sotbus.config.key import NAME_CHARACTERS
+from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.link_states import QueryStatus
-from sotbus.wire.listing import ALL, LIVE, PERSON, UP, recipient_kind, recipient_status, with_handles
+from sotbus.wire.listing import PERSON, ListStatus, recipient_kind, recipient_status, with_handles
 from sotbus.wire.results import Listed
 
 if TYPE_CHECKING:
@@ -46,10 +47,13 @@ def declare_recipients(parser: Parser) -> None:
 
 
 def run_recipients(given: Namespace) -> int:
-    client, status = make_node_client(open_client()), given.status or (ALL if given.json else LIVE)
+    client, status = (
+        make_node_client(open_client()),
+        given.status or (ListStatus.ALL if given.json else ListStatus.LIVE),
+    )
     listing = client.listing(given.node, status, given.name, down=not given.status, topic=given.topic)
     if not given.status and 0 < listing.omitted <= layout.FEW:
-        listing = client.listing(given.node, ALL, given.name, topic=given.topic)
+        listing = client.listing(given.node, ListStatus.ALL, given.name, topic=given.topic)
     for line in map(json.dumps, listing.recipients) if given.json else _rows(listing.recipients):
         output.out(output.shown(line))
     if listing.omitted and not given.json:
@@ -83,7 +87,7 @@ def _name(item: Listed) -> str:
 
 
 def _state(item: Listed) -> str:
-    return item.state or (UP if item.kind == RecipientKind.SERVICE else recipient_status(item))
+    return item.state or (Activity.UP if item.kind == RecipientKind.SERVICE else recipient_status(item))
 
 
 def _typed(address: str) -> str:
@@ -111,4 +115,6 @@ def _remarks(item: Listed, held: list[Listed]) -> str:
 
 def _describe_kind(item: Listed) -> str:
     """Name the kind of a recipient, unless it is a session or a plain handle."""
-    return {PERSON: "a person", "service": "service", "subagent": "subagent"}.get(recipient_kind(item), "")
+    return {PERSON: "a person", RecipientKind.SERVICE: "service", RecipientKind.SUBAGENT: "subagent"}.get(
+        recipient_kind(item), ""
+    )

@@ -48,7 +48,8 @@ from sotbus.errors import (
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import UndecodableTextError, decode_text, did_you_mean, quoted, similar_names
 from sotbus.wire import message
-from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.activity import Activity
+from sotbus.wire.kinds import RecipientKind, SendOutcome
 from sotbus.wire.sending import SendRequest
 
 if TYPE_CHECKING:
@@ -285,8 +286,8 @@ def _send_as_sot_comm(client: Client, mailer: Mailer, given: Namespace, results:
                 error.hint = error.hint or _suggest_handles(client, to[1:])
             raise
         if given.json:
-            filed = {"kind": "handle", "address": to, "live": True}
-            return json.dumps({"outcome": "delivered", "id": None, "to": filed})
+            filed = {"kind": RecipientKind.HANDLE, "address": to, "live": True}
+            return json.dumps({"outcome": SendOutcome.DELIVERED, "id": None, "to": filed})
         return _format_filed(to, is_here=is_here)
 
     if not given.broadcast:
@@ -472,9 +473,8 @@ def send_request(
 
 
 def is_out_of_reach(recipient: RecipientNote) -> bool:
-    from sotbus.wire.listing import DOWN
 
-    return bool(recipient.unwakeable) or recipient.state == DOWN
+    return bool(recipient.unwakeable) or recipient.state == Activity.DOWN
 
 
 def _check_recipients(client: Client, given: Namespace) -> None:

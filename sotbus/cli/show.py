@@ -25,7 +25,6 @@ from sotbus.machine.text import counted, duration
 from sotbus.state.status_fields import read_status
 from sotbus.wire.activity import Activity
 from sotbus.wire.boxes import command_on, is_plain_word
-from sotbus.wire.listing import PARKED
 from sotbus.wire.message import shown as escaped
 from sotbus.wire.message import shown_line
 from sotbus.wire.resolve.errors import Unavailable
@@ -102,7 +101,7 @@ def _wait(node: NodeClient, found: Found, wait_s: float) -> tuple[Found, bool]:
         time.sleep(min(POLL_S, max(0, deadline - time.monotonic())))
         try:
             latest = ask_box(node, found.box, request)
-            if latest.state == PARKED:  # /clear ends one conversation before it starts the next
+            if latest.state == Activity.PARKED:  # /clear ends one conversation before it starts the next
                 time.sleep(SETTLE_S)
                 latest = ask_box(node, found.box, request)
             shown = latest
@@ -177,7 +176,7 @@ def _command_name(shown: Shown) -> str:
 
 def _remedy(found: Found) -> str:
     """Return the remedy for a session's obstacle. For another box it is built here, and never taken from its text."""
-    if found.shown.state == PARKED and not found.shown.harness:  # a program or terminal cannot be resumed
+    if found.shown.state == Activity.PARKED and not found.shown.harness:  # a program or terminal cannot be resumed
         return ""
     if found.box.is_here:
         return remedy(found.shown)

@@ -24,6 +24,7 @@ from sotbus.client.connection import (
 from sotbus.client.waiting import AfterSend, Answer, conclude, until_state
 from sotbus.errors import Refused, SotbusError
 from sotbus.wire.operations import MUTUAL_ASK
+from sotbus.wire.receipts import ReceiptState
 
 if TYPE_CHECKING:
     from sotbus.client.connection import NodeConnection
@@ -160,7 +161,7 @@ class ReplyWaits:
                 except NoDaemonError:  # this starts the node again
                     return await self._in_thread(partial(self._node.call, awaited.receipt()))
 
-            receipt = await until_state(call, trio.sleep, awaited, "replied", wait_s)
+            receipt = await until_state(call, trio.sleep, awaited, ReceiptState.REPLIED, wait_s)
         is_early = receipt is not None
         receipt = receipt or await self._withdraw(awaited)
         answer: Answer = await self._in_thread(partial(conclude, self._node, awaited, receipt, is_early=is_early))

@@ -27,7 +27,7 @@ UNASKED = "If it is a service, it may have begun the request, or may until its b
 
 def has_turn_ended(receipt: Receipt | None) -> bool:
     """Check whether a question's receipt says that its recipient has finished without replying."""
-    if receipt is None or receipt.state == "replied":
+    if receipt is None or receipt.state == ReceiptState.REPLIED:
         return False
     return any(fact.state == ReceiptState.TURN_ENDED for fact in receipt.facts)
 

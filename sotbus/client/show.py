@@ -8,8 +8,9 @@ from sotbus.client.own_boxes import ask_about, ask_boxes, list_boxes
 from sotbus.errors import NoLiveSession, NotHere, Refused, SotbusError
 from sotbus.machine.text import bounded
 from sotbus.wire import subcodes
+from sotbus.wire.activity import Activity
+from sotbus.wire.boxes import ContactOutcome
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.listing import DOWN, PARKED
 from sotbus.wire.needs import NeedKind
 from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
 from sotbus.wire.show import ShowRequest, WordsRequest
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 UNRESOLVED = (NotFound.code, Gone.code, Unavailable.code, NoLiveSession.code, NotHere.code)
 """The codes with which a send refuses a name that some box may still be able to describe."""
 
-NOT_RUNNING = (PARKED, DOWN)
+NOT_RUNNING = (Activity.PARKED, Activity.DOWN)
 
 
 class Found(NamedTuple):
@@ -102,7 +103,9 @@ def overview_with_words(node: NodeClient) -> Overview:
 
 def _list_answering(node: NodeClient, overview: Overview) -> list[OwnBox]:
     """List the boxes that have answered for an overview, so that nobody waits twice for one that is away."""
-    away = {need.node for need in overview.needs if need.kind == NeedKind.UNCHECKED and need.cause == DOWN}
+    away = {
+        need.node for need in overview.needs if need.kind == NeedKind.UNCHECKED and need.cause == ContactOutcome.DOWN
+    }
     is_alone = overview.boxes - len(away) <= 1
     return [box for box in list_boxes(node, overview.node if is_alone else "") if box.node not in away]
 
@@ -117,5 +120,5 @@ def _add_words(row: Session, words: SessionWords) -> None:
         row["last_words"] = words.last_words
     if words.request and row.state == "blocked":
         row["request"] = words.request
-    elif words.question and row.state != "parked":
+    elif words.question and row.state != Activity.PARKED:
         row["request"] = words.question

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
 from sotbus.client.questions import build_not_run_reply, has_turn_ended
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from sotbus.wire.fields import R, Request
     from sotbus.wire.results import Fact, Receipt, SendResult
 
-    T = TypeVar("T")
+T = TypeVar("T")
 
-STATES = ("shown", "acked", "replied")
+STATES = (ReceiptState.SHOWN, ReceiptState.ACKED, ReceiptState.REPLIED)
 """The message states that can be awaited, in order. Each implies the earlier ones."""
 
 LONG_POLL_S = 30.0
@@ -91,7 +91,7 @@ class Awaited:
         return MessageRequest(self.id, self.sender, withdraw)
 
 
-class Answer:
+class Answer(NamedTuple):
     """The end of an asker's wait.
 
     :param line: the first reply as it is stored; ``""`` if it was pruned, and None if there is none.
@@ -99,10 +99,9 @@ class Answer:
     :param will_not_run: the request has ended before the wait, unbegun. ``line`` is an error reply that says so.
     """
 
-    def __init__(self, line: str | None, receipt: Receipt | None = None, *, will_not_run: bool = False) -> None:
-        self.line = line
-        self.receipt = receipt
-        self.will_not_run = will_not_run
+    line: str | None
+    receipt: Receipt | None = None
+    will_not_run: bool = False
 
     @property
     def is_settled(self) -> bool:
@@ -152,7 +151,7 @@ async def until_state(
     call: Callable[[Request[Any], float], Awaitable[Any]],
     sleep: Callable[[float], Awaitable[None]],
     awaited: Awaited,
-    state: str,
+    state: ReceiptState,
     wait_s: float,
 ) -> Receipt | None:
     """Wait until a message reaches ``state`` and return its receipt, or None after ``wait_s``. Survives node restarts.
@@ -166,7 +165,7 @@ async def until_state(
     is_first = True  # check the receipt first: a pruned reply would never end the long poll
     while True:
         began = time.monotonic()
-        if state == "replied" and not is_first and end > began:
+        if state == ReceiptState.REPLIED and not is_first and end > began:
             poll = awaited.long_poll(end - began)
             try:
                 await call(poll, poll.wait_s + RESPONSE_WAIT_S)
@@ -198,7 +197,7 @@ def _describe_return(message_id: str, fact: Fact) -> Refused:
     return Refused(text, RETURNED, outcome_unknown=fact.reason == ReturnReason.OUTCOME_UNKNOWN)
 
 
-def wait_for(node: NodeClient, awaited: Awaited, state: str, wait_s: float) -> Receipt | None:
+def wait_for(node: NodeClient, awaited: Awaited, state: ReceiptState, wait_s: float) -> Receipt | None:
     """Run :func:`until_state` with blocking calls, so that a command need not import an event loop."""
 
     async def call(request: Request[R], timeout_s: float) -> R:
@@ -234,7 +233,7 @@ def reply_to(node: NodeClient, awaited: Awaited, wait_s: float) -> Answer:
             raise
     with AfterSend(awaited.id, is_anonymous=awaited.sender is not None):
         left_s = end - time.monotonic()
-        receipt = wait_for(node, awaited, "replied", left_s) if left_s > 0 else None
+        receipt = wait_for(node, awaited, ReceiptState.REPLIED, left_s) if left_s > 0 else None
         is_early = time.monotonic() < end
         return conclude(node, awaited, receipt or withdraw(node, awaited), is_early=is_early)
 
@@ -255,7 +254,7 @@ def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_
     if receipt is None:
         return Answer(None)
     awaited.on_receipt(receipt)
-    if receipt.state == "replied":
+    if receipt.state == ReceiptState.REPLIED:
         return Answer(first_reply(node, receipt, awaited.sender))
     if receipt.state == ReceiptState.RETURNED:
         raise _describe_return(awaited.id, receipt.facts[0])

@@ -17,11 +17,12 @@ from sotbus.links.links import LIST_S
 from sotbus.machine.text import seconds
 from sotbus.state.sessions.shortest import by_label, is_typable
 from sotbus.state.status_fields import add_status, read_status
+from sotbus.wire.activity import Activity
 from sotbus.wire.address import Address, Instance, Name, Subagent, is_service, parse
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
 from sotbus.wire.link_states import QueryStatus
-from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter, project_name
+from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, Filter, project_name
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.peer_operations import PeerRecipients
 from sotbus.wire.resolve.directory import Claim
@@ -67,7 +68,7 @@ class Listing(NamedTuple):
         return [self._claim(listed, recipient) for listed, recipient in named if not isinstance(recipient, Subagent)]
 
     def _claim(self, listed: Listed, recipient: Instance | Name) -> Claim:
-        is_up = listed.state == UP if listed.state in SERVICE_STATES else None
+        is_up = listed.state == Activity.UP if listed.state in SERVICE_STATES else None
         claim = Claim(listed.kind, recipient, self.answer.node, listed.live, listed.parked, listed.label)
         return claim._replace(is_up=is_up, instance=listed.instance)
 

@@ -17,7 +17,7 @@ from sotbus.folder.registry.entry import Entry
 from sotbus.links.links import LIST_S
 from sotbus.links.listing import list_node
 from sotbus.wire.link_states import QueryStatus
-from sotbus.wire.listing import LIVE, Filter
+from sotbus.wire.listing import Filter, ListStatus
 from sotbus.wire.peer_operations import PeerNamesChanged
 
 if TYPE_CHECKING:
@@ -71,7 +71,9 @@ class NameExchange:
     async def _list(self, node: str) -> None:
         if not self._links.is_up(node):
             return
-        listing = await list_node(self._links, node, trio.current_time() + LIST_S, wanted=Filter(LIVE, down=True))
+        listing = await list_node(
+            self._links, node, trio.current_time() + LIST_S, wanted=Filter(ListStatus.LIVE, down=True)
+        )
         if listing.answer.status == QueryStatus.OK and node in self._links.federated:
             self._links.known_names.note_all(node, listing.claims())
 

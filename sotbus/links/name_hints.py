@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -28,7 +28,6 @@ from sotbus.wire.resolve.local import LIST_HINT
 
 if TYPE_CHECKING:
     from collections.abc import Container, Mapping
-    from typing import Any
 
     from sotbus.links.routing import Router
     from sotbus.state.sessions.endings import Endings

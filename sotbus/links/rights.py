@@ -12,7 +12,7 @@ from sotbus.machine.text import quoted
 from sotbus.state.values import Sender
 from sotbus.wire import subcodes
 from sotbus.wire.address import NODE, Name, parse
-from sotbus.wire.kinds import Proof, RecipientKind, Role
+from sotbus.wire.kinds import Proof, RecipientKind, Role, SenderKind
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.label import clean
 from sotbus.wire.message import NOTICE_SENDER
@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 
     from sotbus.config.peers import Peer
     from sotbus.state.messages.crossings import Crossing
+
+PROOFS = {SenderKind.ANONYMOUS: (Proof.USER,), SenderKind.SERVICE: (Proof.PERSON,)}
+"""The proofs that a peer may give for these kinds of sender. Any other kind may have those of a subagent."""
 
 
 def require(peer: Peer, right: str) -> None:
@@ -126,15 +129,13 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
     *Errors*: BadRequest.
     """
     kind, address = origin["kind"], parse(origin["id"])
-    is_valid = address.recipient == Name(ANON) if kind == RecipientKind.ANONYMOUS else is_kind(kind, address.recipient)
-    is_valid |= (kind, origin["id"]) == (RecipientKind.SERVICE, NOTICE_SENDER)
+    is_valid = address.recipient == Name(ANON) if kind == SenderKind.ANONYMOUS else is_kind(kind, address.recipient)
+    is_valid |= (kind, origin["id"]) == (SenderKind.SERVICE, NOTICE_SENDER)
     if not is_valid or kind == RecipientKind.HANDLE or address.node:
         raise BadRequest(f"invalid sender in origin: {quoted(origin['id'])}; nothing was filed")
-    label = "" if kind == RecipientKind.SERVICE else clean(origin.get("label")) or ""
-    proofs = {RecipientKind.ANONYMOUS: (Proof.USER,), RecipientKind.SERVICE: (Proof.PERSON,)}.get(
-        kind, (Proof.SESSION, Proof.TOOL)
-    )
-    proof = origin["proof"] if origin.get("proof") in proofs else ""
+    label = "" if kind == SenderKind.SERVICE else clean(origin.get("label")) or ""
+    proofs = PROOFS.get(kind, (Proof.SESSION, Proof.TOOL))
+    proof = Proof(origin["proof"]) if origin.get("proof") in proofs else Proof.NONE
     handle = origin.get("handle", "")
     public_label = origin.get("public_label")
     if public_label is not None:
@@ -146,7 +147,7 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
         label=label,
         proof=proof,
         is_remote=True,
-        remote_handle=handle if kind == RecipientKind.INSTANCE and is_handle(handle) else "",
+        remote_handle=handle if kind == SenderKind.INSTANCE and is_handle(handle) else "",
         public_label=public_label,
     )
 

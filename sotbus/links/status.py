@@ -15,7 +15,7 @@ from sotbus.machine.text import bounded, did_you_mean
 from sotbus.machine.times import LAST_S
 from sotbus.protocols import Destination
 from sotbus.wire.kinds import Role
-from sotbus.wire.link_states import LinkWay
+from sotbus.wire.link_states import LinkState, LinkWay
 from sotbus.wire.resolve.errors import UnknownNode
 from sotbus.wire.resolve.nodes import KnownNode, select, similar_nodes
 from sotbus.wire.results import Hello, LinkStatus, PeerStatus
@@ -221,7 +221,7 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
         nickname=peer.nickname or "",
         role=peer.role,
         address=peer.address or "",
-        state="down" if trip_s is None else "up",
+        state=LinkState.DOWN if trip_s is None else LinkState.UP,
         detail=detail,
         hint="",
         cause="",

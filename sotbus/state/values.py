@@ -367,7 +367,7 @@ class Dispatch(NamedTuple):
             more["unreachable"] = list(unreachable)
         if self.address.startswith("@") and self.node != HERE:
             more["forwarded"] = True
-        outcome = SendOutcome.HELD if self.is_held else "queued" if self.waits else "delivered"
+        outcome = SendOutcome.HELD if self.is_held else SendOutcome.QUEUED if self.waits else SendOutcome.DELIVERED
         return SendResult(outcome=outcome, id=self.message_id, to=to, **more)
 
 

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.listing import PARKED, UP
 from sotbus.wire.results import Session
 
 if TYPE_CHECKING:
@@ -28,7 +27,7 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
     for remote in listed:
         name, _, node = remote.address.partition("@")
         by_status = (
-            UP
+            Activity.UP
             if remote.kind == RecipientKind.SERVICE
             else {True: Activity.WORKING, False: Activity.IDLE, None: "live"}[remote.busy]
         )
@@ -80,9 +79,9 @@ def with_work(
         # On a shared comm folder, a handle stands for a session of another node.
         if work := (row.kind == RecipientKind.HANDLE and by_id.get(row.id)) or left.get(row.address):
             left.pop(work.address, None)
-            names = (*WORK_FIELDS, "state", "status") if work.state == PARKED else WORK_FIELDS
+            names = (*WORK_FIELDS, "state", "status") if work.state == Activity.PARKED else WORK_FIELDS
             row.update({name: work[name] for name in names if name in work})
-    found += (row for row in left.values() if row.state == PARKED or row.jobs)
+    found += (row for row in left.values() if row.state == Activity.PARKED or row.jobs)
     for row in found:
         if (node := row.address.partition("@")[2]) in reported and not row.local:
             row.setdefault("unread", 0)

@@ -42,7 +42,7 @@ from sotbus.wire.activity import Activity
 from sotbus.wire.deadline import FOR_SERVICE
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import clean
-from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP, project_name
+from sotbus.wire.listing import MAX_SUMMARY, SERVICE_STATES, project_name
 from sotbus.wire.message import stamp, to_valid_unicode
 from sotbus.wire.resolve.directory import ServiceStatus
 from sotbus.wire.resolve.local import NEXT_RUN
@@ -250,7 +250,7 @@ class LocalSessions:
         for row in rows:
             name = row.address.partition("@")[0]
             if row.kind == RecipientKind.SERVICE and self._recipients.services.is_inbox(name):
-                row["state"] = INBOX
+                row["state"] = Activity.INBOX
             elif (
                 row.kind == RecipientKind.SERVICE
                 and (service := self._recipients.services.get(name.lower()))
@@ -262,7 +262,7 @@ class LocalSessions:
             is_service_name = row.kind == RecipientKind.HANDLE and row.state in SERVICE_STATES
             if not (row.live or is_service_name):
                 if row.parked and not row.state:
-                    row["state"] = PARKED
+                    row["state"] = Activity.PARKED
                 for ended in self._instances.with_id(row.instance or name)[-1:]:
                     if ended.harness:  # a program or terminal needs nobody to resume it
                         add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_in_commands(ended))
@@ -381,7 +381,7 @@ class LocalSessions:
         _add_pause(row, status)
         row.update(label=service.name, why=_why_request_waits(status))
         if self._recipients.services.is_inbox(service.name):
-            row.update(state=INBOX, why="this is your inbox; 'sotbus poll' shows its mail")
+            row.update(state=Activity.INBOX, why="this is your inbox; 'sotbus poll' shows its mail")
         return self._with_mail(row, [Mailbox(self._mail.clients[RecipientKind.SERVICE], service.name.lower())])
 
     def handle_status(self, name: str, entry: Entry) -> Status:
@@ -390,7 +390,7 @@ class LocalSessions:
         if (service := service_mark.read_run(entry, self._instances.processes, now)) is not None:
             return judge_service(service, now)
         if self._recipients.has_exited(entry):
-            return Status(PARKED)
+            return Status(Activity.PARKED)
         return judge_spawn(self._mail.clients[RecipientKind.HANDLE], name, entry) or Status(declared_state(entry))
 
     def handle_row(self, name: str, entry: Entry, status: Status, here: str) -> Local:
@@ -407,7 +407,7 @@ class LocalSessions:
             row.update(box=host, why="only the node of its own box can wake it")
         if status.doing in SERVICE_STATES:
             row["why"] = _why_request_waits(status)
-        elif status.doing == PARKED:
+        elif status.doing == Activity.PARKED:
             row["why"] = NEXT_RUN
         elif status.doing == Activity.STARTING:
             row.update(why=f"it {status.sentence()}", hint=status.remedy(name))
@@ -433,7 +433,7 @@ class LocalSessions:
         if waiting:
             age = age_s(min(backlog.oldest for backlog in waiting))
             row.update(unread=sum(backlog.unread for backlog in waiting), oldest_s=age and max(0, age))
-            if row.state != PARKED and not any(backlog.asks(stamp()) for backlog in waiting):
+            if row.state != Activity.PARKED and not any(backlog.asks(stamp()) for backlog in waiting):
                 row["why"] = "not woken: quiet or expired mail"
         else:
             row.pop("why", None)
@@ -448,7 +448,7 @@ def _add_pause(row: Session, status: Status) -> None:
 def _why_request_waits(status: Status) -> str:
     if status.obstacle == ObstacleKind.PAUSED:
         return PAUSE_REASONS[status.pause]
-    return "a service reads its own mail" if status.doing == UP else "the service is down"
+    return "a service reads its own mail" if status.doing == Activity.UP else "the service is down"
 
 
 def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.client.session import service_pause
 from sotbus.errors import FolderError
@@ -13,7 +13,6 @@ from sotbus.wire.resolve.errors import Unavailable
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from typing import Any
 
     from sotbus.client.session.client import Client
     from sotbus.links.routing import Router

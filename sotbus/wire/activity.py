@@ -1,10 +1,10 @@
-"""The states of a session, as its record, listings and notices name them."""
+"""The states of a session or a service, as its record, listings and notices name them."""
 
 from enum import StrEnum
 
 
 class Activity(StrEnum):
-    """What a session is doing. Its hooks report only ``IDLE``, ``WORKING`` and ``BLOCKED``.
+    """What a recipient is doing. A session's hooks report only ``IDLE``, ``WORKING`` and ``BLOCKED``.
 
     A value from a file or from another node may be a plain string, so compare with ``==``, not with ``is``.
     """
@@ -22,3 +22,6 @@ class Activity(StrEnum):
     ENDED = "ended"
     CLEARED = "cleared"  # a new conversation has replaced it, as by /clear
     PERSON = "person"  # the person's inbox, in the notice of an unanswered message
+    INBOX = "inbox"  # the person's inbox, in a listing, where it is a service
+    UP = "up"  # a service, whether it is registered or a marked handle
+    DOWN = "down"

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
+from sotbus.wire.activity import Activity
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.message import shown, to_valid_unicode
 
 if TYPE_CHECKING:
     from sotbus.wire.results import Listed
 
-LIVE, BUSY, PARKED, IDLE, ALL = STATUSES = ("live", "busy", "parked", "idle", "all")
-"""The statuses by which a list of recipients can be filtered.
-
-``live`` includes ``busy``. ``parked`` is a closed conversation that can be resumed, and ``idle`` a subagent between
-turns.
-"""
 
 INBOX = "inbox"
 """The state of a person's inbox, which is listed as a service."""
@@ -24,7 +21,9 @@ INBOX = "inbox"
 PERSON = "person"
 """The kind by which such an inbox is described to people and agents."""
 
-UP, DOWN = SERVICE_STATES = ("up", "down")
+UP, DOWN = "up", "down"
+
+SERVICE_STATES = (Activity.UP, Activity.DOWN)
 """The states of a service, whether it is registered or a marked handle."""
 
 MAX_SUMMARY = 200
@@ -34,39 +33,52 @@ MAX_PROJECT = 64
 """Maximum length of a project's name in a list of recipients, in characters."""
 
 
+class ListStatus(StrEnum):
+    """A status by which a list of recipients can be filtered."""
+
+    LIVE = "live"  # this includes BUSY
+    BUSY = "busy"
+    PARKED = "parked"  # a closed conversation that can be resumed
+    IDLE = "idle"  # a subagent between turns
+    ALL = "all"
+
+
+STATUSES = tuple(status.value for status in ListStatus)
+
+
 def project_name(folder: str) -> str:
     """Return a folder's name as a listing shows it: in any script, but short and safe for a terminal."""
     return shown(to_valid_unicode(folder[:MAX_PROJECT]))[:MAX_PROJECT]
 
 
-def service_state(*, is_up: bool) -> str:
-    return UP if is_up else DOWN
+def service_state(*, is_up: bool) -> Activity:
+    return Activity.UP if is_up else Activity.DOWN
 
 
-def recipient_status(row: Listed) -> str:
+def recipient_status(row: Listed) -> ListStatus | Activity:
     if row.live:
-        return BUSY if row.busy else LIVE
-    if row.state == DOWN:
-        return DOWN
-    return PARKED if row.parked else IDLE
+        return ListStatus.BUSY if row.busy else ListStatus.LIVE
+    if row.state == Activity.DOWN:
+        return Activity.DOWN
+    return ListStatus.PARKED if row.parked else ListStatus.IDLE
 
 
 def recipient_kind(row: Listed) -> str:
     """Return an entry's ``kind``, but ``person`` for a person's inbox, and ``service`` for a handle that is served."""
-    if row.state == INBOX:
+    if row.state == Activity.INBOX:
         return PERSON
-    return "service" if row.state in SERVICE_STATES else row.kind
+    return RecipientKind.SERVICE if row.state in SERVICE_STATES else row.kind
 
 
 def with_handles(rows: list[Listed]) -> list[tuple[Listed, list[Listed]]]:
     """Return one entry for each recipient. A session's is paired with the entries of its handles."""
     handles: dict[tuple[str, str], list[Listed]] = {}
     recipients = []
-    sessions = {(row.address.partition("@")[0], row.to) for row in rows if row.kind == "instance"}
+    sessions = {(row.address.partition("@")[0], row.to) for row in rows if row.kind == RecipientKind.INSTANCE}
     for row in rows:
         if (row.instance, row.to) in sessions:
             handles.setdefault((row.instance, row.to), []).append(row)
-        elif row.kind == "instance":
+        elif row.kind == RecipientKind.INSTANCE:
             recipients.append((row, handles.setdefault((row.address.partition("@")[0], row.to), [])))
         else:
             recipients.append((row, []))
@@ -90,7 +102,7 @@ class Filter:
         if status and status not in STATUSES:
             raise BadRequest(f"unknown status {quoted(status)}", hint=f"use one of: {', '.join(STATUSES)}")
         self.topic = read_topic(topic) if topic else ""
-        self.status = "" if status == ALL else status
+        self.status = "" if status == ListStatus.ALL else status
         self.name = name
         self.down = down
 
@@ -133,9 +145,9 @@ class Filter:
         return any(wanted in text.casefold() for text in (address, *others))
 
     def _has_status(self, row: Listed) -> bool:
-        if self.down and row.state == DOWN:
+        if self.down and row.state == Activity.DOWN:
             return True
-        return recipient_status(row) == self.status or (row.live and self.status == LIVE)
+        return recipient_status(row) == self.status or (row.live and self.status == ListStatus.LIVE)
 
 
 EVERYBODY = Filter()

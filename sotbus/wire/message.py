@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.errors import FILE_HINT, BadRequest, TooLarge
 from sotbus.machine.text import UndecodableTextError, quoted
 from sotbus.wire.compact_json import encode_json
+from sotbus.wire.kinds import SenderKind
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -146,7 +147,7 @@ NOTICE_SENDER = "sotbus"
 def is_from_node(fields: Mapping[str, object]) -> bool:
     """Check whether the origin in a message's ``sotbus`` object is the reserved sender of notices."""
     origin = fields.get("origin")
-    return isinstance(origin, dict) and (origin.get("kind"), origin.get("id")) == ("service", NOTICE_SENDER)
+    return isinstance(origin, dict) and (origin.get("kind"), origin.get("id")) == (SenderKind.SERVICE, NOTICE_SENDER)
 
 
 OWN_WORDS = "own_words"

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from sotbus.errors import BadRequest
 from sotbus.machine.text import quoted
 from sotbus.wire.fields import convert
+from sotbus.wire.kinds import SenderKind
 from sotbus.wire.message import (
     ASK,
     FROM_SERVICE,
@@ -51,7 +52,7 @@ def _origin(given: object) -> dict[str, object]:
     usable = all(isinstance(value, str) and len(value) <= MAX_ORIGIN_CHARACTERS for value in found.values())
     if not usable or not found.keys() >= set(ORIGIN_FIELDS[:3]):
         raise BadRequest(f"'sotbus.origin' is not a valid sender: {quoted(given)}; nothing was filed")
-    return {**found, "attested": found["kind"] != "anonymous"}
+    return {**found, "attested": found["kind"] != SenderKind.ANONYMOUS}
 
 
 def _expiry(given: object) -> str:

@@ -12,6 +12,8 @@ from sotbus.machine.times import whole_seconds
 from sotbus.wire import operations, results
 from sotbus.wire.fan_out import CopyResult
 from sotbus.wire.fields import TYPE_NAMES
+from sotbus.wire.kinds import RecipientKind, SendOutcome
+from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.message import MAX_ID_BYTES
 from sotbus.wire.message_fields import SHOWN_FIELDS
 from sotbus.wire.sending import SEND_OPTIONS, ArgumentKind
@@ -117,14 +119,14 @@ class PublishedOperation:
 _TYPES = {str: "string", bool: "boolean", int: "integer", float: "number"}
 
 _DETAILS: dict[str, Schema] = {
-    "kind": {"enum": ["instance", "service", "handle", "subagent", "anonymous", "remote"]},
-    "outcome": {"enum": ["delivered", "queued", "held"]},
+    "kind": {"enum": [kind.value for kind in RecipientKind]},
+    "outcome": {"enum": [outcome.value for outcome in SendOutcome]},
     "waits": {"description": "why the message was queued or held"},
     "many": {"description": "the message went to all agents, or to 'topic', and seldom needs an answer"},
     "written": {"description": "when a message was written, if it was then held on its sender's node"},
     "omitted": {"description": "number of recipients that the status filter excluded"},
     "unreachable": {"description": "your own nodes that could not be queried for this ID"},
-    "status": {"enum": ["ok", "unreachable", "timeout"]},
+    "status": {"enum": [status.value for status in QueryStatus]},
     "state": {"description": "delivery state, such as held, returned, filed, shown, acked or replied"},
     "from": {"description": "the sender, as attested by the node"},
     "re": {"description": "ID of the message that this one replies to"},

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from sotbus.machine.text import duration
 from sotbus.machine.times import local_stamp
 from sotbus.wire import message
+from sotbus.wire.kinds import SenderKind
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -64,7 +65,7 @@ def is_showable(stored: StoredMessage) -> bool:
     """
     if not (stored.is_from_own_user and stored.has_plain_text):
         return False
-    is_session = stored.origin.kind in ("instance", "subagent")
+    is_session = stored.origin.kind in (SenderKind.INSTANCE, SenderKind.SUBAGENT)
     is_own_words = stored.notice is not None and stored.notice.get(message.OWN_WORDS) is True
     return is_session or is_own_words or stored.is_from_person
 

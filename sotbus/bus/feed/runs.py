@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.wire.address import PROGRAM_MARK, UUID
 from sotbus.wire.feed import RunPart
-from sotbus.wire.kinds import Proof
+from sotbus.wire.kinds import Proof, SenderKind
 from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.stored_message import StoredMessage
 
@@ -43,7 +43,7 @@ def is_from_program(stored: StoredMessage) -> bool:
     origin = stored.origin
     if stored.is_from_node or origin.proof == Proof.PERSON:
         return False
-    is_service = origin.kind == "service" or stored.is_service_reply
+    is_service = origin.kind == SenderKind.SERVICE or stored.is_service_reply
     return is_service or is_program_id(origin.id)
 
 

@@ -25,8 +25,8 @@ from sotbus.cli.screen.widgets import MARGIN, Items, Lines, wrapped
 from sotbus.client.pausing import changed_names
 from sotbus.errors import SotbusError
 from sotbus.wire.actions import PauseAction
+from sotbus.wire.activity import Activity
 from sotbus.wire.boxes import is_plain_word
-from sotbus.wire.listing import INBOX, PARKED
 from sotbus.wire.message import shown
 from sotbus.wire.needs import NeedKind
 from sotbus.wire.results import PastMessage, Session
@@ -449,7 +449,7 @@ class Top(App[int]):
     def _pause(self, action: str, selected: Session | None, *, everyone: bool) -> None:
         if everyone:
             self.run_worker(self._ask_to_pause(action, ""))
-        elif selected is not None and selected.state == INBOX:
+        elif selected is not None and selected.state == Activity.INBOX:
             self._status = [StyledLine(f"{display_name(selected)} is an inbox, so nothing wakes it.")]
         elif selected is not None and selected.colleague:
             where = f"{display_name(selected)} is on {shown(selected.box)}; ask its owner to {action} it."
@@ -476,7 +476,7 @@ class Top(App[int]):
         self._due.set()
 
     def _dismiss_session(self, session: Session) -> None:
-        if session.state != PARKED:
+        if session.state != Activity.PARKED:
             self._status = [StyledLine(f"{display_name(session)} is not an ended agent. Press n to select an entry.")]
         elif session.local:
             self.run_worker(self._ask_to_dismiss([session.id]))

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from sotbus.cli.screen.needs import pasteable_text
 from sotbus.client.inbox import PAGE, InboxClient
+from sotbus.wire.activity import Activity
 from sotbus.wire.address import without_label
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.listing import INBOX
 from sotbus.wire.results import PastMessage
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ class InboxSender:
 
     def owns(self, session: Session) -> bool:
         """Check whether a row of the overview is the inbox."""
-        return session.local and session.kind == RecipientKind.SERVICE and session.state == INBOX
+        return session.local and session.kind == RecipientKind.SERVICE and session.state == Activity.INBOX
 
     async def send(self, address: str, text: str) -> SendResult:
         async with self._in_order:

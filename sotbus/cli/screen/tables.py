@@ -16,7 +16,7 @@ from sotbus.machine.times import local_stamp
 from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import SHORT_ID, is_reserved, qualify
-from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES, UP
+from sotbus.wire.listing import SERVICE_STATES
 from sotbus.wire.message import shown, shown_text
 from sotbus.wire.needs import NeedKind
 
@@ -127,7 +127,7 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
         found,
         key=lambda session: (
             session.colleague,
-            not (session.state == INBOX and session.unread),
+            not (session.state == Activity.INBOX and session.unread),
             session.state != Activity.BLOCKED,
             not (session.why or session.unread),
             session.status is None,
@@ -150,7 +150,7 @@ def reason(session: Session) -> str:
     is_held_up_otherwise = session.state != Activity.BLOCKED and session.status is not None
     if session.request and not is_held_up_otherwise:
         return f"asks {session.request}"
-    if session.status is not None and (not session.why or session.state == PARKED):
+    if session.status is not None and (not session.why or session.state == Activity.PARKED):
         return f"it {session.status.text}"
     return session.why
 
@@ -192,7 +192,7 @@ class Table:
         unread = str(session.unread) if session.local or "unread" in session else "?"
         oldest = "" if session.oldest_s is None else age(session.oldest_s)
         names = (display_name(session), shown(session.box), program_name(session))
-        state = "paused" if _is_paused(session) and session.state == UP else session.state
+        state = "paused" if _is_paused(session) and session.state == Activity.UP else session.state
         row = StyledLine(
             self._row(names, shown(state), unread, oldest, shown(summary(session))),
             STATE_STYLES.get(state, ""),

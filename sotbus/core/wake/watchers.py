@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import time
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import trio
@@ -26,12 +27,12 @@ RETURN_S = 10.0
 """Seconds that a watcher may need to reach the node, after a wake, the end of a turn or the start of the node."""
 
 
+@dataclass
 class _Watcher:
-    def __init__(self, session: RegisteredSession, runs: Callable[[], bool]) -> None:
-        self.session = session
-        self.runs = runs
-        self.over = trio.Event()
-        self.why = WaitEnd.ENDED
+    session: RegisteredSession
+    runs: Callable[[], bool]
+    over: trio.Event = field(default_factory=trio.Event)
+    why: WaitEnd = WaitEnd.ENDED
 
 
 class Watchers:

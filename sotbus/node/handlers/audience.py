@@ -16,7 +16,7 @@ from sotbus.links.spokes import describe_missing_spokes
 from sotbus.machine.text import seconds
 from sotbus.wire.kinds import RecipientKind, Role
 from sotbus.wire.link_states import QueryStatus
-from sotbus.wire.listing import LIVE, SERVICE_STATES, Filter
+from sotbus.wire.listing import SERVICE_STATES, Filter, ListStatus
 from sotbus.wire.resolve.nodes import may_select
 from sotbus.wire.results import NodeAnswer
 
@@ -82,7 +82,7 @@ class Audience:
         self._spokes = router.nodes.spokes
         self._here = router.recipients.node
         self._request = request
-        self._wanted = Filter(LIVE, topic=request.topic or "")
+        self._wanted = Filter(ListStatus.LIVE, topic=request.topic or "")
         self._only_agents = request.topic is None
         self._choose = choose
         self._answers: dict[str, NodeAnswer] = {}

@@ -26,7 +26,7 @@ from sotbus.supervision.overview_remote import with_remote, with_work
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind, Role
 from sotbus.wire.link_states import QueryStatus
-from sotbus.wire.listing import LIVE, Filter
+from sotbus.wire.listing import Filter, ListStatus
 from sotbus.wire.peer_operations import NOT_LIVE
 from sotbus.wire.resolve.errors import NotFound, Unavailable, UnknownNode
 from sotbus.wire.results import Event, History, Overview, PastMessage
@@ -253,7 +253,7 @@ class OverviewService:
         listed: dict[str, Listing] = {}
 
         async def list_peers() -> None:
-            wanted = Filter(LIVE, down=True)
+            wanted = Filter(ListStatus.LIVE, down=True)
             listed.update(await spokes.with_peers(sorted(links.federated), deadline - GRACE_S, wanted))
 
         async with trio.open_nursery() as nursery:

@@ -19,9 +19,9 @@ from sotbus.supervision.remedies import MAX_DISMISSED
 from sotbus.supervision.stalls import wording
 from sotbus.supervision.stalls.schedulers import scheduler_subject
 from sotbus.supervision.stalls.stall import LISTED_S
+from sotbus.wire.activity import Activity
 from sotbus.wire.boxes import BoxWork
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.listing import PARKED
 from sotbus.wire.needs import JobCause, NeedKind, StallCause
 from sotbus.wire.notices import NoticeState
 from sotbus.wire.results import Need, Session
@@ -76,7 +76,7 @@ class OwnWork:
         work["has_inbox"] = self._inbox is not None
         if with_rows:
             rows = (local.row for local in await self._sessions.read(self._router, deadline))
-            work["rows"] = [self._shared(row) for row in rows if row.unread or row.jobs or row.state == PARKED]
+            work["rows"] = [self._shared(row) for row in rows if row.unread or row.jobs or row.state == Activity.PARKED]
         return work
 
     def _shared(self, row: Session) -> Session:

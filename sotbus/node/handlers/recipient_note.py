@@ -22,9 +22,8 @@ from sotbus.state.status_fields import add_status, read_status
 from sotbus.state.values import hung, in_thread
 from sotbus.wire.activity import Activity
 from sotbus.wire.deadline import UNTIL
-from sotbus.wire.kinds import Proof, RecipientKind, SenderKind
+from sotbus.wire.kinds import Proof, RecipientKind, SenderKind, SendOutcome
 from sotbus.wire.label import clean
-from sotbus.wire.listing import INBOX, UP
 from sotbus.wire.resolve.errors import NotFound
 from sotbus.wire.results import RecipientNote, WakeCheck
 
@@ -186,10 +185,10 @@ class RecipientNotes:
     def _judge_registered(self, sent: Dispatch) -> Status:
         recipients = self._router.recipients
         if recipients.person.has_received(sent):
-            return Status(INBOX)
+            return Status(Activity.INBOX)
         service = recipients.services.get(sent.mailbox)
         if service is None:
-            return Status(UP)
+            return Status(Activity.UP)
         return judge_service(ServiceRun(is_up=service.up, is_paused=service.is_paused), time.time())
 
     def _session(self, instance: str) -> RegisteredSession | None:
@@ -209,7 +208,7 @@ class RecipientNotes:
 
 
 def _mark_delivered(result: SendResult) -> None:
-    result["outcome"] = "delivered"
+    result["outcome"] = SendOutcome.DELIVERED
     result.to["live"] = True
     result.pop("waits", None)
 

@@ -23,7 +23,7 @@ from sotbus.state.values import in_thread
 from sotbus.wire.address import Address, Name
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.link_states import QueryStatus
-from sotbus.wire.listing import EVERYBODY, LIVE, Filter, live_first, service_state
+from sotbus.wire.listing import EVERYBODY, Filter, ListStatus, live_first, service_state
 from sotbus.wire.resolve.local import claims_on, rank
 from sotbus.wire.results import Listed, NodeAnswer, Recipients
 
@@ -126,7 +126,7 @@ class Roster:
         own_rows = list(rows)
         rows += (row for node in nodes if node != here for row in found[node].rows)
         omitted += sum(listed.omitted for listed in found.values())
-        is_whole = here in nodes and not (wanted.name or wanted.topic) and wanted.status in ("", LIVE)
+        is_whole = here in nodes and not (wanted.name or wanted.topic) and wanted.status in ("", ListStatus.LIVE)
         is_whole &= all(node in found and found[node].answer.status == QueryStatus.OK for node in links.in_view)
         selectors = {node: view.selector(node) for node in nodes}
         host = (snapshot.guest and links.hub) or ""

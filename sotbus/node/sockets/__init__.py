@@ -1,1 +1,5 @@
-"""The node's Unix socket and its connections."""
+"""The node's Unix sockets.
+
+:mod:`.node_lock` ensures that only one node runs, :mod:`.listener` accepts clients, and :mod:`.connection` reads one
+client's requests and writes the responses.
+"""

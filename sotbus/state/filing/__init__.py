@@ -1,1 +1,5 @@
-"""Writing to mailboxes: the queues of waiting messages, their batches, and recovery after a crash."""
+"""The node's writes to mailboxes.
+
+Begin with :mod:`.writer`, which takes one message and waits until it is on disk. :mod:`.batch` writes the messages that
+wait for a mailbox together, and :mod:`.settling` finds out what became of a write that a crash interrupted.
+"""

@@ -11,15 +11,12 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypedDict
+from typing import TypedDict
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    Event = tuple[str, str, Mapping[str, object]]
-    """A log event: its level, name and fields."""
+Event = tuple[str, str, Mapping[str, object]]
+"""A log event: its level, name and fields."""
 
 
 MAX_TEXT = 500

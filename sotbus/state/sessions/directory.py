@@ -16,7 +16,7 @@ from sotbus.state.sessions.shortest import by_label, is_typable
 from sotbus.wire.address import Address, Instance, Name, Subagent, parse
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import HUMAN, clean
-from sotbus.wire.listing import PARKED, Filter, project_name, service_state
+from sotbus.wire.listing import Filter, ListStatus, project_name, service_state
 from sotbus.wire.resolve.directory import Claim, Directory, ServiceStatus
 from sotbus.wire.resolve.local import ResolvedTarget, resolve
 from sotbus.wire.resolve.nodes import KnownNode
@@ -224,7 +224,7 @@ class LocalRecipients:
             return wanted.apply(self.listed(agents, is_live, only=self._find_by_topic(agents, wanted)))
         if wanted.name:
             return wanted.apply(self.listed(agents, is_live, only=self._find_by_name(agents, wanted)))
-        if wanted.status in ("", PARKED):
+        if wanted.status in ("", ListStatus.PARKED):
             return wanted.apply(self.listed(agents, is_live))
         rows = self.listed(agents, is_live, parked=False)
         running = (

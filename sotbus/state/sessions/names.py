@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from sotbus.folder.registry.entry import Entry
 from sotbus.wire.label import is_reserved, qualify
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Mapping
-    from typing import Any
 
     from sotbus.state.sessions.instances import Instances
     from sotbus.state.sessions.subagents import Children

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -39,34 +40,24 @@ class RegistryTrouble(StrEnum):
     UNREADABLE = "unreadable"
 
 
+@dataclass(slots=True, eq=False)
 class RegistrySnapshot:
     """A snapshot of the registry of handles, and of whether this node may append to their inboxes.
 
-    :param manager: the object that locks the inboxes, or None if this node must not append to them. ``refused`` then
+    :param manager: the object that locks the inboxes, or None if this node must not append to them. ``refusal`` then
         says why, and ``hint`` may add the cause and a remedy.
     :param guest: whether the folder with the registry and inboxes belongs to another box.
     :param agents: the registry's entries.
     :param at: when the snapshot was taken, on trio's clock.
     """
 
-    __slots__ = ("agents", "at", "guest", "hint", "manager", "refusal", "trouble")
-
-    def __init__(
-        self,
-        manager: LockManager | None,
-        refused: str,
-        guest: bool,
-        agents: dict[str, Any],
-        trouble: RegistryTrouble,
-        at: float,
-    ) -> None:
-        self.manager = manager
-        self.refusal = refused
-        self.hint = ""
-        self.guest = guest
-        self.agents = agents
-        self.trouble = trouble
-        self.at = at
+    manager: LockManager | None
+    refusal: str
+    guest: bool
+    agents: dict[str, Any] = field(repr=False)
+    trouble: RegistryTrouble
+    at: float
+    hint: str = ""
 
 
 class FolderView:

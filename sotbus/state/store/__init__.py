@@ -1,1 +1,5 @@
-"""The node's persistent state, which is kept in one SQLite database."""
+"""The node's SQLite database.
+
+:mod:`.store` has its transactions and the records of writes to mailboxes, :mod:`.database` opens and locks the file,
+and :mod:`.migrations` has the schema.
+"""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
@@ -32,9 +33,8 @@ from sotbus.state.store.migrations import MIGRATIONS
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-    Statement = tuple[str, Sequence[object]]
+Statement = tuple[str, Sequence[object]]
 
 T = TypeVar("T")
 

@@ -39,6 +39,7 @@ from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.message import HELD_FOR, stamp
+from sotbus.wire.notices import NoticeKind
 from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.results import Receipt, RecipientState
 
@@ -211,7 +212,7 @@ class Expectations:
         if not _is_session(session):
             return
         text = wording.kept_reply(expected, new.sender.name, new.text)
-        fields = {"kind": "kept_reply", "message": expected.message_id}
+        fields = {"kind": NoticeKind.KEPT_REPLY, "message": expected.message_id}
         end = partial(self._table.end_unanswered, expected.message_id, session, text, fields)
         await run_in_thread(end, self._adding)
         self._on_notice()

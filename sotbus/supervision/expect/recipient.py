@@ -22,10 +22,9 @@ from sotbus.state.values import in_thread
 from sotbus.supervision.expect import request_stage
 from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.listing import DOWN, UP
 from sotbus.wire.message import stamp
 from sotbus.wire.peer_operations import PeerHolder
-from sotbus.wire.receipts import ReceiptState
+from sotbus.wire.receipts import ReceiptState, RequestStage
 from sotbus.wire.resolve.errors import UnknownNode
 from sotbus.wire.results import Fact, RecipientState
 
@@ -145,7 +144,7 @@ class RecipientStates:
         sees_record = bool(state.state) and (
             filed.kind != RecipientKind.HANDLE or self._deadlines.sees_record(filed.mailbox)
         )
-        stage = request_stage.UNFINISHED
+        stage = RequestStage.UNFINISHED
         if request is not None:
             with suppress(SotbusError, OSError):
                 is_up = state.state != Activity.ENDED
@@ -249,7 +248,7 @@ class RecipientStates:
         now = time.time()
         status = judge(facts, now)
         handle = _find_plain_name(session, snapshot)
-        if status.doing == DOWN:
+        if status.doing == Activity.DOWN:
             return _gone(session_id, Activity.ENDED)
         if status.doing == Activity.PARKED:
             has_open_record = record is not None and not record.ended
@@ -345,7 +344,7 @@ def _describe_spawn(status: Status) -> RecipientState:
 
 def _notice_state(status: Status) -> str:
     """Return a running session's state as a notice names it. A notice has no ``done`` and no ``up``."""
-    if status.doing == UP:
+    if status.doing == Activity.UP:
         return Activity.RUNNING
     if status.doing not in (Activity.IDLE, Activity.DONE):
         return status.doing

@@ -19,9 +19,6 @@ if TYPE_CHECKING:
     from sotbus.state.values import Indexed
 
 
-UNFINISHED, TAKEN = "unfinished", "taken"
-"""The stages if only the read position is known, as for a service that polls."""
-
 BEGUN = (RequestStage.RUNNING, RequestStage.INTERRUPTED, RequestStage.FINISHED, RequestStage.TAKEN)
 
 RECORDED_AS_BEGUN = (served.RUNNING, served.LEFT, served.SUSPECT)
@@ -32,7 +29,7 @@ def find_recorded_state(steps: Iterable[served.Step], number: int) -> str:
     return next((step.state for step in steps if step.before < number <= step.last), "")
 
 
-def find_stage(receipts: Receipts, request: Indexed, *, is_up: bool, sees_record: bool) -> str:
+def find_stage(receipts: Receipts, request: Indexed, *, is_up: bool, sees_record: bool) -> RequestStage:
     """Return the stage of a request in a service's mailbox. This blocks. *Errors*: SotbusError, OSError.
 
     :param sees_record: false if the record, or whether the service is up, may be outdated.

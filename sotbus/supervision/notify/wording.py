@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.budget import PAUSE_REASONS
 from sotbus.client.session.states import PauseReason
 from sotbus.machine.text import bounded
+from sotbus.supervision.jobs.job import JobKind
 from sotbus.supervision.notify.digest import Alert, AlertKind, make_alert
 from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import SenderKind
@@ -80,7 +81,7 @@ def _event(kind: str, notice: Mapping[str, object], *, with_text: bool) -> tuple
         is_unsure = notice.get("reason") == ReturnReason.OUTCOME_UNKNOWN
         return "a held message", "may not have been delivered" if is_unsure else "was not delivered"
     name = str(notice.get("name"))
-    if notice.get("source") == "run" and " " in name and not with_text:
+    if notice.get("source") == JobKind.RUN and " " in name and not with_text:
         name = f"{name.partition(' ')[0]} ..."  # by default it is the command line, whose arguments may be secret
     job = f'job {notice.get("job")} "{name}"'
     if kind == NoticeKind.JOB:

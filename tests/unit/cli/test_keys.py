@@ -21,7 +21,7 @@ from sotbus.comm import Box
 from sotbus.config import key_file, peers
 from sotbus.config.key_file import KeyFileError, KeyPair
 from sotbus.config.peers import Peer
-from sotbus.folder.settings import GUEST, HUB, PEER
+from sotbus.wire.kinds import Role
 
 pytestmark = pytest.mark.usefixtures("key_folder")
 
@@ -304,7 +304,7 @@ def trusted(folder: Path) -> tuple[Peer, ...]:
 
 def test_trust_puts_a_peer_into_this_hosts_file(key_folder: Path, capsys: Out) -> None:
     assert run("trust", "bob.box2", ONE) == 0
-    assert trusted(key_folder) == (Peer("bob", "box2", ONE, PEER, None),)
+    assert trusted(key_folder) == (Peer("bob", "box2", ONE, Role.PEER, None),)
     said = capsys.readouterr().out
     assert "trusted     bob.box2 (peer; it connects to this box)" in said
     assert f"fingerprint {key_file.fingerprint(ONE)}" in said
@@ -312,11 +312,11 @@ def test_trust_puts_a_peer_into_this_hosts_file(key_folder: Path, capsys: Out) -
 
 def test_trust_takes_a_role_and_an_address_and_later_changes_only_what_is_named(key_folder: Path) -> None:
     assert run("trust", "bob.box2", ONE, "--role", "hub", "--address", "tcp://box2:7710") == 0
-    assert trusted(key_folder) == (Peer("bob", "box2", ONE, HUB, "tcp://box2:7710"),)
+    assert trusted(key_folder) == (Peer("bob", "box2", ONE, Role.HUB, "tcp://box2:7710"),)
     assert run("trust", "bob.BOX2", ONE, "--role", "guest") == 0
-    assert trusted(key_folder) == (Peer("bob", "BOX2", ONE, GUEST, "tcp://box2:7710"),)
+    assert trusted(key_folder) == (Peer("bob", "BOX2", ONE, Role.GUEST, "tcp://box2:7710"),)
     assert run("trust", "bob.box2", ONE, "--address", "") == 0
-    assert trusted(key_folder) == (Peer("bob", "box2", ONE, GUEST, None),)
+    assert trusted(key_folder) == (Peer("bob", "box2", ONE, Role.GUEST, None),)
 
 
 def test_trusting_a_linked_box_from_a_non_hub_hints_at_the_other_ends_role(key_folder: Path, capsys: Out) -> None:
@@ -339,7 +339,7 @@ def test_trust_sets_and_clears_the_federation_keys(key_folder):
     options = "--nickname b --allow reply,send --targets guard,@api --same-user --no-view --default-route"
     assert run("trust", "bob.box2", ONE, *options.split()) == 0
     assert trusted(key_folder) == (
-        Peer("bob", "box2", ONE, PEER, None, "b", ("send", "reply"), ("guard", "@api"), True, False, True),
+        Peer("bob", "box2", ONE, Role.PEER, None, "b", ("send", "reply"), ("guard", "@api"), True, False, True),
     )
     assert run("trust", "bob.box2", "--nickname=", "--targets=", "--no-same-user", "--view", "--no-default-route") == 0
     assert trusted(key_folder) == (Peer("bob", "box2", ONE, allow=("send", "reply")),)
@@ -389,7 +389,7 @@ def test_a_name_with_several_dots_needs_its_user_once(key_folder: Path, capsys: 
     assert "specify the user with --user" in capsys.readouterr().err
     assert run("trust", "bob.smith.box2", ONE, "--user", "bob.smith") == 0
     assert run("trust", "bob.smith.box2", ONE, "--role", "guest") == 0
-    assert trusted(key_folder) == (Peer("bob.smith", "box2", ONE, GUEST, None),)
+    assert trusted(key_folder) == (Peer("bob.smith", "box2", ONE, Role.GUEST, None),)
 
 
 @pytest.mark.parametrize(
@@ -485,7 +485,7 @@ def test_addresses_have_the_scheme_of_a_plugin_that_dials_them(
     assert " --address spool:/srv/vm " in shown.out
     assert shown.err == ""
     assert run("trust", "bob.box2", ONE, "--address", "spool:/srv/box2") == 0
-    assert trusted(key_folder) == (Peer("bob", "box2", ONE, PEER, "spool:/srv/box2"),)
+    assert trusted(key_folder) == (Peer("bob", "box2", ONE, Role.PEER, "spool:/srv/box2"),)
     for address, said in [
         ("spool:srv", "expected spool:/FOLDER"),
         ("nats://hub:4222", "expected spool:/FOLDER (supported by the loaded plugins)"),

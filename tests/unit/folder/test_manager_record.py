@@ -27,8 +27,9 @@ from sotbus.folder.lock.gate import (
     refusal,
     writer_manager,
 )
-from sotbus.folder.settings import GUEST, HUB, NO_TOPOLOGY, Topology
+from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.machine.box import Box
+from sotbus.wire.kinds import Role
 
 pytestmark = [
     pytest.mark.never_rerun,
@@ -412,15 +413,15 @@ def test_a_box_with_an_unknown_mount_counts_as_a_guest_and_says_so(folder: Folde
 def test_a_remount_changes_the_role_at_the_next_filing(folder: Folder) -> None:
     box, topology = folder.world.box(), Topology("far")
     folder.mount(NFS3_MOUNT)
-    assert determine_role(folder.folder, box, topology) == GUEST
+    assert determine_role(folder.folder, box, topology) == Role.GUEST
     assert hint(folder, topology).startswith("this box is a guest of far, and there is no inbox lock record")
     folder.mount("ext4 /dev/vdb rw")
-    assert determine_role(folder.folder, box, topology) == HUB
+    assert determine_role(folder.folder, box, topology) == Role.HUB
     assert "this box is the hub of its own folder" in hint(folder, topology)
     assert establish(folder.folder, box, replace=True, topology=topology) == CREATED
     assert writer_manager(folder.folder, box, topology).identity == LOCAL
     folder.mount(NFS4_MOUNT)
-    assert determine_role(folder.folder, box, topology) == GUEST
+    assert determine_role(folder.folder, box, topology) == Role.GUEST
     assert "names local" in hint(folder, topology)
     assert establish(folder.folder, box, replace=True, topology=topology) == LEFT
 
@@ -451,7 +452,7 @@ def test_each_refusal_of_a_filing_has_the_specified_words(folder: Folder) -> Non
     box = folder.world.box()
     theirs = ManagerRecord(NFS, OTHER)
     ours = ManagerRecord(NFS, MACHINE)
-    assert refusal(folder.folder, box, LOCAL, theirs, GUEST) == (
+    assert refusal(folder.folder, box, LOCAL, theirs, Role.GUEST) == (
         "a forwarded frame reached a daemon that is not its folder's hub (vm)"
     )
     assert refusal(folder.folder, box, LOCAL, None) == (

@@ -20,7 +20,7 @@ from sotbus.errors import SotbusError
 from sotbus.links.rights import as_known
 from sotbus.wire.address import UUID
 from sotbus.wire.kinds import Role
-from sotbus.wire.listing import ALL
+from sotbus.wire.listing import ListStatus
 from sotbus.wire.resolve.nodes import KnownNode, select
 
 if TYPE_CHECKING:
@@ -154,7 +154,7 @@ class TargetFinder:
         if not self._asks_node:
             return {}
         try:
-            listing = self._place.node_client.listing(status=ALL)
+            listing = self._place.node_client.listing(status=ListStatus.ALL)
         except (NotChecked, SotbusError):
             return {}
         answered = [self._here.name, *(answer.node for answer in listing.nodes if not answer.detail)]

@@ -18,8 +18,8 @@ from support.zmq_ends import PATIENT, PATIENT_S, Node, eventually, reserved, ser
 from sotbus.api import BadRequest, BoxFacts, NotSentError, OutcomeUnknownError
 from sotbus.config.key_file import KeyPair, create
 from sotbus.config.peers import Peer
-from sotbus.folder.settings import HUB
 from sotbus.testing import FakeInbound
+from sotbus.wire.kinds import Role
 
 
 @pytest.fixture
@@ -50,13 +50,13 @@ async def test_a_new_peer_may_come_at_once_and_the_others_notice_nothing(
     async with serving(server) as inbound, serving(bob_end.to(hub.peer())), serving(eve_end.to(hub.peer())) as new:
         await until_up(inbound, bob_end.name)
         assert not server.reaches(eve_end.name)
-        update(server, [bob_end.peer(HUB), eve_end.peer()])
+        update(server, [bob_end.peer(Role.HUB), eve_end.peer()])
         assert server.reaches(eve_end.name)
         await until_up(inbound, eve_end.name)
         await until_up(new, hub.name)
         assert await server.request(eve_end.name, b"x", PATIENT_S) == b"x"
         assert inbound.changes == [("up", bob_end.name), ("up", eve_end.name)]
-        assert server.peers[0].role == HUB
+        assert server.peers[0].role == Role.HUB
 
 
 async def test_a_new_peer_with_an_address_is_dialled(hub: Node, bob_end: Node, eve_end: Node) -> None:
