@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.bus.feed.scope import is_agent
+from sotbus.bus.jobs.source import JobKind
 from sotbus.cli import caller, layout, other_boxes, output
 from sotbus.cli.screen.needs import point_commands
 from sotbus.cli.watchdog import watchdog
@@ -136,7 +137,7 @@ def _table(ids: JobIds, jobs: Sequence[BoxJob], omitted: int) -> Iterator[str]:
     head, *cells = layout.columns(rows)
     yield "  ".join([*head, "NAME"])
     for (box, job), row in zip(listed, cells, strict=True):
-        yield "  ".join([*row, job.name + ("" if job.source == "run" else f" ({job.source})")])
+        yield "  ".join([*row, job.name + ("" if job.source == JobKind.RUN else f" ({job.source})")])
         yield from (f"{'':{len(head[0])}}  {line}" for line in _details(ids, box, job) if line)
     if hidden := omitted + len(jobs) - len(listed):
         yield f"({hidden} older jobs are not shown; --json lists all)"
@@ -147,7 +148,7 @@ def _has_open_notice(job: Job) -> bool:
 
 
 def _state(job: Job) -> str:
-    is_local = job.source.partition(":")[0] in ("run", "pid")
+    is_local = job.source.partition(":")[0] in (JobKind.RUN, JobKind.PID)
     return job.outcome or job.state or ("running" if is_local else "submitted")
 
 

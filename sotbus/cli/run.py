@@ -7,6 +7,7 @@ import os
 from typing import TYPE_CHECKING
 
 from sotbus.bus.jobs import control, source, submission
+from sotbus.bus.jobs.source import JobKind
 from sotbus.cli import arguments, caller, context, output, sandbox
 from sotbus.cli.context import open_caller
 from sotbus.cli.job_ids import JobIds
@@ -138,7 +139,7 @@ def _announce(client: Client, ids: JobIds, verb: str, job: Job, given: Namespace
     if given.json:
         output.answer(json.dumps(job))
     else:
-        tracked = "" if job.source == "run" else f" ({job.source})"
+        tracked = "" if job.source == JobKind.RUN else f" ({job.source})"
         output.answer(f"{verb} job {ids.format(job.id)}: {job.name}{tracked}")
         if job.log and caller.called_as:
             output.answer(f"log: sotbus jobs log {ids.format(job.id)}")

@@ -30,11 +30,11 @@ from support.paths import TESTS
 from support.phone import with_phone
 from support.world import ENTRY, WAIT_S, World, until
 
+from sotbus.bus.jobs.source import JobKind
 from sotbus.bus.jobs.supervisor import Supervisor
 from sotbus.machine import system
 from sotbus.machine.processes import stat_fields
 from sotbus.protocols import JobStatus
-from sotbus.supervision.jobs.job import JobKind
 from sotbus.testing import FakeScheduler
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]

@@ -11,12 +11,13 @@ from typing import Any
 import trio
 
 from sotbus.bus.jobs.folder import JobFolder
+from sotbus.bus.jobs.source import JobKind
 from sotbus.core.send.pipeline import Pipeline
 from sotbus.folder.mailbox import reader
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.protocols import JobStatus, Scheduler
 from sotbus.state.sessions.successors import Successors
-from sotbus.supervision.jobs.job import JobKind, TrackedJob
+from sotbus.supervision.jobs.job import TrackedJob
 from sotbus.supervision.jobs.local import LocalJobs
 from sotbus.supervision.jobs.scheduled import ScheduledJobs
 from sotbus.supervision.jobs.submitted import SubmittedJobs

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
 MOVED_ID_LENGTH = 64
 
-SUBAGENT = "subagent"
-
 STORE = "store"
 """The kind of place of a message that is in the node's store instead of a mailbox."""
 
@@ -80,7 +78,7 @@ class FeedEntry(NamedTuple):
     @property
     def key(self) -> str:
         """The same text for all copies of a message. It covers the text, so that no reused ID can hide a message."""
-        if self.kind == SUBAGENT:
+        if self.kind == RecipientKind.SUBAGENT:
             return moved_id(self.mailbox, self.line)
         if self._is_handed_over:
             return self.id
@@ -109,7 +107,7 @@ def parse_filed(line: bytes, kind: str, stem: str, offset: int, *, is_new: bool 
     stored = StoredMessage.parse(line) if line else None
     if stored is None:
         return None
-    mailbox = stored.to if kind == SUBAGENT else stem  # a subagent's file is named by a hash
+    mailbox = stored.to if kind == RecipientKind.SUBAGENT else stem  # a subagent's file is named by a hash
     return FeedEntry(line, stored, stored.id, _read_ts(stored), kind, mailbox, offset, is_new)
 
 

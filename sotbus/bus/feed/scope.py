@@ -7,7 +7,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.bus.feed.entry import SUBAGENT
 from sotbus.client.session import record as records
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.job_identity import list_agent_variables
@@ -199,7 +198,8 @@ def _list_related(client: Client, record: records.Record) -> list[Mailbox]:
     current = (record.instance, record.former)
     earlier = [name for name in reversed(record.lineage.follows) if _is_file_name(name) and name not in current]
     keys = [
-        (SUBAGENT, f"{record.instance}/{agent_id}") for agent_id in record.subagents.finished | record.subagents.running
+        (RecipientKind.SUBAGENT, f"{record.instance}/{agent_id}")
+        for agent_id in record.subagents.finished | record.subagents.running
     ]
     keys += [(RecipientKind.INSTANCE, name) for name in dict.fromkeys(earlier)]
     if not (keys and (state := _find_state(client))):

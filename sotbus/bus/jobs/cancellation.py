@@ -6,6 +6,7 @@ import signal
 from typing import TYPE_CHECKING
 
 from sotbus.bus.jobs import source, supervisor
+from sotbus.bus.jobs.source import JobKind
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.machine.process_watch import send_signal
@@ -40,11 +41,12 @@ class Canceller:
         elif job.summary_follows:
             why = f"job {job_id} has ended, and the batch jobs that it may have submitted are not known yet"
             raise SotbusError(why, hint=job.trouble_hint or "try again in a minute")
-        elif job.outcome or (job.source.partition(":")[0] in ("run", "pid") and not found.pid):
+        elif job.outcome or (job.source.partition(":")[0] in (JobKind.RUN, JobKind.PID) and not found.pid):
             raise BadRequest(f"job {job_id} has already ended", hint=f"to remove it, run 'sotbus jobs forget {job_id}'")
         elif found.pid:
             try:
-                send_signal(found.pid, str(found.start), supervisor.CANCEL if job.source == "run" else signal.SIGTERM)
+                number = supervisor.CANCEL if job.source == JobKind.RUN else signal.SIGTERM
+                send_signal(found.pid, str(found.start), number)
             except OSError as error:
                 raise SotbusError(f"cannot signal process {found.pid}: {error.strerror}") from error
         else:

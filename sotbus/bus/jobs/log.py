@@ -13,6 +13,7 @@ import time
 from contextlib import contextmanager, suppress
 from typing import IO, TYPE_CHECKING
 
+from sotbus.bus.jobs.source import JobKind
 from sotbus.client.connection import NoResponse
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import Busy, NeedsNode, SotbusError
@@ -158,11 +159,11 @@ class JobLog:
 
     def _explain_absence(self) -> SotbusError:
         job = self.found.job
-        if not job.outcome and job.source != "run":
+        if not job.outcome and job.source != JobKind.RUN:
             return SotbusError("the job has no log yet", hint="add --follow to wait for it")
         if not self.found.path:
             return SotbusError("the path of the job's log is not known", hint=job.detail)
-        if job.source == "run":
+        if job.source == JobKind.RUN:
             return SotbusError(f"{job.log} does not exist", hint="'sotbus prune --ended' removes old logs")
         path = self.found.path
         where = self.found.cluster or "this box"

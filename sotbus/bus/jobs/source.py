@@ -7,6 +7,7 @@ of the same shape, ``gpu:7``.
 from __future__ import annotations
 
 import shlex
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.config.loader import CLUSTER_PLUGIN
@@ -18,6 +19,13 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Mapping
 
     from sotbus.plugin.guards import GuardedScheduler
+
+
+class JobKind(StrEnum):
+    """The kinds of job that need no scheduler. Any other job has the kind of its scheduler."""
+
+    RUN = "run"  # a command under a supervisor
+    PID = "pid"  # a process that was already running
 
 
 def by_kind(schedulers: Iterable[GuardedScheduler]) -> dict[str, GuardedScheduler]:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.bus.jobs import source
+from sotbus.bus.jobs.source import JobKind
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.folder.registry import handles
 from sotbus.folder.registry.entry import Entry
@@ -21,7 +22,7 @@ from sotbus.machine.text import quoted
 from sotbus.node.handlers.authentication import NoSession
 from sotbus.protocols import JobStatus
 from sotbus.state.values import FEDERATED_S, Dispatch, Outgoing, in_thread
-from sotbus.supervision.jobs.job import JobKind, TrackedJob, describe
+from sotbus.supervision.jobs.job import TrackedJob, describe
 from sotbus.wire import operations as ops
 from sotbus.wire import results
 from sotbus.wire.address import Instance, Subagent

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import signal
 from dataclasses import dataclass, replace
-from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.bus.jobs import source
+from sotbus.bus.jobs.source import JobKind
 from sotbus.wire import results
 from sotbus.wire.message import shown, stamp
 
@@ -29,13 +29,6 @@ MAX_SOURCE = 200
 
 MAX_TEXT = 1000
 """Maximum length of a job's detail or the path of its log, after escaping."""
-
-
-class JobKind(StrEnum):
-    """The kinds of job that need no scheduler. Any other job has the kind of its scheduler."""
-
-    RUN = "run"  # a command under a supervisor
-    PID = "pid"  # a process that was already running
 
 
 @dataclass(frozen=True)

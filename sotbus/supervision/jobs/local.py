@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import trio
 
 from sotbus.bus.jobs.folder import SNAPSHOT
+from sotbus.bus.jobs.source import JobKind
 from sotbus.errors import BadRequest, FolderError
 from sotbus.folder.folder import PRIVATE_FILE, make_folders, remove_quietly
 from sotbus.machine import system
@@ -33,7 +34,6 @@ from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.state.store.database import StoreError
 from sotbus.state.tasks import Step
 from sotbus.supervision.jobs import wording
-from sotbus.supervision.jobs.job import JobKind
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.resolve.errors import NotFound
 

@@ -10,12 +10,13 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from sotbus.bus.jobs.source import JobKind
 from sotbus.errors import BadRequest, Refused
 from sotbus.machine.processes import ProcessId
 from sotbus.protocols import JobOutcome, JobStatus, Submitter
 from sotbus.state.store.database import StoreError, read_only
 from sotbus.supervision.jobs import wording
-from sotbus.supervision.jobs.job import JobKind, Search, TrackedJob
+from sotbus.supervision.jobs.job import Search, TrackedJob
 from sotbus.wire.resolve.errors import NotFound
 
 if TYPE_CHECKING:

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.jobs import source
 from sotbus.bus.jobs.log_text import COLOURS
+from sotbus.bus.jobs.source import JobKind
 from sotbus.machine.text import counted, duration
 from sotbus.protocols import JobOutcome
-from sotbus.supervision.jobs.job import MAX_NAME, MAX_TEXT, JobKind, describe, one_line
+from sotbus.supervision.jobs.job import MAX_NAME, MAX_TEXT, describe, one_line
 from sotbus.wire.message import shown
 from sotbus.wire.notices import NoticeKind
 

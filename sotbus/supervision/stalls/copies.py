@@ -6,10 +6,10 @@ import json
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
+from sotbus.bus.jobs.source import JobKind
 from sotbus.protocols import JobOutcome
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.tasks import Step
-from sotbus.supervision.jobs.job import JobKind
 from sotbus.supervision.notices import PASSED_ON
 from sotbus.supervision.stalls.links import link_subject, peer_for
 from sotbus.wire.notices import NoticeKind, NoticeState

@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.bus.jobs.source import cluster_of
+from sotbus.bus.jobs.source import JobKind, cluster_of
 from sotbus.machine.network import is_online
 from sotbus.machine.text import counted
 from sotbus.machine.threads import run_in_thread
-from sotbus.supervision.jobs.job import JobKind
 from sotbus.supervision.stalls.stall import DOWN_S, LOGIN_S, Stall
 from sotbus.wire.needs import StallCause
 

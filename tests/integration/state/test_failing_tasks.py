@@ -16,10 +16,11 @@ from support.phone import with_phone
 from support.stall_night import HOUR, MINUTE
 from support.world import until
 
+from sotbus.bus.jobs.source import JobKind
 from sotbus.errors import FolderError
 from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.state.tasks import Step
-from sotbus.supervision.jobs.job import JobKind, TrackedJob
+from sotbus.supervision.jobs.job import TrackedJob
 from sotbus.wire.activity import Activity
 
 ALARM = ("the node", "task-fails")

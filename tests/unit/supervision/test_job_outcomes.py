@@ -11,8 +11,9 @@ import pytest
 from support.agents import U
 from support.job_node import JobNode
 
+from sotbus.bus.jobs.source import JobKind
 from sotbus.protocols import JobStatus
-from sotbus.supervision.jobs.job import JobKind, TrackedJob
+from sotbus.supervision.jobs.job import TrackedJob
 
 
 @pytest.fixture

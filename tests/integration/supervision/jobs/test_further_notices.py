@@ -18,6 +18,7 @@ from support.world import WAIT_S, until
 
 from sotbus.admin.doctor.checks.jobs import judge
 from sotbus.bus.jobs import source
+from sotbus.bus.jobs.source import JobKind
 from sotbus.client.session.budget import passes_pause
 from sotbus.client.session.states import PauseReason
 from sotbus.errors import BadRequest
@@ -25,7 +26,7 @@ from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.manager import Plugins
 from sotbus.protocols import DialError, JobStatus
 from sotbus.supervision.jobs import table as table_module
-from sotbus.supervision.jobs.job import JobKind, TrackedJob, describe
+from sotbus.supervision.jobs.job import TrackedJob, describe
 from sotbus.testing import FakeScheduler
 from sotbus.wire.resolve.errors import Unavailable
 from sotbus.wire.stored_message import StoredMessage
