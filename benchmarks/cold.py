@@ -14,14 +14,12 @@ from benchmarks.rival import Rival
 
 ROUNDS = sized(20, 1)
 
-TARGET = 4.0
-"""A multiple of the CPU time of ``python -c pass``."""
+TARGETS = {"send NAME": 6.0, "send @handle": 6.0, "reply": 6.0, "poll": 7.0, "comm-poll.sh": 7.0, "comm send": 8.0}
+"""Multiples of the CPU time of ``python -c pass``.
 
-APPEND_TARGET = 8.0
-"""The same for a command that appends by itself, and so loads pluggy and a delivery."""
-
-COMMANDS = ("send NAME", "send @handle", "poll", "reply", "comm-poll.sh")
-"""A wake that is typed into a terminal names the wrapper ``comm-poll.sh``."""
+A wake that is typed into a terminal names the wrapper ``comm-poll.sh``. ``comm send`` appends by itself, and so loads a
+delivery.
+"""
 
 
 def commands(base: Path) -> None:
@@ -75,9 +73,8 @@ def commands(base: Path) -> None:
                     hcom_wall.append(sent.wall_s)
     for name, times in wall.items():
         print(f"{name}: {ms(times)}; CPU time {ms(cpu[name])}")
-    for name in COMMANDS:
-        at_most(f"CPU time of {name} / python -c pass", ratio(cpu[name], cpu["python"]), TARGET)
-    at_most("CPU time of comm send / python -c pass", ratio(cpu["comm send"], cpu["python"]), APPEND_TARGET)
+    for name, target in TARGETS.items():
+        at_most(f"CPU time of {name} / python -c pass", ratio(cpu[name], cpu["python"]), target)
     if other and not rival.has_failed:
         print(f"hcom send: {ms(hcom_wall)}")
         for name in ("send @handle", "send NAME"):

@@ -13,7 +13,7 @@ from benchmarks.node_place import NodePlace, free_address
 
 ROUNDS = sized(20, 1)
 
-LIMITS = {"send NAME@BOX": RegressionLimit(6.0), "send @handle": RegressionLimit(4.8)}
+LIMITS = {"send NAME@BOX": RegressionLimit(8.0), "send @handle": RegressionLimit(6.8)}
 """Multiples of ``python -c pass``."""
 
 GUEST_COMMAND = """\

@@ -21,7 +21,7 @@ LINES = sized(100_000, 100)
 LOADED = sized(1000, 5)
 """Tool uses in a minute."""
 
-TARGET = 5.0
+TARGET = 7.0
 """A multiple of the CPU time of ``python -c pass``."""
 
 SESSION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"

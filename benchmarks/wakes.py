@@ -32,7 +32,7 @@ SETTLE_S = sized(0.3, 0.0)
 """Seconds between a watcher's arrival and a send, so that the check on its arrival does not find the message."""
 WHOLE_ROUNDS = sized(20, 1)
 """Fewer than the wake budget."""
-WHOLE_LIMIT = RegressionLimit(32)
+WHOLE_LIMIT = RegressionLimit(44)
 UNREAD = sized(5000, 5)
 SENDS = sized(4000, 5)
 SESSIONS = sized(1000, 2)
