@@ -171,7 +171,7 @@ def federation(tmp_path: Path) -> Iterator[Federation]:
 
 @pytest.fixture
 async def night(nodes: NodeWorld, monkeypatch: pytest.MonkeyPatch, mock_clock) -> AsyncIterator[Night]:
-    """A node in this process with a mock clock, whose ``wait()`` lets hours pass and returns the alerts."""
+    """A node in this process, whose ``wait()`` lets hours pass. The test must also take ``mock_clock``."""
     from support.stall_night import Night
 
     made = Night(nodes, monkeypatch, mock_clock)
