@@ -37,11 +37,11 @@ def run_leave(given: Namespace) -> int:
     handle, found = register.leave(client, given.name, repin=given.repin)
     handle = output.shown(handle)
     if given.name is None:
-        if found == join.OTHERS_HANDLE:
+        if found == join.LeaveOutcome.OTHERS_HANDLE:
             output.answer(f"Left sot-comm (@{handle} now belongs to another session; its registry entry was kept).")
         else:
             output.answer(f"Left sot-comm (@{handle} removed).")
-    elif found == join.ABSENT:
+    elif found == join.LeaveOutcome.ABSENT:
         output.answer(f"@{handle} not in registry — nothing to do.")
     else:
         output.answer(f"Removed @{handle} from the registry (row only; comm-despawn.sh does full teardown).")

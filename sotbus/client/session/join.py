@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from enum import StrEnum
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.client.session import self_file, service_mark
 from sotbus.client.session.record import (
@@ -45,8 +46,6 @@ if TYPE_CHECKING:
     from sotbus.client.session.project_inboxes import ProjectInboxes
     from sotbus.machine.processes import ProcessId
 
-REMOVED, OTHERS_HANDLE, ABSENT = "removed", "another's", "absent"
-"""The outcomes of :func:`leave`: the entry was removed, belongs to another session, or did not exist."""
 
 NO_HANDLE = "FAILED: the registry could not be read, so no handle was derived; nothing was written"
 NOT_REMOVED = "FAILED: the registry could not be read; nothing was removed"
@@ -332,7 +331,7 @@ def remove_expired_spawns(client: Client, agents: dict[str, Any]) -> None:
             del agents[handle]
 
 
-class Joined:
+class Joined(NamedTuple):
     """The result of :func:`join`.
 
     :param handle: the session's handle.
@@ -344,23 +343,12 @@ class Joined:
         have been another project's, or if the join was asked to mark that mail as read (``fresh``).
     """
 
-    __slots__ = ("before", "beside", "handle", "left", "others", "waiting")
-
-    def __init__(
-        self,
-        handle: str,
-        others: list[str],
-        beside: str,
-        left: Mapping[str, int | None],
-        before: str,
-        waiting: Sequence[str],
-    ) -> None:
-        self.handle = handle
-        self.others = others
-        self.beside = beside
-        self.left = left
-        self.before = before
-        self.waiting = waiting
+    handle: str
+    others: list[str]
+    beside: str
+    left: Mapping[str, int | None]
+    before: str
+    waiting: Sequence[str]
 
 
 def join(
@@ -712,9 +700,17 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
         ) from error
 
 
+class LeaveOutcome(StrEnum):
+    """What :func:`leave` has done with a handle's registry entry."""
+
+    REMOVED = "removed"
+    OTHERS_HANDLE = "another's"  # another session has taken the handle, so the entry is kept
+    ABSENT = "absent"
+
+
 def leave(
     client: Client, name: str | None = None, *, repin: bool = False, keeps_self_file: bool = False
-) -> tuple[str, str]:
+) -> tuple[str, LeaveOutcome]:
     """Release a handle by deleting its registry entry. Its inbox and read position are kept.
 
     By default, release the calling session's handle, and also delete the files that store it between commands.
@@ -724,8 +720,7 @@ def leave(
     :param repin: allow ``name`` to be the handle of another daemon's live row.
     :param keeps_self_file: true to delete only the entry of the session's own handle.
 
-    Return the handle and the outcome: ``removed``; ``absent`` if it had no entry; or ``another's`` if another session
-    has taken the caller's handle, in which case the entry is kept.
+    Return the handle and the outcome.
 
     *Errors*: :class:`NotJoined` and :class:`BadHandle`, before any file is created; registry errors, and
     :class:`SlotTaken` for another daemon's live row, after which nothing has been written.
@@ -736,12 +731,12 @@ def leave(
     except RegistryUnreadable as error:
         raise RegistryWriteFailed(NOT_REMOVED, hint=error.hint) from error
     client.ensure()
-    found: list[str] = []
+    found: list[LeaveOutcome] = []
 
     def drop(document: dict[str, Any]) -> bool:
         agents: dict[str, Any] = document["agents"]
         if handle not in agents:
-            found.append(ABSENT)
+            found.append(LeaveOutcome.ABSENT)
             return False
         entry = Entry.find_or_empty(agents, handle)
         client.session.check_not_barred(handle, entry)
@@ -756,10 +751,10 @@ def leave(
             or client.session.taken_by_another(entry)
             or (entry.host and not entry.is_on(client.box.declared_host) and not client.session.recorded_by(entry))
         ):
-            found.append(OTHERS_HANDLE)
+            found.append(LeaveOutcome.OTHERS_HANDLE)
             return False
         del agents[handle]
-        found.append(REMOVED)
+        found.append(LeaveOutcome.REMOVED)
         return True
 
     _update(client, drop, NOT_REMOVED)

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from sotbus.folder.mailbox.reader import History
     from sotbus.folder.registry.entry import Entry
 
-    T = TypeVar("T")
+T = TypeVar("T")
 
 
 SERVICE_VARIABLE = "SOTBUS_SERVICE"

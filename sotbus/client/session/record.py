@@ -17,7 +17,7 @@ import time
 from dataclasses import dataclass, field
 from enum import StrEnum
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from sotbus.client.session.conversation import conversation_uuid, format_uuid4, named_in
 from sotbus.client.session.record_parts import (
@@ -32,7 +32,7 @@ from sotbus.client.session.record_parts import (
     WakeBudget,
 )
 from sotbus.client.session.states import FailureKind, OwnRetry, PauseReason, Restricted
-from sotbus.client.state_folder import find_state_folder
+from sotbus.client.state_folder import Located, find_state_folder
 from sotbus.errors import RegistryUnreadable
 from sotbus.folder.folder import make_folders, open_regular, read_file, remove_quietly, replace_file
 from sotbus.folder.lock import flock
@@ -44,26 +44,26 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from sotbus.client.session.session import Project, Session
-    from sotbus.client.state_folder import Located
     from sotbus.folder.folder import Folder
     from sotbus.folder.registry.registry import Registry
     from sotbus.machine.box import Box
 
-    class RecordOwner(Located, Protocol):
-        """The attributes of a client that are needed to find its session's record file.
 
-        The session's handle may not be known yet.
-        """
+class RecordOwner(Located, Protocol):
+    """The attributes of a client that are needed to find its session's record file.
 
-        project: Project
-        bus_name: str
-        edited: Record | None
+    The session's handle may not be known yet.
+    """
 
-        @property
-        def registry(self) -> Registry: ...
+    project: Project
+    bus_name: str
+    edited: Record | None
 
-        @property
-        def session(self) -> Session: ...
+    @property
+    def registry(self) -> Registry: ...
+
+    @property
+    def session(self) -> Session: ...
 
 
 ENDED_KEPT_S = 86_400
@@ -79,6 +79,12 @@ COUNT_KEYS = ("told", "earlier", "begun", "scripts")
 """The keys of the stored objects that map names to numbers. All others hold strings."""
 
 NO_PROCESS = ProcessId(0, 0, "", "")
+
+_MEMBERS: dict[type, dict[str, Any]] = {
+    kind: {member.value: member for member in kind}
+    for kind in (Activity, PauseReason, FailureKind, OwnRetry, Restricted)
+}
+"""The members of each stored enum by value. A lookup here is several times faster than a call of the enum."""
 
 Kind = TypeVar("Kind", bound=StrEnum)
 
@@ -233,7 +239,10 @@ class Record:
 
     @classmethod
     def unflatten(cls, stored: Mapping[str, Any]) -> Record:
-        """Build a record from an object that has all the keys and types of :meth:`flatten`. Dicts are shared."""
+        """Build a record from an object that has all the keys and types of :meth:`flatten`. Dicts are shared.
+
+        The parts get their fields by position, which is faster: the node parses records all the time.
+        """
         return cls(
             harness=stored["harness"],
             conversation=stored["conversation"],
@@ -261,68 +270,68 @@ class Record:
             transcript=stored["transcript"],
             process=ProcessId(stored["pid"], stored["start"], stored["pidns"], stored["boot"]),
             lineage=Lineage(
-                follows=stored["follows"].split(),
-                copy_of=stored["copy_of"],
-                moved_from=stored["moved_from"].split(),
+                stored["follows"].split(),
+                stored["copy_of"],
+                stored["moved_from"].split(),
             ),
             names=Naming(
-                label=stored["label"],
-                registered_label=stored["registered_label"],
-                given_name=stored["given_name"],
+                stored["label"],
+                stored["registered_label"],
+                stored["given_name"],
             ),
             hooks=HookState(
-                tick=stored["tick"],
-                watcher=stored["watcher"],
-                gate=stored["gate"],
-                began_at=stored["began_at"],
-                needs_greeting=stored["needs_greeting"],
-                greeted=stored["greeted"],
+                stored["tick"],
+                stored["watcher"],
+                stored["gate"],
+                stored["began_at"],
+                stored["needs_greeting"],
+                stored["greeted"],
             ),
             turn=TurnState(
-                activity=_member(Activity, stored["activity"]),
-                active_at=stored["active_at"],
-                activity_since=stored["activity_since"],
-                woken=stored["woken"],
-                dialog_at=stored["dialog_at"],
-                dialog_by=stored["dialog_by"],
-                words_at=stored["words_at"],
-                open_work=stored["open_work"].split(),
+                _member(Activity, stored["activity"]),
+                stored["active_at"],
+                stored["activity_since"],
+                stored["woken"],
+                stored["dialog_at"],
+                stored["dialog_by"],
+                stored["words_at"],
+                stored["open_work"].split(),
             ),
             subagents=SubagentRoster(
-                running=stored["running"],
-                finished=stored["finished"],
-                tools=stored["tools"],
+                stored["running"],
+                stored["finished"],
+                stored["tools"],
             ),
             mail=MailProgress(
-                told=stored["told"],
-                earlier=stored["earlier"],
-                offer=stored["offer"],
-                offered=stored["offered"],
-                begun=stored["begun"],
-                scripts=stored["scripts"],
-                unfinished_reads=stored["unfinished_reads"],
+                stored["told"],
+                stored["earlier"],
+                stored["offer"],
+                stored["offered"],
+                stored["begun"],
+                stored["scripts"],
+                stored["unfinished_reads"],
             ),
             questions=ShownQuestions(
-                shown=stored["questions"],
-                reminded=stored["reminded"].split(),
-                is_reminding=stored["is_reminding"],
+                stored["questions"],
+                stored["reminded"].split(),
+                stored["is_reminding"],
             ),
             budget=WakeBudget(
-                sees_person=stored["sees_person"],
-                scheduled=stored["scheduled"].split(),
-                spent=stored["spent"],
-                spent_at=stored["spent_at"],
-                paused=_member(PauseReason, stored["paused"]),
-                paused_at=stored["paused_at"],
+                stored["sees_person"],
+                stored["scheduled"].split(),
+                stored["spent"],
+                stored["spent_at"],
+                _member(PauseReason, stored["paused"]),
+                stored["paused_at"],
             ),
             failure=FailureRun(
-                kind=_member(FailureKind, stored["failure"]),
-                since=stored["failed_since"],
-                at=stored["failed_at"],
-                resets_at=stored["resets_at"],
-                own_retry=_member(OwnRetry, stored["own_retry"]),
-                has_work=stored["has_work"],
-                turns_at=stored["turns_at"],
+                _member(FailureKind, stored["failure"]),
+                stored["failed_since"],
+                stored["failed_at"],
+                stored["resets_at"],
+                _member(OwnRetry, stored["own_retry"]),
+                stored["has_work"],
+                stored["turns_at"],
             ),
         )
 
@@ -386,10 +395,8 @@ class Record:
 
 def _member(kind: type[Kind], text: str) -> Kind:
     """Return the member with this value, or the text itself if it is unknown, so that it is written back unchanged."""
-    try:
-        return kind(text)
-    except ValueError:
-        return cast("Kind", text)
+    member: Kind = _MEMBERS[kind].get(text, text)
+    return member
 
 
 def _encode(record: Record) -> bytes:

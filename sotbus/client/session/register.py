@@ -369,7 +369,7 @@ def join(client: Client, **wanted: Any) -> membership.Joined:
     return joined
 
 
-def leave(client: Client, name: str | None = None, *, repin: bool = False) -> tuple[str, str]:
+def leave(client: Client, name: str | None = None, *, repin: bool = False) -> tuple[str, membership.LeaveOutcome]:
     """Release a handle, then tell the node at once, because its cached registry could list the handle for 0.1 s more.
 
     See :func:`sotbus.client.session.join.leave` for the result and errors.

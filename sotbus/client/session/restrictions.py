@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.conversation import conversation_uuid
@@ -19,7 +20,7 @@ from sotbus.client.state_folder import state_path
 from sotbus.folder.folder import make_folders, remove_quietly, replace_file
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
     from sotbus.client.session.record import Record
     from sotbus.client.state_folder import Located
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 UUID_CHARACTERS = 36
 
 
+@dataclass(repr=False)
 class Restrictions:
     """The restrictions with which an agent's process was started.
 
@@ -36,20 +38,17 @@ class Restrictions:
     :param provider: its model provider, which a resume checks and does not repeat; None if that was not recorded.
     """
 
-    def __init__(
-        self,
-        options: Sequence[Sequence[str]],
-        variables: Mapping[str, str],
-        folder: str,
-        provider: Provider | None = None,
-    ) -> None:
-        self.options = [list(option) for option in options]
-        self.variables = dict(variables)
-        self.folder = folder
-        self.provider = provider
+    options: Sequence[Sequence[str]]
+    variables: dict[str, str]
+    folder: str
+    provider: Provider | None = None
+
+    def __post_init__(self) -> None:
+        self.options = [list(option) for option in self.options]  # so that a damaged file fails when it is loaded
+        self.variables = dict(self.variables)
 
     def __repr__(self) -> str:
-        return f"<Restrictions {' '.join(self.names)}>"
+        return f"<Restrictions {' '.join(self.names)}>"  # a value may be a key
 
     @property
     def names(self) -> list[str]:

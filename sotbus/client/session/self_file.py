@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from typing import NamedTuple
 
 from sotbus.errors import FolderError
 from sotbus.folder.folder import SharedFiles, replace_file
@@ -19,15 +20,12 @@ TEMP_BYTES = len(".tmp.") + 6
 """The number of bytes that a temporary file's name adds to the self file's name."""
 
 
-class SelfFile:
+class SelfFile(NamedTuple):
     """A session's handle as it is saved between commands, with the name and root of the project where it is valid."""
 
-    __slots__ = ("handle", "repo", "root")
-
-    def __init__(self, handle: str, repo: str, root: str) -> None:
-        self.handle = handle
-        self.repo = repo
-        self.root = root
+    handle: str
+    repo: str
+    root: str
 
 
 def read(files: SharedFiles, path: str) -> SelfFile | None:

@@ -16,7 +16,7 @@ conversation ID in the environment counts only if that agent is among the ancest
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.client.session.self_file import NOPANE, TEMP_BYTES, find_row_id, row_leaf
 from sotbus.errors import BadRequest, FolderError, GateRefused
@@ -58,18 +58,15 @@ It is needed for agent programs in which only some processes run several.
 """
 
 
-class Project:
+class Project(NamedTuple):
     """The project that a process works in: the enclosing git checkout, or else the process's working directory.
 
     ``root`` is the project folder's path, with symlinks resolved. ``repo`` is the project's name, which is the last
     part of ``root``. Outside a checkout, it is the last part of the path as the shell shows it, which may be a symlink.
     """
 
-    __slots__ = ("repo", "root")
-
-    def __init__(self, root: str, repo: str) -> None:
-        self.root = root
-        self.repo = repo
+    root: str
+    repo: str
 
     def check(self) -> None:
         """Check that the project's path and name are UTF-8 without control characters, so that they can be stored.

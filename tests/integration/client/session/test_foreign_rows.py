@@ -152,7 +152,7 @@ def test_a_rows_mail_is_not_read_through_a_self_file_that_names_its_handle(world
     with pytest.raises(NotJoined, match=ROW):
         own_mailboxes(reader, adopt=True)
     if self_file == "own":
-        assert join.leave(reader) == (H, join.OTHERS_HANDLE)
+        assert join.leave(reader) == (H, join.LeaveOutcome.OTHERS_HANDLE)
     assert entries(world)[H] == theirs
 
 
