@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sotbus.bus.jobs.source import JobKind
 from sotbus.client.session.budget import PAUSE_REASONS
 from sotbus.client.session.states import PauseReason
 from sotbus.machine.text import bounded
-from sotbus.supervision.jobs.job import JobKind
 from sotbus.supervision.notify.digest import Alert, AlertKind, make_alert
 from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import SenderKind
