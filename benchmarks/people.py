@@ -21,6 +21,7 @@ from benchmarks.recipient import recipient
 from sotbus.client.connection import encode
 from sotbus.config import peers_edit
 from sotbus.links.links import LIST_S
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.operations import PeersRequest
 
 TEXT = "x" * 200
@@ -70,7 +71,7 @@ class PersonBoxes:
     def refuse(self, others: Sequence[PersonBoxes]) -> None:
         """Make the running hub refuse these colleagues, as it did before it accepted their invitations."""
         for other in others:
-            peers_edit.remove(str(self.hub.config / "fs.peers.toml"), other.hub.name)
+            peers_edit.remove(shared_files, str(self.hub.config / "fs.peers.toml"), other.hub.name)
         os.kill(self.pids[0], signal.SIGHUP)
 
     def reaches_all(self) -> bool:

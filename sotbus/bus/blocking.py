@@ -26,6 +26,7 @@ from sotbus.folder.mailbox.reader import Position, Snapshot, take_snapshot
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.folder.registry.registry import RegistryFile
 from sotbus.machine.files import is_there
+from sotbus.plugin.defaults import shared_files
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -162,7 +163,7 @@ class MailboxReader:
         """Queue the next block that has any messages, unless some are still queued."""
         while not self.queue:
             self._check_owner()
-            now = read_signature(self._mailbox.path)
+            now = read_signature(shared_files, self._mailbox.path)
             if self._is_unchanged(now) and self._mailbox.is_ours():
                 return
             seen = self._mailbox.read(self.client.notify, one_block=True)
@@ -324,7 +325,7 @@ class Follower:
             seen = reader.look_at(self.client, self.handle, self.client.notify)
         else:
             with reader.locked_for_reading(self.client, self.handle, self.client.notify):
-                seen = take_snapshot(self.client.folder.inbox(self.handle), before, self._hint)
+                seen = take_snapshot(shared_files, self.client.folder.inbox(self.handle), before, self._hint)
         if before is None or seen.has_lines or seen.cut_back or seen.total != before.count:
             self._position = Cursor(seen.total, cursor.cksum(seen.last) if seen.total else "", "")
             self._hint = seen.hint if seen.total else None

@@ -120,7 +120,7 @@ class ServiceReader(MailboxReader):
         self._check_ours()
         self.has_more = False
         self._mailbox.was_paused = False  # the read below finds out, if there is anything to hold back
-        now = read_signature(self._mailbox.path)
+        now = read_signature(shared_files, self._mailbox.path)
         if self._is_unchanged(now):
             return
         seen = self._mailbox.read(self.client.notify, after=self._last_queued, one_block=True)

@@ -20,9 +20,9 @@ from sotbus.client.questions import FINISHED, UNASKED, describe_fate, has_turn_e
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.foreground import Foreground
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError
-from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import duration
 from sotbus.machine.times import MAX_WHOLE_S
+from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.kinds import SendOutcome
 from sotbus.wire.message import shown_text
 from sotbus.wire.operations import MUTUAL_ASK

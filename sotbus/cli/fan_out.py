@@ -25,7 +25,7 @@ from sotbus.client.fan_out import gather_replies, no_recipient, send_copies, sen
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.waiting import no_reply_note
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
-from sotbus.machine.pinned_code import pin_code
+from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.fan_out import UNASKED, SendManyRequest
 from sotbus.wire.kinds import SendOutcome
 from sotbus.wire.results import RETURNED

@@ -31,7 +31,7 @@ from sotbus.folder.settings import Topology
 from sotbus.machine.mounts import find_mount
 from sotbus.machine.text import suggest
 from sotbus.plugin.default_locks import identity_of
-from sotbus.plugin.defaults import DefaultFolder
+from sotbus.plugin.defaults import DefaultFolder, shared_files
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
 from sotbus.wire.kinds import Role
@@ -150,7 +150,7 @@ class NodeKeyContext:
             return None
         mounts = box.mountinfo()
         identity = identity_of(find_mount(inboxes, mounts), box.machine_id or config.machine_id) if mounts else None
-        return Role.LINKED if topology.at(inboxes, box).is_linked(identity, self.host) else Role.GUEST
+        return Role.LINKED if topology.at(inboxes, box).is_linked(identity, box) else Role.GUEST
 
 
 def declare_keys(parser: Parser) -> None:
@@ -386,7 +386,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         if given.replace or given.roaming is not None or any(value != "" for value in values.values()):
             raise UsageError("sotbus keys trust: --remove accepts only a name")
         require_removable(configuration.config_folder(os.environ), here.host, given.name)
-        old = peers_edit.remove(here.peers_file, given.name)
+        old = peers_edit.remove(shared_files, here.peers_file, given.name)
         if old is None:
             hint = suggest(given.name, (peer.name for peer in peers.read(here.peers_file)))
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed", hint=hint)
@@ -397,7 +397,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
     old, peer = _build_peer(given, here, values)
     if old is None or (old.public_key, old.user) != (peer.public_key, peer.user):
         _revoke_all_boxes(here, peer)
-    peers_edit.put(here.peers_file, peer)
+    peers_edit.put(shared_files, here.peers_file, peer)
     _save_roaming(here, peer)
     way = f"at {peer.address}" if peer.address else "it connects to this box"
     output.answer(f"trusted     {peer.name} ({peer.role}; {way})")

@@ -13,9 +13,9 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, UsageError
-from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.text import bounded
 from sotbus.machine.times import local_stamp
+from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.message import shown_text, stamp
 from sotbus.wire.operations import MessageRequest
 from sotbus.wire.receipts import ReceiptState

@@ -125,7 +125,7 @@ class MailWatch:
         every_s = SLOW_POLL_S
         for at, box in enumerate(self._boxes):
             folder, wd = box.client.folder.inboxes, -1
-            kind = mounts.of_mount(box.client.box.mount_of(folder))
+            kind = box.client.box.file_system_of(folder)
             if kind.coherent and not os.path.islink(box.path) and not self.closed:
                 self._fd, wd = watch(self._fd, self._wds[at], folder, NEW_NAMES)
                 self._fd, self._file_wds[at] = watch(self._fd, self._file_wds[at], box.path, IN_MODIFY)
@@ -133,7 +133,7 @@ class MailWatch:
             if wd < 0 or (self._file_wds[at] < 0 and os.path.exists(box.path)):
                 every_s = min(every_s, kind.watch_interval_s)
         self._every_s = every_s
-        return [read_signature(box.path) for box in self._boxes]
+        return [read_signature(box.client.folder.files, box.path) for box in self._boxes]
 
     def _drain(self) -> bool:
         """Read all queued events, and return whether any of them may concern a mailbox."""
@@ -186,7 +186,7 @@ class FolderWatch:
         events = self._events.union(read_events(self._fd))
         self._events.clear()
         if self._wd != before:
-            self._is_trusted = mounts.of_mount(self._box.mount_of(self._folder)).coherent
+            self._is_trusted = self._box.file_system_of(self._folder).coherent
         if self._wd != before or not self._is_trusted or any(mask & IN_Q_OVERFLOW for _, mask, _ in events):
             return None
         return self._paths(events)

@@ -8,6 +8,7 @@ from typing import Any
 from sotbus.config import documents
 from sotbus.config.peers import KEYS, TABLE, Peer, read_bytes, validate
 from sotbus.errors import ConfigError
+from sotbus.folder.folder import SharedFiles
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError
 from sotbus.folder.lock.managers import acquire
 from sotbus.machine.text import decode_text, encode_like
@@ -16,23 +17,23 @@ LOCK_WAIT_S = 5.0
 """How long an edit waits for the file's lock, in seconds. Another edit holds it for milliseconds."""
 
 
-def put(path: str, peer: Peer) -> Peer | None:
+def put(files: SharedFiles, path: str, peer: Peer) -> Peer | None:
     """Add a peer, or replace the one with the same name and return the old one. Comments are preserved.
 
     *Durability*: the file and its folder are synced; a crash leaves the old file or the new one intact.
     *Errors*: :class:`ConfigError`, also if the file is already invalid or the new peer would make it so. The file is
     then unchanged.
     """
-    return _replace(path, peer.name, peer)
+    return _replace(files, path, peer.name, peer)
 
 
-def remove(path: str, name: str) -> Peer | None:
+def remove(files: SharedFiles, path: str, name: str) -> Peer | None:
     """Remove a peer and return it, or None if it is not listed. See :func:`put` for durability and errors."""
-    return _replace(path, name, None)
+    return _replace(files, path, name, None)
 
 
-def _replace(path: str, name: str, new: Peer | None) -> Peer | None:
-    with _locked(path):
+def _replace(files: SharedFiles, path: str, name: str, new: Peer | None) -> Peer | None:
+    with _locked(files, path):
         data = read_bytes(path)
         peers, problems = validate(path, data)
         if problems:
@@ -77,11 +78,11 @@ def peer_table(peer: Peer) -> dict[str, Any]:
     }
 
 
-def _locked(path: str) -> FileLock:
+def _locked(files: SharedFiles, path: str) -> FileLock:
     """Acquire the lock for editing the peers file. *Errors*: ConfigError, also after waiting ``LOCK_WAIT_S``."""
     try:
         os.makedirs(os.path.dirname(os.path.abspath(path)), 0o700, exist_ok=True)
-        return acquire(f"{path}.lock", exclusive=True, bound_s=LOCK_WAIT_S, polling=True)
+        return acquire(files, f"{path}.lock", exclusive=True, bound_s=LOCK_WAIT_S, polling=True)
     except LockTimeoutError:
         raise ConfigError(f"{path}: locked by another process for more than {LOCK_WAIT_S:g}s") from None
     except OSError as error:

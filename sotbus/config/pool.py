@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import ConfigError
-from sotbus.folder.folder import read_file, refresh_folder
+from sotbus.folder.folder import SharedFiles, refresh_folder
 from sotbus.machine.text import decode_text
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ def members(config_folder: str) -> list[str]:
     return sorted(name.removesuffix(".toml") for name in names if name.endswith(".toml") and name[0] != ".")
 
 
-def read_pool(config_folder: str) -> LoginPool | None:
+def read_pool(files: SharedFiles, config_folder: str) -> LoginPool | None:
     """Read ``pool.json``, or return None if there is no pool. *Errors*: ConfigError."""
     path = pool_path(config_folder)
     refresh_folder(config_folder)
@@ -123,7 +123,7 @@ def read_pool(config_folder: str) -> LoginPool | None:
     import json
 
     try:
-        fields = json.loads(decode_text(read_file(path, follow=True)))
+        fields = json.loads(decode_text(files.read(path, follow=True)))
         if not isinstance(fields, dict) or fields.get("version") != VERSION:
             raise ValueError("its format is unknown, and may be that of a newer sotbus")
         return LoginPool.parse(fields | {"node": _in_this_home(fields.get("node"), config_folder)})

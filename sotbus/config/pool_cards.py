@@ -12,6 +12,7 @@ from sotbus.config import peers, peers_edit
 from sotbus.config.peers import OVERSEE, Peer
 from sotbus.config.pool import card_path, members
 from sotbus.errors import ConfigError, SotbusError
+from sotbus.folder.folder import SharedFiles
 from sotbus.wire.kinds import Role
 
 
@@ -38,7 +39,7 @@ def require_removable(config_folder: str, host: str, node: str) -> None:
         )
 
 
-def trust_members(config_folder: str, host: str) -> None:
+def trust_members(files: SharedFiles, config_folder: str, host: str) -> None:
     """Copy the cards that concern ``host`` to its peers file: the first host's, or on that host all the others.
 
     An existing entry keeps its rights, its nickname and its transport.
@@ -53,7 +54,7 @@ def trust_members(config_folder: str, host: str) -> None:
             if own and card and (card.role == Role.HUB) != (own.role == Role.HUB):
                 old = next((peer for peer in known if peer.is_called(card.name)), None)
                 if (new := _updated(old, card)) != old:
-                    peers_edit.put(path, new)
+                    peers_edit.put(files, path, new)
         except ConfigError as error:
             problems.append(error)
     if problems:

@@ -10,7 +10,7 @@ import os
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from sotbus.machine import mounts, system
+from sotbus.machine import system
 from sotbus.wire.kinds import Role
 from sotbus.wire.label import HUMAN
 from sotbus.wire.message import MAX_TEXT_BYTES
@@ -98,7 +98,7 @@ class Topology:
         :meth:`role` recognises a local disk by its lock manager. A Mac's lock manager does not name the file system, so
         there the mount decides.
         """
-        if system.SHARES_FOLDERS or not self.configured or not mounts.of_mount(box.mount_of(folder)).own_disk:
+        if system.SHARES_FOLDERS or not self.configured or not box.file_system_of(folder).own_disk:
             return self
         return Topology(self.hub, True, self.relayed)
 
@@ -116,7 +116,7 @@ class Topology:
         """Check whether a host is the topology's hub, ignoring case."""
         return self.hub is not None and self.hub.lower() == declared_host.lower()
 
-    def role(self, identity: str | None, declared_host: str) -> str:
+    def role(self, identity: str | None, box: Box) -> str:
         """Return ``HUB`` if this machine owns the folder with its mailboxes, or ``GUEST`` if it mounts another's.
 
         The result is ``HUB`` if any of these holds: no hub (main machine) is configured; this machine is the configured
@@ -125,30 +125,30 @@ class Topology:
         :param identity: the string that says how this machine locks the inboxes, or None if that is unknown. Its first
             word names the folder's file system.
         """
-        on_own_disk = mounts.of_lock(identity).own_disk
-        if not self.configured or self.own_folder or on_own_disk or self.names(declared_host):
+        on_own_disk = box.file_systems.of_lock(identity).own_disk
+        if not self.configured or self.own_folder or on_own_disk or self.names(box.declared_host):
             return Role.HUB
         return Role.GUEST
 
-    def is_linked(self, identity: str | None, declared_host: str) -> bool:
+    def is_linked(self, identity: str | None, box: Box) -> bool:
         """Check whether this machine keeps its own mailboxes although another machine is configured as the main one.
 
         Such a machine exchanges mail with the main machine (the hub) over a link, instead of mounting its folder.
         """
-        return self.configured and not self.names(declared_host) and self.role(identity, declared_host) == Role.HUB
+        return self.configured and not self.names(box.declared_host) and self.role(identity, box) == Role.HUB
 
-    def described(self, identity: str | None, declared_host: str) -> str:
+    def described(self, identity: str | None, box: Box) -> str:
         """Describe this machine's role (see :meth:`role`) in words, for text that is shown to the user.
 
         Return ``""`` if no main machine (hub) is configured.
         """
         if not self.configured:
             return ""
-        if self.role(identity, declared_host) == Role.GUEST:
+        if self.role(identity, box) == Role.GUEST:
             if identity is None:
                 return f"this box counts as a guest of {self.hub_name}, because its mount is unknown"
             return f"this box is a guest of {self.hub_name}"
-        if self.is_linked(identity, declared_host):
+        if self.is_linked(identity, box):
             return f"this box is the hub of its own folder, and a linked box of {self.hub_name}"
         return "this box is the folder's hub"
 

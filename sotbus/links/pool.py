@@ -15,6 +15,7 @@ from sotbus.config import loader
 from sotbus.config.pool import cards_folder, members
 from sotbus.errors import SotbusError
 from sotbus.machine.threads import run_in_thread
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.tasks import Step
 
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ class PoolFollower:
         def copy() -> None:
             from sotbus.config.pool_cards import trust_members  # a node outside a pool needs no TOML writer
 
-            trust_members(self._folder, self._host)
+            trust_members(shared_files, self._folder, self._host)
 
         try:
             await run_in_thread(copy, self._thread)

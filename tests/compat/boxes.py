@@ -14,6 +14,7 @@ from support.zmq_ends import reserved
 from sotbus.config import peers_edit
 from sotbus.config.key_file import KeyPair, create
 from sotbus.config.peers import Peer
+from sotbus.plugin.defaults import shared_files
 
 MOUNTED = """
 import os
@@ -65,7 +66,7 @@ class Box(Session):
         self.add_entry(entry)
 
     def add_entry(self, entry):
-        peers_edit.put(str(self.file("peers.toml")), replace(entry, hold="7d"))
+        peers_edit.put(shared_files, str(self.file("peers.toml")), replace(entry, hold="7d"))
 
     def add_guest(self, guest):
         """Link a box that uses this one's comm folder."""

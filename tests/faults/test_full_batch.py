@@ -15,6 +15,7 @@ from sotbus.folder.mailbox import cursor
 from sotbus.folder.mailbox.cursor import Cursor
 from sotbus.folder.mailbox.inbox import Batch, Inbox
 from sotbus.folder.mailbox.reader import take_snapshot
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 
@@ -72,11 +73,13 @@ def test_a_batch_that_does_not_fit_fails_and_leaves_only_newlines(
     blanks = len(left) - len(before)
     assert left == before + b"\n" * blanks
     assert 0 <= blanks <= 4
-    seen = take_snapshot(inbox.path, Cursor.parse(cursor.written_form(before.count(b"\n") + 2, LINES[1][:-1]).decode()))
+    seen = take_snapshot(
+        shared_files, inbox.path, Cursor.parse(cursor.written_form(before.count(b"\n") + 2, LINES[1][:-1]).decode())
+    )
     (mount / "filler").unlink()
     append(inbox, LINES)
     assert path.read_bytes() == left + b"".join(LINES)
     if blanks >= 2:  # a reader that had counted two of the lines goes on with the ones that were filed
         assert (seen.cut_back, seen.lines) == (True, [b""] * (blanks - 1))
         cursor_text = cursor.written_form(seen.total, seen.last).decode()
-        assert take_snapshot(inbox.path, Cursor.parse(cursor_text)).lines == [line[:-1] for line in LINES]
+        assert take_snapshot(shared_files, inbox.path, Cursor.parse(cursor_text)).lines == [line[:-1] for line in LINES]

@@ -44,6 +44,7 @@ from sotbus.folder.registry.lock import RegistryLock
 from sotbus.folder.registry.registry import Registry
 from sotbus.folder.settings import Topology
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 
 # One worker runs the whole module, because the last test prints the table of all the others.
@@ -293,7 +294,7 @@ def check_inbox(world: World, handle: str, before: list[str], killed: str, filed
     if not filed:
         allowed.append([*before, *after])
     assert texts(lines) in allowed
-    assert take_snapshot(str(world.inbox(handle)), cursor.read("")).lines == lines
+    assert take_snapshot(shared_files, str(world.inbox(handle)), cursor.read(shared_files, "")).lines == lines
     return tail
 
 
@@ -581,7 +582,9 @@ def test_a_dead_holders_lock_is_reclaimed_though_its_reclaimer_dies_too(
         """What a reclaimer has done when it dies in its settle."""
         dead = Path(registry.lock.path).read_text().strip().replace(":", ".")
         root = shm_world.folder.root
-        assert link_record(f"{root}/.registry.lock.reclaim.{dead}", root, own_record(shm_world.box(), fresh=True))
+        assert link_record(
+            shared_files, f"{root}/.registry.lock.reclaim.{dead}", root, own_record(shm_world.box(), fresh=True)
+        )
 
     def operation() -> str:
         return str(set_summary(registry, "a-vm", "killed"))

@@ -26,6 +26,7 @@ from sotbus.comm import Box
 from sotbus.errors import InboxBusy, InboxLockHeld, SotbusError
 from sotbus.folder.lock import gate
 from sotbus.folder.mailbox import cursor, reader
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 from sotbus.wire.stored_message import StoredMessage
 
@@ -230,7 +231,7 @@ def _check_cursor(client: Client, lines: list[bytes], shown: Sequence[Sequence[i
     for offset, end, crc in shown:
         if end > len(lines) or hash_of(lines[offset:end]) != crc:
             faults.append(f"lines {offset} to {end} were shown, and are not those of the {len(lines)} in the file")
-    count = cursor.read(client.folder.cursor(READER)).count or 0
+    count = cursor.read(shared_files, client.folder.cursor(READER)).count or 0
     if count > len(lines):
         faults.append(f"the cursor counts {count} of {len(lines)} lines")
     if count not in (shown[-1][:2] if shown else [0]):

@@ -18,6 +18,7 @@ from lab.in_box_node_power import BASE, ENVIRON
 
 from sotbus.comm import Folder
 from sotbus.folder.mailbox import cursor
+from sotbus.plugin.defaults import shared_files
 from sotbus.sync import Message, open_bus
 
 FOLDER = Folder(ENVIRON["SOT_COMM_HOME"])
@@ -92,7 +93,7 @@ def is_all_read() -> bool:
 
 
 def _count_read() -> int:
-    return cursor.read(FOLDER.cursor(STAGE)).count or 0
+    return cursor.read(shared_files, FOLDER.cursor(STAGE)).count or 0
 
 
 def read_outcomes() -> dict[str, Any]:

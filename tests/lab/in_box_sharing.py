@@ -36,6 +36,7 @@ from sotbus.folder.lock import gate, holder
 from sotbus.folder.mailbox import cursor, inbox, reader
 from sotbus.folder.mailbox.reader import open_history
 from sotbus.plugin.assembly import assemble
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 from sotbus.wire.stored_message import StoredMessage
 
@@ -233,7 +234,7 @@ class Session:
     def take_registry_lock(self) -> str:
         """Take it and never release it; the record in it."""
         self._kept.append(self.client.registry.lock.hold(0))
-        return holder.read_first_line(self.client.folder.registry_lock)
+        return holder.read_first_line(shared_files, self.client.folder.registry_lock)
 
     def release_registry_lock(self) -> None:
         self._kept.pop().release()
@@ -245,9 +246,9 @@ class Session:
         """
         open_record = holder.open_record
 
-        def pausing(path: str) -> int:
+        def pausing(files: object, path: str) -> int:
             patcher.stop()
-            fd = open_record(path)
+            fd = open_record(files, path)
             note("opened")
             sys.stdin.readline()
             with suppress(OSError):
@@ -407,7 +408,7 @@ def read_cursor_until_told(path: str) -> Notes:
     reads, last, back = 0, 0, []
     while not told():
         folder.refresh_folder(os.path.dirname(path))
-        count = cursor.read(path).count or 0
+        count = cursor.read(shared_files, path).count or 0
         if count < last:
             back.append([last, count])
         reads, last = reads + 1, max(last, count)

@@ -31,6 +31,7 @@ from support.zmq_ends import reserved
 
 from sotbus.config import peers_edit
 from sotbus.config.peers import Peer
+from sotbus.plugin.defaults import shared_files
 
 CONFIG = """\
 plugins = ["filesystem", "nfs", "claude", "codex", "pi", "opencode", "hermes", "antigravity", "zmq", "ssh"]
@@ -185,8 +186,8 @@ class Cluster:
         hub.trust(by_zmq, address=None, **spoke)
         by_zmq.trust(hub, address=self.relays[BY_ZMQ].address, **to_hub)
         login = SshAddress(hub.host, shlex.join([sys.executable, sotbus_command.__file__]))
-        peers_edit.put(hub.peers_file, Peer(by_ssh.user, by_ssh.host, via="ssh", **spoke))
-        peers_edit.put(by_ssh.peers_file, Peer(hub.user, hub.host, address=str(login), **to_hub))
+        peers_edit.put(shared_files, hub.peers_file, Peer(by_ssh.user, by_ssh.host, via="ssh", **spoke))
+        peers_edit.put(shared_files, by_ssh.peers_file, Peer(hub.user, hub.host, address=str(login), **to_hub))
         self._on_each_node(Node.start)
         self.until_linked()
         (base / "journal").mkdir()

@@ -10,6 +10,7 @@ from typing import Any
 from sotbus.config import peers_edit
 from sotbus.config.key_file import KeyPair, create
 from sotbus.config.peers import Peer
+from sotbus.plugin.defaults import shared_files
 from support.agents import Agent
 from support.node_world import NodeProcess, NodeWorld
 from support.world import until
@@ -73,7 +74,7 @@ class Site(NodeWorld):
         """Write the entry for another node, and have a running node read it. One end of each pair dials."""
         dialled = other.relay_address or other.address
         keys = {"allow": TALK, "address": dialled if other.name > self.name else None} | keys
-        peers_edit.put(self.peers_file, Peer(other.user, other.host, other.key.public, **keys))
+        peers_edit.put(shared_files, self.peers_file, Peer(other.user, other.host, other.key.public, **keys))
         if self.process is not None:
             self.process.reload()
 

@@ -2,6 +2,7 @@
 
 from sotbus.config import peers_edit
 from sotbus.config.peers import Peer
+from sotbus.plugin.defaults import shared_files
 from support.federation import TALK, Site
 from support.nats_cluster import address
 
@@ -29,7 +30,7 @@ class NatsSite(Site):
             return super().trust(other, **keys)
         keys = {"allow": TALK} | keys | {"address": other.address, "same_user": False}
         keys["states_view"] = "view" in keys
-        peers_edit.put(self.peers_file, Peer(*other.name.split("."), **keys))
+        peers_edit.put(shared_files, self.peers_file, Peer(*other.name.split("."), **keys))
         if self.process is not None:
             self.process.reload()
         return None

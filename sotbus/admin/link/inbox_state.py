@@ -17,6 +17,7 @@ from sotbus.config.pool import members, read_pool
 from sotbus.config.pool_cards import read_card
 from sotbus.folder.mailbox import reader
 from sotbus.plugin.catalog import DEFAULTS
+from sotbus.plugin.defaults import shared_files
 from sotbus.plugin.own_node import OwnNode
 from sotbus.wire.fields import convert
 from sotbus.wire.resolve.nodes import KnownNode, select
@@ -66,7 +67,7 @@ def read(node: NodeControl, memo: Memo) -> InboxState:
     configured = inbox_name.planned(node)
     name, _, where = configured.partition("@")
     is_own = not where or bool(select(where, [KnownNode(own.user, own.host)]))
-    pool = read_pool(folder) if node.record.pool else None
+    pool = read_pool(shared_files, folder) if node.record.pool else None
     leads_pool = pool is not None and pool.first == host
     others = [other for other in members(folder) if other != host] if leads_pool else []
     by_hand = (other for other in others if not SetupRecord.load(loader.setup_record(os.environ, other)).enrolled)

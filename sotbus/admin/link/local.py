@@ -36,6 +36,7 @@ from sotbus.machine import NO_NODE, installation, port_marks, system, user_manag
 from sotbus.machine.box import Box
 from sotbus.machine.files import read_whole
 from sotbus.machine.terminals import wait_until
+from sotbus.plugin.defaults import shared_files
 from sotbus.plugin.own_node import OwnNode
 from sotbus.protocols import THEN
 from sotbus.state.config import read as read_node_setup
@@ -307,7 +308,7 @@ class LocalBox:
             self._set_inbox(pinned)
         self._save_link_table(before.peers)  # first, so that no stale grant or mark ever matches a new entry
         for peer in addresses.keep_own_hosts(before, added):
-            peers_edit.put(self._peers, peer)
+            peers_edit.put(shared_files, self._peers, peer)
         replaced = [self._put(peer, memo) for peer in added]
         edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=plugin)
         memo.added = sorted({*memo.added, *editing.edit(self.node.config, edit)})
@@ -331,13 +332,13 @@ class LocalBox:
         """Write an entry, in place of any with its key. Return the one that had its name."""
         for old in peers.read(self._peers):
             if old.public_key and old.public_key == peer.public_key and not old.is_called(peer.name):
-                peers_edit.remove(self._peers, old.name)
+                peers_edit.remove(shared_files, self._peers, old.name)
                 memo.rename(old.name, peer.name)
                 name, _, node = memo.inbox.partition("@")
                 if old.is_called(node) and self.node.config.human_inbox == memo.inbox:
                     memo.inbox = f"{name}@{peer.name}"
                     self._set_inbox(memo.inbox)
-        return peers_edit.put(self._peers, peer)
+        return peers_edit.put(shared_files, self._peers, peer)
 
     def grant(self, keys: dict[str, str]) -> None:
         """Let the links with these peers cover all boxes.
@@ -429,7 +430,7 @@ class LocalBox:
         self._save_link_table(rest)
         self._remove_unused(memo, rest)
         for name in nodes:
-            peers_edit.remove(self._peers, name)
+            peers_edit.remove(shared_files, self._peers, name)
         if not (documents.read(self._peers).strip() or self._in_pool):  # a pool's node reloads unasked, and needs it
             remove_quietly(self._peers)
         names = {peer.name for peer in rest}
@@ -643,7 +644,7 @@ class LocalBox:
             return
         os.makedirs(os.path.dirname(self._memo), 0o700, exist_ok=True)
         try:
-            lock = acquire(f"{self._memo}.lock", exclusive=True, bound_s=LOCK_WAIT_S, polling=True)
+            lock = acquire(shared_files, f"{self._memo}.lock", exclusive=True, bound_s=LOCK_WAIT_S, polling=True)
         except LockTimeoutError:
             raise SotbusError("another 'sotbus link' is changing this box", hint="try again when it is done") from None
         self._lock.callback(lock.release)

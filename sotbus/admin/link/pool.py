@@ -39,7 +39,7 @@ from sotbus.machine.box import Box
 from sotbus.machine.runtime_folder import runtime_folder
 from sotbus.node import systemd
 from sotbus.node.preflight import why_not_makeable
-from sotbus.plugin.defaults import DefaultBox
+from sotbus.plugin.defaults import DefaultBox, shared_files
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 from sotbus.state.store.database import make_folder, network_mount
@@ -67,7 +67,7 @@ def config_folder() -> str:
 
 def ensure_enrolled(box: Box) -> None:
     """Enrol this host as a hook would, if it belongs to a pool and has no node yet. *Errors*: SotbusError, OSError."""
-    node, pool = NodeControl(box), read_pool(config_folder())
+    node, pool = NodeControl(box), read_pool(shared_files, config_folder())
     if node.record.node or pool is None or not autostart.is_in(pool, node.client):
         return
     if not autostart.barrier(pool, node.client):
@@ -91,7 +91,7 @@ def enrol_on_demand(box: Box) -> None:
     failure = f"{runtime_folder(os.environ)}/pool/{autostart.FAILURE}"
     signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the mask is inherited from whoever started this process
     try:
-        node, pool = NodeControl(box), read_pool(config_folder())
+        node, pool = NodeControl(box), read_pool(shared_files, config_folder())
         if pool is None or not autostart.is_in(pool, node.client):
             raise ConfigError(f"{box.declared_host} is not in a login pool", hint="run 'sotbus setup --pool PATTERN'")
         if refused := autostart.barrier(pool, node.client):
@@ -237,7 +237,7 @@ def connect(node: NodeControl, first: str, listen: str) -> None:
         local.commit()
     node.reload()
     write_card(node)
-    trust_members(config_folder(), node.box.declared_host)
+    trust_members(shared_files, config_folder(), node.box.declared_host)
 
 
 def write_card(node: NodeControl) -> None:
@@ -280,7 +280,9 @@ def prepare_start(box: Box) -> None:
         editing.edit(node.config, partial(config_edit.add, "", moved))
         node.reload()
     write_card(node)
-    trust_members(config_folder(), box.declared_host)  # another host may have replaced a leaked key meanwhile
+    trust_members(
+        shared_files, config_folder(), box.declared_host
+    )  # another host may have replaced a leaked key meanwhile
 
 
 def _is_taken(listen: str) -> bool:

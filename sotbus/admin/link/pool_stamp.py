@@ -9,6 +9,7 @@ from sotbus.admin.setup.record import SetupRecord
 from sotbus.config import documents, loader, variables
 from sotbus.config.pool import VERSION, LoginPool, pool_path, read_pool
 from sotbus.node import launch
+from sotbus.plugin.defaults import shared_files
 
 
 def save(pool: LoginPool, record: SetupRecord | None) -> None:
@@ -28,7 +29,7 @@ def save(pool: LoginPool, record: SetupRecord | None) -> None:
 
 def renew(host: str, record: SetupRecord) -> None:
     """Publish a change of this host's config, if it is the first host of a pool. *Errors*: SotbusError, OSError."""
-    pool = read_pool(loader.config_folder(os.environ))
+    pool = read_pool(shared_files, loader.config_folder(os.environ))
     if pool and pool.first == host:
         save(pool, record if record.pool == pool.stamp else None)
 

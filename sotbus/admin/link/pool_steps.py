@@ -21,6 +21,7 @@ from sotbus.folder.folder import remove_quietly
 from sotbus.machine import system
 from sotbus.machine.text import quoted
 from sotbus.node import launch
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.store.database import network_mount
 
 
@@ -37,7 +38,7 @@ def install(
     :param pattern: the pool's hosts; None keeps the current ones, and ``""`` ends the pool.
     :param clusters: see :func:`sotbus.admin.setup.node_steps.install`. Only the first host of a pool can change them.
     """
-    host, old = node.box.declared_host, read_pool(hosts.config_folder()) if pattern != "" else None
+    host, old = node.box.declared_host, read_pool(shared_files, hosts.config_folder()) if pattern != "" else None
     if pattern == "":
         remove(plan, node)
     elif pattern is None and old and _uses_own_config(host):
@@ -79,14 +80,14 @@ def _is_home_shared(node: NodeControl) -> bool:
 def recall_choices(node: NodeControl) -> None:
     """Put the choices that the user made on another host of the pool into this host's record, without saving it."""
     with suppress(ConfigError):  # install() reports it, unless the pool is being ended
-        if (pool := read_pool(hosts.config_folder())) and pool.admits(node.box.declared_host):
+        if (pool := read_pool(shared_files, hosts.config_folder())) and pool.admits(node.box.declared_host):
             node.record.permissions = pool.permissions
             node.record.systemd = node.record.systemd if node.record.node else pool.systemd
 
 
 def is_guest(node: NodeControl, pattern: str | None) -> bool:
     """Return whether setup will make this host a guest of the pool's first host. *Errors*: ConfigError."""
-    host, pool = node.box.declared_host, read_pool(hosts.config_folder()) if pattern != "" else None
+    host, pool = node.box.declared_host, read_pool(shared_files, hosts.config_folder()) if pattern != "" else None
     return bool(pool and pool.first != host and _uses_own_config(host) and matches(pattern or pool.hosts, host))
 
 

@@ -29,10 +29,11 @@ from sotbus.client.kept import ReplyWaits
 from sotbus.client.session.record import load_own_record
 from sotbus.client.session.register import register_session, sync
 from sotbus.errors import BadRequest, NotJoined, SotbusError
-from sotbus.machine import harnesses
-from sotbus.machine.processes import ancestry, environ_at_start
+from sotbus.machine.harnesses import HarnessKind
+from sotbus.machine.processes import environ_at_start
 from sotbus.machine.text import quoted
 from sotbus.package import __version__
+from sotbus.plugin.defaults import ancestry, harnesses
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -305,9 +306,7 @@ def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[st
     return ToolCall(client, dict(given), tool, script=caller.get("script_id", ""))
 
 
-def _caller(
-    harness: str, meta: Mapping[str, object], added: object
-) -> tuple[harnesses.HarnessKind | None, Mapping[str, str]]:
+def _caller(harness: str, meta: Mapping[str, object], added: object) -> tuple[HarnessKind | None, Mapping[str, str]]:
     """Identify the conversation or subagent that calls a tool, from the MCP request's ``_meta`` field.
 
     Return the agent program and the IDs found in the field, or ``(None, {})`` if the field names no caller.

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session.session import pin_in
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
-from sotbus.folder.folder import make_folders
+from sotbus.folder.folder import SharedFiles, make_folders
 from sotbus.folder.settings import config_pair
-from sotbus.machine import NO_NODE, harnesses, system
+from sotbus.machine import NO_NODE, system
 from sotbus.machine.files import open_regular, read_to_end
 from sotbus.machine.runtime_folder import (
     find_node_sockets,
@@ -91,7 +91,7 @@ def make_node_client(
     from sotbus.client.node import NodeClient
 
     settings = client.settings
-    named = (client.environ.get(name, "") for name in harnesses.shared_variables())
+    named = (client.environ.get(name, "") for name in client.box.harnesses.shared_variables())
     node = NodeClient(
         client.environ if environ is None else environ,
         client.box.declared_host,
@@ -239,16 +239,16 @@ def _start_unit(unit: str, launch: Mapping[str, Any], client: Client, wait_s: fl
     return start_unit(unit, launch["environ"], lambda: is_up(client), may_start, wait_s, is_owed=is_owed)
 
 
-def _read_pool(record_path: str) -> LoginPool | None:
+def _read_pool(files: SharedFiles, record_path: str) -> LoginPool | None:
     from sotbus.config.pool import read_pool  # a send to a running node needs no pool
 
-    return read_pool(os.path.dirname(record_path))
+    return read_pool(files, os.path.dirname(record_path))
 
 
 def _own_pool(client: Client) -> LoginPool | None:
     """Return the login pool, if the client belongs to one and may enrol its host. *Errors*: ConfigError."""
     path = client.settings.setup_record
-    pool = _read_pool(path) if path and client.settings.may_enrol else None
+    pool = _read_pool(client.folder.files, path) if path and client.settings.may_enrol else None
     return pool if pool and is_in(pool, client) else None
 
 
@@ -303,7 +303,7 @@ def refusal(client: Client) -> tuple[str, str] | None:
     path, host = client.settings.setup_record, client.box.declared_host
     if path is None:
         return None
-    record, pool = read_record(path), _read_pool(path)
+    record, pool = read_record(path), _read_pool(client.folder.files, path)
     if pool and is_in(pool, client):
         return barrier(pool, client) or (None if record.get("pool") == pool.stamp else _failed_enrolment(client))
     if launch := record.get("node"):
@@ -332,7 +332,7 @@ def uses_host_node(client: Client) -> bool:
     path = client.settings.setup_record
 
     def has_own_node() -> bool:
-        pool = _read_pool(path) if path else None
+        pool = _read_pool(client.folder.files, path) if path else None
         return bool(path and read_record(path).get("node")) or (pool is not None and is_in(pool, client))
 
     try:
@@ -362,7 +362,7 @@ def _not_started(client: Client) -> tuple[str, str]:
     config = client.settings.autostart_config or client.settings.config_path
     launch = read_record(path).get("node") if path else None
     if not (path and launch):
-        if path and _read_pool(path):
+        if path and _read_pool(client.folder.files, path):
             return NOT_YET
         return f"sotbus is not set up on {client.box.declared_host}", "run 'sotbus setup'"
     if is_stopped(path):

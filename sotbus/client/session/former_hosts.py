@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from sotbus.client.session import node_presence
 from sotbus.client.session.self_file import row_leaf
 from sotbus.config.pool import members, pool_path
-from sotbus.folder.folder import read_file
+from sotbus.folder.folder import SharedFiles
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.boots import PREFIX, Boots
 from sotbus.folder.lock.holder import name_in_record
 from sotbus.folder.registry.entry import LIVE_S, PROCESS_FIELDS, Entry, age_s
 from sotbus.folder.settings import COMMON_LEAF
-from sotbus.machine import mounts, system
+from sotbus.machine import system
 from sotbus.machine.files import is_there
 from sotbus.machine.processes import pid_namespace
 from sotbus.machine.runtime_folder import NODE_LOCK
@@ -89,14 +89,16 @@ def other_names(folder: Folder, box: Box, config_folder: str, agents: dict[str, 
             joined |= {entry.host} if entry.slot.startswith(entry.host + HOST_SEPARATOR) else set()
         elif entry.is_live():
             seen_ago_s[entry.host] = min(age_s(entry.last_seen) or 0, seen_ago_s.get(entry.host, LIVE_S))
-    keyed, with_id = _hosts_in_config(config_folder, box) if _is_own_disk(config_folder, box) else (set(), set())
+    keyed, with_id = (
+        _hosts_in_config(folder.files, config_folder, box) if _is_own_disk(config_folder, box) else (set(), set())
+    )
     stamps = {host: path for host, machine, path in _stamps(folder) if machine == box.machine_id}
     found: dict[str, Doubt | None] = {}
     for host in sorted({*joined, *keyed, *with_id, *stamps} - {box.declared_host, ""}):
         boots, stamp = Boots(folder, box), stamps.get(host, "")
         if stamp and boots.is_current(stamp):
             found[host] = None
-        elif _are_linked(config_folder, host, box.declared_host):
+        elif _are_linked(folder.files, config_folder, host, box.declared_host):
             found[host] = _another_box(f"the peers files in {config_folder} have it and this box as two boxes", host)
         elif stamp and not boots.is_over(stamp, time.time()):
             found[host] = _another_box("it has this machine's ID, and has used the comm folder since this boot", host)
@@ -149,12 +151,14 @@ def _is_own_name(folder: Folder, box: Box, config_folder: str, host: str, has_jo
             record = gate.read(folder)
         except OSError:
             return False
-        is_local = record is not None and mounts.of_lock(record.manager).own_disk
+        is_local = record is not None and box.file_systems.of_lock(record.manager).own_disk
         if (record is not None and record.writer != box.machine_id and not is_local) or not (is_local or has_joined):
             return False
         if node_presence.has_run(folder, host) or any(machine != box.machine_id for _, machine, _ in _stamps(folder)):
             return False
-    if any(role == Role.GUEST for peers in _peers_files(config_folder).values() for role in peers.values()):
+    if any(
+        role == Role.GUEST for peers in _peers_files(folder.files, config_folder).values() for role in peers.values()
+    ):
         return False
     return has_joined or (keyed == {host} and not os.path.lexists(f"{config_folder}/{box.declared_host}.toml"))
 
@@ -167,15 +171,15 @@ def _stamps(folder: Folder) -> Iterator[tuple[str, str, str]]:
             yield host, machine, f"{folder.state}/{name}"
 
 
-def _are_linked(config_folder: str, *hosts: str) -> bool:
+def _are_linked(files: SharedFiles, config_folder: str, *hosts: str) -> bool:
     """Return whether one peers file involves all these hosts, as its owner or as peers."""
     return any(
         all(host == owner or any(name.lower().endswith(f".{host.lower()}") for name in peers) for host in hosts)
-        for owner, peers in _peers_files(config_folder).items()
+        for owner, peers in _peers_files(files, config_folder).items()
     )
 
 
-def _peers_files(config_folder: str) -> dict[str, dict[str, object]]:
+def _peers_files(files: SharedFiles, config_folder: str) -> dict[str, dict[str, object]]:
     """Return the role of each peer by name, for each host that has a readable peers file."""
     import tomllib
 
@@ -183,7 +187,7 @@ def _peers_files(config_folder: str) -> dict[str, dict[str, object]]:
     for name in _names(config_folder):
         if name.endswith(PEERS_ENDING):
             try:
-                peers = tomllib.loads(decode_text(read_file(f"{config_folder}/{name}", follow=True)))["peers"]
+                peers = tomllib.loads(decode_text(files.read(f"{config_folder}/{name}", follow=True)))["peers"]
                 found[name.removesuffix(PEERS_ENDING)] = {node: entry.get("role") for node, entry in peers.items()}
             except (OSError, ValueError, KeyError, AttributeError):
                 continue
@@ -243,7 +247,7 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
         os.unlink(stamp)
 
 
-def _hosts_in_config(folder: str, box: Box) -> tuple[set[str], set[str]]:
+def _hosts_in_config(files: SharedFiles, folder: str, box: Box) -> tuple[set[str], set[str]]:
     """Return the hosts that have a key file in a config folder, and those whose config contains this machine's ID."""
     keyed, with_id = set(), set()
     for name in _names(folder):
@@ -251,7 +255,7 @@ def _hosts_in_config(folder: str, box: Box) -> tuple[set[str], set[str]]:
             keyed.add(name.removesuffix(".key"))
         elif box.machine_id and name != COMMON_LEAF and next(filter(name.endswith, CONFIG_ENDINGS), "") == ".toml":
             try:
-                if box.machine_id in decode_text(read_file(f"{folder}/{name}", follow=True)):
+                if box.machine_id in decode_text(files.read(f"{folder}/{name}", follow=True)):
                     with_id.add(name.removesuffix(".toml"))
             except (OSError, UnicodeDecodeError):
                 continue
@@ -259,7 +263,7 @@ def _hosts_in_config(folder: str, box: Box) -> tuple[set[str], set[str]]:
 
 
 def _is_own_disk(path: str, box: Box) -> bool:
-    return mounts.of_mount(box.mount_of(path)).own_disk
+    return box.file_system_of(path).own_disk
 
 
 def _names(path: str) -> list[str]:

@@ -16,9 +16,16 @@ import os
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.folder.folder import create_file, make_folder, open_regular, remove_quietly, replace_file, touch_folder
+from sotbus.folder.folder import (
+    SharedFiles,
+    create_file,
+    make_folder,
+    remove_quietly,
+    replace_file,
+    touch_folder,
+)
 from sotbus.folder.lock.holder import name_in_record, open_record
-from sotbus.machine import mounts, system
+from sotbus.machine import system
 
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
@@ -71,7 +78,7 @@ class Boots:
         It applies only if several machines share the mount, reads on it are never stale, and this machine has a host
         name, a machine id and a boot id.
         """
-        kind = mounts.of_mount(mount)
+        kind = box.file_systems.of_mount(mount)
         # Without fresh reads no holder is ever proved dead.
         shared = system.SHARES_FOLDERS and kind.fresh_reads and not kind.one_machine
         return cls(folder, box) if shared and box.machine_id and box.boot_id and box.declared_host else None
@@ -89,7 +96,7 @@ class Boots:
         """
         try:
             touch_folder(self.folder.root)
-            fd = open_record(path)
+            fd = open_record(self.folder.files, path)
             try:
                 written_s = os.fstat(fd).st_mtime
             finally:
@@ -100,7 +107,7 @@ class Boots:
 
     def is_current(self, path: str) -> bool:
         """Check whether the stamp file at ``path`` was written in this boot of this machine."""
-        found = _stamp_at(path)
+        found = _stamp_at(self.folder.files, path)
         return found is not None and found[0] == self.box.boot_id
 
     def clone(self) -> str:
@@ -171,12 +178,12 @@ class Boots:
             touch_folder(self.folder.state)
         except OSError:
             return None
-        return _stamp_at(self.path)
+        return _stamp_at(self.folder.files, self.path)
 
 
-def _stamp_at(path: str) -> tuple[str, float] | None:
+def _stamp_at(files: SharedFiles, path: str) -> tuple[str, float] | None:
     try:
-        fd = open_regular(path)
+        fd = files.open(path)
         try:
             return os.read(fd, 64).split(b"\n", 1)[0].decode("utf-8", "replace"), os.fstat(fd).st_mtime
         finally:
@@ -191,7 +198,7 @@ def clone_in(folder: Folder, box: Box, identity: str | None) -> str:
     Writers call this before an append. The check is skipped if ``identity``, the name of the lock manager, is None or
     stands for a local disk.
     """
-    if identity is None or mounts.of_lock(identity).own_disk:
+    if identity is None or box.file_systems.of_lock(identity).own_disk:
         return ""
     boots = Boots.on(box.mount_of(folder.root), folder, box)
     return boots.clone() if boots is not None else ""
@@ -200,7 +207,7 @@ def clone_in(folder: Folder, box: Box, identity: str | None) -> str:
 def _server_now_s(folder: Folder) -> float:
     """Return the file server's current time, by writing a temp file in the comm folder. *Errors*: OSError."""
     temp = f"{folder.root}/.registry.lock.tmp.now.{os.getpid()}.{os.urandom(4).hex()}"
-    fd = create_file(temp, opener=mounts.open_file)
+    fd = create_file(temp, opener=folder.files.opener)
     try:
         os.write(fd, b"\n")
         system.sync_file(fd)

@@ -10,15 +10,16 @@ from typing import TYPE_CHECKING
 
 from sotbus.folder.lock.managers import declaration_obstacle
 from sotbus.machine import mounts
+from sotbus.machine.file_systems import FileSystemTable
 
 if TYPE_CHECKING:
     from sotbus.machine.box import Box
     from sotbus.machine.mounts import Mount
 
 
-def named_in(manager: str) -> str:
+def named_in(file_systems: FileSystemTable, manager: str) -> str:
     """Return the declared mount in a lock manager's name, or ``""`` for any other kind of lock manager."""
-    return manager.partition(" ")[2] if mounts.of_lock(manager) is mounts.DECLARED else ""
+    return manager.partition(" ")[2] if file_systems.of_lock(manager) is mounts.DECLARED else ""
 
 
 def setting(mount_name: str) -> str:
@@ -28,9 +29,9 @@ def setting(mount_name: str) -> str:
     return f"shared_locks = {json.dumps(mount_name, ensure_ascii=False)} under [comm]"
 
 
-def remount_advice(mount: Mount) -> str:
+def remount_advice(file_systems: FileSystemTable, mount: Mount) -> str:
     """Return how to undo the mount option or setting that keeps a mount's locks on one machine."""
-    if options := mounts.of_mount(mount).mount_options:
+    if options := file_systems.of_mount(mount).mount_options:
         return f"have {mount.source} mounted on {mount.point} with {options}"
     return f"have {mount.source} mounted on {mount.point} with locks that reach all machines"
 
@@ -49,8 +50,10 @@ def refusal(inboxes: str, box: Box) -> tuple[str, str] | None:
             f"[comm] shared_locks is refused: it names {box.shared_locks}, but {folder} is on {mount.name}",
             "mount that file system here under the same name, or remove the setting from this box's config",
         )
-    reason = declaration_obstacle(mount)
+    reason = declaration_obstacle(mount, box.file_systems)
     if not reason:
         return None
-    remount = f"{remount_advice(mount)}, or " if mounts.of_mount(mount).local_locks(mount) else ""
+    remount = (
+        f"{remount_advice(box.file_systems, mount)}, or " if box.file_systems.of_mount(mount).local_locks(mount) else ""
+    )
     return f"[comm] shared_locks is refused: {reason}", f"{remount}remove the setting"

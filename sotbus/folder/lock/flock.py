@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import close_quietly
-from sotbus.machine import mounts
 from sotbus.machine.files import open_with_status
 
 if TYPE_CHECKING:
@@ -89,9 +88,8 @@ def is_named(file: os.stat_result, path: str) -> bool:
     return named.st_ino == file.st_ino and named.st_dev == file.st_dev
 
 
-def open_file(path: str, *, polling: bool = False, opener: Callable[[str, int, int], int] = os.open) -> FileLock:
+def open_file(path: str, *, opener: Callable[[str, int, int], int] = os.open) -> FileLock:
     """Open or create a lock file, without locking it. *Errors*: OSError."""
-    opener = mounts.open_file if polling else opener
     # It is opened for writing too, because NFS refuses an exclusive lock on a read-only descriptor.
     try:  # it nearly always exists; for an empty file, O_CREAT makes root look up the folder's owner
         return FileLock(*open_with_status(path, os.O_RDWR, opener))

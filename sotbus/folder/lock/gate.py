@@ -17,7 +17,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import CannotAppend, FilingFailed
-from sotbus.folder.folder import read_start, remove_left_temps, remove_quietly, touch_folder, write_synced
+from sotbus.folder.folder import remove_left_temps, remove_quietly, touch_folder, write_synced
 from sotbus.folder.lock.boots import REMEDY, Boots, clone_in
 from sotbus.folder.lock.managers import NONE, declared_name, inbox_lock_manager, is_fallback
 from sotbus.folder.settings import NO_TOPOLOGY
@@ -74,7 +74,7 @@ def read(folder: Folder) -> ManagerRecord | None:
     """Read the comm folder's ``inbox-lock-manager`` file, or return None if it is missing. *Errors*: OSError."""
     try:
         touch_folder(folder.root)
-        data = read_start(folder.manager_record)
+        data = folder.files.read_start(folder.manager_record)
     except FileNotFoundError:
         return None
     lines = data.decode("utf-8", "surrogateescape").split("\n")
@@ -101,7 +101,7 @@ def determine_role(folder: Folder, box: Box, topology: Topology) -> str:
 
     A remount can change the result.
     """
-    return topology.role(own_identity(folder, box), box.declared_host)
+    return topology.role(own_identity(folder, box), box)
 
 
 def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = NO_TOPOLOGY) -> str:
@@ -119,7 +119,7 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
     another lock manager.
     """
     own = own_identity(folder, box)
-    if topology.role(own, box.declared_host) == Role.GUEST:
+    if topology.role(own, box) == Role.GUEST:
         return LEFT
     has_own = own not in (None, NONE)
     try:
@@ -206,7 +206,7 @@ def refusal_hint(folder: Folder, box: Box, own: str | None, record: ManagerRecor
         return cause
     if topology.configured:
         return ""
-    return NoHubAdvice.AS_FILE_SERVER if mounts.of_lock(own).own_disk else NoHubAdvice.MOUNT_ALIKE
+    return NoHubAdvice.AS_FILE_SERVER if box.file_systems.of_lock(own).own_disk else NoHubAdvice.MOUNT_ALIKE
 
 
 def refusal(
@@ -234,7 +234,7 @@ def refusal(
         return f"no inbox lock record at {path}: restart this daemon to write it"
     if box.machine_id and record.writer == box.machine_id:
         remedy = "restart this daemon to re-record it after the remount"
-        if not is_fallback(record.manager) and mounts.of_lock(record.manager) is mounts.UNKNOWN:
+        if not is_fallback(record.manager) and box.file_systems.of_lock(record.manager) is mounts.UNKNOWN:
             remedy = "add the plugin of that lock to the config or, if no box uses it any more, restart this daemon"
         return f"this hub's inbox lock is now {own} but its record says {record.manager}: {remedy}"
     return f"{_differs(own, record)}: stop every daemon on this comm folder, delete {path}, then start the hub"
@@ -287,14 +287,15 @@ def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topolog
         return mend(topology, Role.GUEST, f"delete {folder.manager_record}")
     if box is not None and (advice := mismatch.advise_guest(folder, box, manager, hub)):
         return f"{advice}; or send from {hub}"
-    kind = mounts.of_lock(manager)
+    file_systems = folder.plugins.file_systems
+    kind = file_systems.of_lock(manager)
     if kind.own_disk:
         return f"send from {hub} if the folder is on its local disk; otherwise run 'sotbus doctor' there"
     if kind.shared_as:
         export = manager.partition(" ")[2]
         return f"mount {export} here as {hub} does ({kind.shared_as}), or send from {hub}"
     if is_fallback(manager):
-        both = f"mount the folder as {mounts.for_sharing().shared_as} on {hub} and here"
+        both = f"mount the folder as {file_systems.for_sharing().shared_as} on {hub} and here"
         return f"{mend(topology, Role.GUEST, both)}; or send from {hub}"
     return f"mount the folder here as {hub} does, with the same plugins, or send from {hub}"
 
@@ -326,7 +327,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
     """
     manager = inbox_lock_manager(folder.inboxes, box)
     own = manager.identity if manager is not None else None
-    role = topology.role(own, box.declared_host)
+    role = topology.role(own, box)
     try:
         record = read(folder)
     except OSError as error:
@@ -353,7 +354,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
 def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
     """Explain why a command on the machine that owns the comm folder may not append to inboxes, and what to run."""
     if record is None and own not in (None, NONE):
-        described = topology.described(own, box.declared_host)
+        described = topology.described(own, box)
         return f"no inbox lock record at {folder.manager_record}, and {described}; {mend(topology, Role.HUB)}"
     reason = refusal(folder, box, own, record, Role.HUB, topology)
     if explain(folder, box, own, record, topology):
@@ -451,7 +452,7 @@ class WriterGate:
     def _keep(self, answer: LockManager, before: tuple[int, ...] | None) -> None:
         self._answer = answer
         self._fingerprint = before if before == self._read_fingerprint() else None
-        self._local = mounts.of_lock(answer.identity).own_disk
+        self._local = self.box.file_systems.of_lock(answer.identity).own_disk
 
     def _still_holds(self, answer: LockManager) -> bool:
         """Check whether the cached lock manager is still valid, given that the mounts are unchanged.
@@ -508,6 +509,6 @@ class ReaderGate(WriterGate):
                 return cached
             before = self._begin_anew()
             answer = reads_under_lock(self.folder, self.box)
-            if answer is not None and mounts.of_lock(answer.identity).own_disk:
+            if answer is not None and self.box.file_systems.of_lock(answer.identity).own_disk:
                 self._keep(answer, before)
             return answer

@@ -12,8 +12,8 @@ import time
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.folder.folder import close_quietly, create_file, remove_quietly, touch_folder, write_whole
-from sotbus.machine import mounts, system
+from sotbus.folder.folder import SharedFiles, close_quietly, create_file, remove_quietly, touch_folder, write_whole
+from sotbus.machine import system
 from sotbus.machine.box import UNKNOWN
 from sotbus.machine.processes import pid_namespace, start_ticks
 
@@ -206,7 +206,7 @@ def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[
     return HolderState.ALIVE, "it is running"
 
 
-def link_record(target: str, folder: str, record: Holder) -> bool:
+def link_record(files: SharedFiles, target: str, folder: str, record: Holder) -> bool:
     """Create the lock or marker file ``target`` atomically, with a process's identity as its contents.
 
     The identity is written to a temp file, which is then hard-linked to ``target``. Return True if ``target`` was
@@ -219,14 +219,14 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
     *Cancellation*: KeyboardInterrupt removes the new target again.
     """
     temp = f"{folder}/{TEMP_PREFIX}{record.leaf}.{TEMP_RANDOM_PREFIX}{os.urandom(4).hex()}"
-    fd = create_file(temp, os.O_RDWR, mounts.open_file)
+    fd = create_file(temp, os.O_RDWR, files.opener)
     try:
         write_whole(fd, f"{record}\n".encode())
         system.sync_file(fd, data_only=True)  # else a power loss leaves a lock that names nobody, to be removed by hand
         try:
             os.link(temp, target)
         except OSError as error:
-            if is_same_file(fd, target):
+            if is_same_file(files, fd, target):
                 return True
             if isinstance(error, FileExistsError):
                 return False
@@ -235,7 +235,7 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
     except OSError:
         raise
     except BaseException:
-        if is_same_file(fd, target):
+        if is_same_file(files, fd, target):
             remove_quietly(target)
         raise
     finally:
@@ -243,14 +243,14 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
         remove_quietly(temp)
 
 
-def is_same_file(fd: int, path: str) -> bool:
+def is_same_file(files: SharedFiles, fd: int, path: str) -> bool:
     """Check whether a path refers to the open file. The path is opened, because stat(2) can be stale on NFS.
 
     Return False on any error: fstat(2) fails with ESTALE if another box has removed the file since it was opened.
     """
     try:
         touch_folder(os.path.dirname(path))
-        other = open_record(path)
+        other = open_record(files, path)
         try:
             return os.path.samestat(os.fstat(fd), os.fstat(other))
         finally:
@@ -259,17 +259,17 @@ def is_same_file(fd: int, path: str) -> bool:
         return False
 
 
-def open_record(path: str) -> int:
+def open_record(files: SharedFiles, path: str) -> int:
     """Open a lock or marker file for reading, without following a symbolic link or blocking on a FIFO.
 
     *Errors*: OSError.
     """
-    return mounts.open_file(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    return files.opener(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
-def read_first_line(path: str) -> str:
+def read_first_line(files: SharedFiles, path: str) -> str:
     """Return the first line of a lock or marker file, which identifies its creator. *Errors*: OSError."""
-    fd = open_record(path)
+    fd = open_record(files, path)
     try:
         return read_record_line(fd)
     finally:

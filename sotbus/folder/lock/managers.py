@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import sotbus.package as package
+from sotbus.folder.folder import SharedFiles
 from sotbus.folder.lock import flock
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError
 from sotbus.machine import mounts, system
@@ -46,6 +47,7 @@ STRUCT_FLOCK_BYTES = 64
 
 
 def acquire(
+    files: SharedFiles,
     path: str,
     *,
     exclusive: bool,
@@ -67,9 +69,10 @@ def acquire(
     """
     kind = fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH
     deadline = time.monotonic() + bound_s
+    opener = opener or partial(flock.open_file, opener=files.opener if polling else os.open)
     tries = 0
     while True:
-        lock = opener(path) if opener else flock.open_file(path, polling=polling)
+        lock = opener(path)
         try:
             if flock.try_lock(lock.fd, kind):
                 pass
@@ -81,7 +84,7 @@ def acquire(
                 from sotbus.folder.lock.waiter import wait_for
 
                 waiting, lock = lock, FileLock(-1)
-                lock = wait_for(waiting, path, kind, deadline, opener or flock.open_file)
+                lock = wait_for(waiting, path, kind, deadline, opener)
             if polling or lock.is_at(path):
                 return lock
             tries += 1
@@ -113,7 +116,7 @@ class FileLockManager:
         self, identity: str, file_systems: FileSystemTable, *, proves_fresh_read: bool = True, fences_data: bool = True
     ) -> None:
         kind = file_systems.of_lock(identity)
-        self._file_systems = file_systems
+        self._files = SharedFiles(file_systems)
         self.identity = identity
         self.polling = kind.polling
         self.leased = kind.leased or (fences_data and not is_for_one_machine(identity, file_systems))
@@ -122,8 +125,7 @@ class FileLockManager:
 
     def hold(self, path: str, exclusive: bool, bound_s: float) -> flock.FileLock:
         """Lock a lock file; see :func:`acquire`."""
-        opener = partial(flock.open_file, opener=self._file_systems.open_file) if self.polling else flock.open_file
-        return acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling, opener=opener)
+        return acquire(self._files, path, exclusive=exclusive, bound_s=bound_s, polling=self.polling)
 
     def fence(self, fd: int, bound_s: float) -> bool:
         """Lock the open data file too, so that writes through ``fd`` fail if the lock expires on the server.
@@ -181,7 +183,7 @@ def declared_name(mount: Mount) -> str:
     return f"{mounts.DECLARED.lock_name} {mount.name}"
 
 
-def declaration_obstacle(mount: Mount, file_systems: FileSystemTable = BRIDGE) -> str:
+def declaration_obstacle(mount: Mount, file_systems: FileSystemTable) -> str:
     """Return why the locks of a mount cannot work between machines, or ``""`` if nothing says so."""
     kind = file_systems.of_mount(mount)
     if not system.SHARES_FOLDERS:

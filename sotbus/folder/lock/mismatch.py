@@ -9,8 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.folder.lock import declared
-from sotbus.folder.lock.managers import declaration_obstacle, identity_of, is_fallback
-from sotbus.machine import mounts
+from sotbus.folder.lock.managers import choose, declaration_obstacle, is_fallback
 
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
@@ -39,10 +38,10 @@ def explain(folder: Folder, box: Box, topology: Topology, own: str, recorded: st
     mount = box.mount_of(folder.inboxes)
     if mount is None or not recorded:
         return ""
-    names_machine = mounts.of_lock(recorded).own_disk or is_fallback(recorded)
+    names_machine = box.file_systems.of_lock(recorded).own_disk or is_fallback(recorded)
     if cause := in_container(mount, box, writer) if names_machine else lacks_declaration(folder, box, recorded):
         return cause
-    if mounts.of_mount(mount).own_disk or topology.own_folder or topology.names(box.declared_host):
+    if box.file_systems.of_mount(mount).own_disk or topology.own_folder or topology.names(box.declared_host):
         return ""
     cause = _used_by_another(folder, box, mount, own, recorded)
     if is_fallback(recorded) and is_fallback(own) and _is_container(mount, box):
@@ -52,7 +51,7 @@ def explain(folder: Folder, box: Box, topology: Topology, own: str, recorded: st
 
 def _used_by_another(folder: Folder, box: Box, mount: Mount, own: str, recorded: str) -> str:
     """Say how to share a folder that is on none of this box's disks with the machine that wrote its record."""
-    theirs = mounts.of_lock(recorded)
+    theirs = box.file_systems.of_lock(recorded)
     if theirs.own_disk:
         return (
             f"the folder is on that machine's own disk, whose locks do not exclude those of this box ({mount.name}); "
@@ -63,17 +62,17 @@ def _used_by_another(folder: Folder, box: Box, mount: Mount, own: str, recorded:
         return f"this box has the folder on {mount.name}; mount {export} here as that machine does ({theirs.shared_as})"
     if not is_fallback(recorded):
         return "mount the folder here as that machine does, and use the same plugins"
-    if declared.named_in(own):
+    if declared.named_in(box.file_systems, own):
         return f"that machine does not declare shared locks; {_declare_on_owner(mount.name, 'that machine')}"
-    if shared_as := mounts.of_lock(own).shared_as:
+    if shared_as := box.file_systems.of_lock(own).shared_as:
         return (
             f"that machine's mount has no locks between machines; mount the folder there as here ({shared_as}), and "
             f"run 'sotbus init' there; or {AS_GUEST}"
         )
     if refused := declared.refusal(folder.inboxes, box):
         return "; ".join(refused)
-    if reason := declaration_obstacle(mount):
-        return f"{reason}; {AS_GUEST}; or {declared.remount_advice(mount)}, then {PROBE}"
+    if reason := declaration_obstacle(mount, box.file_systems):
+        return f"{reason}; {AS_GUEST}; or {declared.remount_advice(box.file_systems, mount)}, then {PROBE}"
     return f"the locks of {mount.name} are not known to work between machines; {PROBE}; or {AS_GUEST}"
 
 
@@ -83,7 +82,7 @@ def changed_machine_id(folder: Folder, box: Box, own: str, recorded: str) -> str
     No other machine can have this disk as its own, so the record is outdated. Guests do not append to such a folder,
     and need not be stopped.
     """
-    if not (mounts.of_lock(own).own_disk and mounts.of_lock(recorded).own_disk):
+    if not (box.file_systems.of_lock(own).own_disk and box.file_systems.of_lock(recorded).own_disk):
         return ""
     host = box.declared_host
     return (
@@ -101,10 +100,10 @@ def advise_guest(folder: Folder, box: Box, recorded: str, hub: str) -> str:
         return "; ".join(refused)
     if box.shared_locks:
         return _declare_on_owner(mount.name, hub)
-    if mounts.of_mount(mount).shared_as:
+    if box.file_systems.of_mount(mount).shared_as:
         return ""  # the specification has a lock manager for this file system, which is the better remedy
-    if reason := declaration_obstacle(mount):
-        return f"{reason}; {declared.remount_advice(mount)}, then {PROBE}"
+    if reason := declaration_obstacle(mount, box.file_systems):
+        return f"{reason}; {declared.remount_advice(box.file_systems, mount)}, then {PROBE}"
     return PROBE
 
 
@@ -116,7 +115,7 @@ def _declare_on_owner(mount_name: str, owner: str) -> str:
 def lacks_plugin(folder: Folder, box: Box, own: str, recorded: str) -> str:
     """Say that the config lacks a default plugin, if that would lock the mount as recorded; otherwise ``""``."""
     mount = box.mount_of(folder.inboxes)
-    if mount is None or not is_fallback(own) or identity_of(mount, box.machine_id) != recorded:
+    if mount is None or not is_fallback(own) or choose(mount, box.machine_id, plugins=box.plugins).identity != recorded:
         return ""
     return (
         f"the config's 'plugins' lacks the one that locks {mount.fstype}; "
@@ -126,14 +125,14 @@ def lacks_plugin(folder: Folder, box: Box, own: str, recorded: str) -> str:
 
 def lacks_declaration(folder: Folder, box: Box, recorded: str) -> str:
     """Say why this box cannot use a record that names a declared mount, and what to do; ``""`` for other records."""
-    name = declared.named_in(recorded)
+    name = declared.named_in(box.file_systems, recorded)
     mount = box.mount_of(folder.inboxes) if name else None
-    if mount is None or mounts.of_mount(mount).own_disk:
+    if mount is None or box.file_systems.of_mount(mount).own_disk:
         return ""
     if mount.name != name:
         return f"this box has the folder on {mount.name}; mount {name} here under the same name, as the other boxes do"
-    if reason := declaration_obstacle(mount):
-        return f"{reason}; {declared.remount_advice(mount)}"
+    if reason := declaration_obstacle(mount, box.file_systems):
+        return f"{reason}; {declared.remount_advice(box.file_systems, mount)}"
     if not box.machine_id:
         return "this box has no machine ID; run 'sotbus init', which can store one in the config"
     if box.shared_locks == name:
@@ -152,7 +151,7 @@ def in_container(mount: Mount, box: Box, writer: str) -> str:
 
     :param writer: the machine ID in the record, or ``""``.
     """
-    needs_id = not box.machine_id or (mounts.of_mount(mount).own_disk and writer != box.machine_id)
+    needs_id = not box.machine_id or (box.file_systems.of_mount(mount).own_disk and writer != box.machine_id)
     if not (writer and needs_id and _is_container(mount, box)):
         return ""
     if not box.machine_id:
@@ -172,4 +171,4 @@ def _is_container(mount: Mount, box: Box) -> bool:
     if machine_id.point != root.point:
         return True
     is_bound = mount.root != "/" and f"subvol={mount.root}" not in mount.super_options  # btrfs(5)
-    return mount.point != root.point and (is_bound or not mounts.of_mount(root).own_disk)
+    return mount.point != root.point and (is_bound or not box.file_systems.of_mount(root).own_disk)

@@ -9,7 +9,7 @@ import errno
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.folder.folder import fresh_stat
+from sotbus.folder.folder import SharedFiles
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -167,7 +167,7 @@ def end_of_last_line(fd: int, length: int) -> int:
     return 0
 
 
-def read_signature(path: str) -> Signature | None:
+def read_signature(files: SharedFiles, path: str) -> Signature | None:
     """Return a file's size, device, inode and modification time, or None if it cannot be opened. This may block."""
-    there = fresh_stat(path)
+    there = files.fresh_stat(path)
     return there and (there.st_size, there.st_dev, there.st_ino, there.st_mtime_ns)

@@ -13,7 +13,7 @@ import zlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.folder.folder import LEFT_S, make_folder, open_regular, read_start, refresh_folder
+from sotbus.folder.folder import LEFT_S, SharedFiles, make_folder, refresh_folder
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -88,10 +88,10 @@ def of(folder: Folder, key: str) -> Cursor:
     If the cursor file is missing, :func:`read` normally lists its folder to see whether the file is only being
     replaced. That is skipped in the node's state folder, which is local and might be too large to list.
     """
-    return read(folder.cursor(key), is_local=folder.own_manager is not None)
+    return read(folder.files, folder.cursor(key), is_local=folder.own_manager is not None)
 
 
-def read(path: str, *, is_local: bool = False) -> Cursor:
+def read(files: SharedFiles, path: str, *, is_local: bool = False) -> Cursor:
     """Read a cursor file of up to 64 KiB. A missing or unreadable file means the start of the inbox.
 
     On NFS a file that is being replaced can be stale or briefly missing, so the read is retried for 0.3 s.
@@ -101,7 +101,7 @@ def read(path: str, *, is_local: bool = False) -> Cursor:
         if pause:
             time.sleep(pause)
         try:
-            data = read_start(path)
+            data = files.read_start(path)
             break
         except FileNotFoundError:
             if is_local or not _is_being_replaced(path):
@@ -174,13 +174,13 @@ def hint_path(folder: Folder, handle: str) -> str:
 
 def read_hint(folder: Folder, handle: str) -> Hint | None:
     """Return the cached byte offset of a mailbox's cursor, or None if it is missing, unreadable or malformed."""
-    return load_hint(hint_path(folder, handle))
+    return load_hint(folder.files, hint_path(folder, handle))
 
 
-def load_hint(path: str) -> Hint | None:
+def load_hint(files: SharedFiles, path: str) -> Hint | None:
     """Read a line's location from a file. Return None if the file is missing, unreadable or malformed."""
     try:
-        words = read_start(path).decode("ascii").split(" ")
+        words = files.read_start(path).decode("ascii").split(" ")
         inode, count, start, end = (int(word) for word in words[:4])
         return Hint(inode, count, start, end, words[4])
     except (OSError, ValueError, IndexError):
@@ -201,7 +201,7 @@ def save_hint(folder: Folder, path: str, hint: Hint) -> None:
     try:
         if not os.path.isdir(folder.state):
             make_folder(folder.state)
-        fd = open_regular(path, os.O_WRONLY | os.O_CREAT)
+        fd = folder.files.open(path, os.O_WRONLY | os.O_CREAT)
         try:
             os.ftruncate(fd, os.write(fd, text.encode()))  # not O_TRUNC, which makes ext4 flush the file
         finally:

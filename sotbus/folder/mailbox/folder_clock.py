@@ -7,7 +7,7 @@ import os
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.folder.folder import make_folders, open_regular, write_whole
+from sotbus.folder.folder import make_folders, write_whole
 from sotbus.machine import system
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class FolderClock:
 
     def _read(self) -> None:
         make_folders(self._folder.state)
-        fd = open_regular(f"{self._folder.state}/sotbus-clock", os.O_WRONLY | os.O_CREAT)
+        fd = self._folder.files.open(f"{self._folder.state}/sotbus-clock", os.O_WRONLY | os.O_CREAT)
         try:
             write_whole(fd, b"\n")
             system.sync_file(fd)  # until then, a network file system may report the client's time

@@ -7,7 +7,6 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from sotbus.folder.folder import read_file
 from sotbus.folder.mailbox.owner import InboxOwner
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE
 
@@ -22,7 +21,7 @@ def find_recorded_owner(folder: Folder, host: str, handle: str) -> InboxOwner | 
     holders: list[tuple[float, str, bool]] = []
     for path in _list_records(folder, host):
         with suppress(OSError, ValueError, TypeError, KeyError, AttributeError):
-            data = read_file(path)
+            data = folder.files.read(path)
             if f'"{handle}"'.encode() not in data:  # much faster than parsing each record
                 continue
             record = json.loads(data)

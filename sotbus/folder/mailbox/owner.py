@@ -11,7 +11,7 @@ import os
 from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.folder.folder import make_folders, read_start, refresh_folder, replace_file
+from sotbus.folder.folder import make_folders, refresh_folder, replace_file
 
 if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
@@ -54,7 +54,7 @@ def read_owner(folder: Folder, handle: str) -> InboxOwner | None:
     path = owner_path(folder, handle)
     refresh_folder(os.path.dirname(path))
     try:
-        stored = json.loads(read_start(path))
+        stored = json.loads(folder.files.read_start(path))
         return InboxOwner(
             str(stored["root"]),
             str(stored["host"]),

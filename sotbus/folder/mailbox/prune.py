@@ -24,7 +24,6 @@ from sotbus.errors import FolderError, InboxBusy, SotbusError
 from sotbus.folder.folder import (
     close_quietly,
     create_file,
-    open_regular,
     remove_quietly,
     sync_folder,
     write_whole,
@@ -37,7 +36,7 @@ from sotbus.folder.mailbox.blocks import blocks_between, line_before, newlines_b
 from sotbus.folder.mailbox.cursor import hint_path
 from sotbus.folder.mailbox.reader import History, Position, Snapshot, open_history
 from sotbus.folder.registry.entry import is_time
-from sotbus.machine import mounts, system
+from sotbus.machine import system
 from sotbus.machine.files import error_reason
 from sotbus.wire import message, plain_lines
 from sotbus.wire.stored_message import StoredMessage
@@ -243,7 +242,7 @@ def check_manager(context: Context) -> None:
     if own is None or own == NONE:
         why = gate.refusal(context.folder, context.box, own, None)
         raise FolderError(f"FAILED: {why}; nothing was pruned")
-    if not mounts.of_lock(own).own_disk:
+    if not context.box.file_systems.of_lock(own).own_disk:
         raise FolderError(
             f"FAILED: pruning needs a local disk, but the inboxes are locked by {own}, so another writer could append "
             "to a replaced file and lose mail; nothing was pruned"
@@ -426,7 +425,7 @@ def _check(context: Context, plan: Plan, history: History, path: str, fd: int) -
     now = os.lstat(path)
     if not os.path.samestat(now, os.fstat(history.fd)) or now.st_size < history.end:
         raise ChangedError
-    current = cursor.read(context.folder.cursor(plan.handle))
+    current = cursor.read(context.folder.files, context.folder.cursor(plan.handle))
     if current != history.cursor and not (current.hash and plan.shown <= (current.count or 0)):
         raise ChangedError
     last = min(blocks.BLOCK_BYTES, history.end - plan.last_start)
@@ -443,7 +442,7 @@ def _locked(context: Context, handle: str, inbox_fd: int | None = None) -> Abstr
     *Errors*: InboxBusy, FolderError, OSError.
     """
     manager = context.writer_gate.manager()
-    if not mounts.of_lock(manager.identity).own_disk:
+    if not context.box.file_systems.of_lock(manager.identity).own_disk:
         raise FolderError(f"FAILED: the inboxes' lock manager changed to {manager.identity}; nothing was pruned")
     held = ExitStack()
     try:
@@ -470,7 +469,7 @@ def _sweep(context: Context, handle: str) -> None:
         with _locked(context, handle):
             for path in _leftover_files(context, handle):
                 try:
-                    fd = open_regular(path)
+                    fd = context.folder.files.open(path)
                 except FileNotFoundError:
                     continue
                 try:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import FolderError, SotbusError
-from sotbus.folder.folder import close_quietly, open_regular, refresh_folder, replace_file
+from sotbus.folder.folder import SharedFiles, close_quietly, refresh_folder, replace_file
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.gate import reads_under_lock
 from sotbus.folder.mailbox import blocks, cursor, served, shown_replies
@@ -268,6 +268,7 @@ def _unfinished(error: OSError) -> SotbusError:
 
 
 def take_snapshot(
+    files: SharedFiles,
     path: str,
     cursor: Cursor,
     hint: Hint | None = None,
@@ -287,7 +288,7 @@ def take_snapshot(
     *Errors*: OSError where the file is there and cannot be read.
     """
     try:
-        file = _InboxDescriptor(open_regular(path))
+        file = _InboxDescriptor(files.open(path))
     except FileNotFoundError:
         return Snapshot(Position(0, 0, cut_back=cursor.count == 1 and bool(cursor.hash)), b"")
     place = locate_cursor(file.fd, cursor, hint)
@@ -362,7 +363,13 @@ class UnlockedMailbox:
     def unread(self, *, one_block: bool = False, lazy: bool = False) -> Snapshot:
         """Take a snapshot of the lines after the cursor; see :func:`take_snapshot`."""
         seen = take_snapshot(
-            self._folder.inbox(self._key), self.read_to, self._hint, self.find_marks, one_block=one_block, lazy=lazy
+            self._folder.files,
+            self._folder.inbox(self._key),
+            self.read_to,
+            self._hint,
+            self.find_marks,
+            one_block=one_block,
+            lazy=lazy,
         )
         seen.cursor = self.read_to
         return seen
@@ -370,7 +377,9 @@ class UnlockedMailbox:
     def after(self, line: Hint, *, one_block: bool = False) -> Snapshot:
         """Take a snapshot of the lines after an unread one. It begins elsewhere if that line has changed."""
         position = cursor.Cursor(line.count, line.hash, "")
-        return take_snapshot(self._folder.inbox(self._key), position, line, self.find_marks, one_block=one_block)
+        return take_snapshot(
+            self._folder.files, self._folder.inbox(self._key), position, line, self.find_marks, one_block=one_block
+        )
 
     def locate(self, fd: int) -> Position:
         """Find the cursor's position in the open mailbox."""
@@ -397,7 +406,10 @@ class UnlockedMailbox:
 def read_marks(folder: Folder, key: str) -> list[LineSpan]:
     """Return the lines after a mailbox's cursor that are marked as shown; none if it cannot be read."""
     try:
-        with UnlockedMailbox(folder, key) as mailbox, open(open_regular(folder.inbox(key)), "rb", buffering=0) as file:
+        with (
+            UnlockedMailbox(folder, key) as mailbox,
+            open(folder.files.open(folder.inbox(key)), "rb", buffering=0) as file,
+        ):
             return mailbox.find_marks(file.fileno())
     except OSError:
         return []
@@ -647,7 +659,7 @@ def open_history(context: Context, handle: str, warn: Callable[[str], None] | No
         refresh_folder(folder.cursors)
         with UnlockedMailbox(folder, handle) as mailbox:
             try:
-                fd = open_regular(path)
+                fd = context.folder.files.open(path)
             except FileNotFoundError:
                 return None
             try:

@@ -11,7 +11,7 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.folder.folder import make_folders, open_regular, refresh_folder, sync_folder, write_whole
+from sotbus.folder.folder import make_folders, refresh_folder, sync_folder, write_whole
 from sotbus.machine import system
 
 if TYPE_CHECKING:
@@ -43,6 +43,7 @@ class ResultFolder:
     """The stored results of one mailbox. All methods block. *Errors*: OSError."""
 
     def __init__(self, folder: Folder, key: str) -> None:
+        self._files = folder.files
         name = os.path.basename(folder.inbox(key)).removesuffix(".jsonl")
         self.path = f"{folder.state}/sotbus-results-{name}"
 
@@ -61,7 +62,7 @@ class ResultFolder:
     def read(self, name: str) -> Result | None:
         """Return a result, or None if it is missing or torn."""
         try:
-            with open(open_regular(f"{self.path}/{name}"), "rb") as file:
+            with open(self._files.open(f"{self.path}/{name}"), "rb") as file:
                 return Result(**json.load(file))
         except (FileNotFoundError, ValueError, TypeError):
             return None
@@ -71,17 +72,17 @@ class ResultFolder:
         path = f"{self.path}/{name}"
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
         try:
-            fd = open_regular(path, flags)
+            fd = self._files.open(path, flags)
         except FileNotFoundError:
             make_folders(self.path)
-            fd = open_regular(path, flags)
+            fd = self._files.open(path, flags)
         try:
             write_whole(fd, json.dumps(result._asdict()).encode())
         finally:
             os.close(fd)  # on NFS this sends it to the server
 
     def sync(self, name: str) -> None:
-        fd = open_regular(f"{self.path}/{name}", os.O_WRONLY)
+        fd = self._files.open(f"{self.path}/{name}", os.O_WRONLY)
         try:
             system.sync_file(fd)
         finally:

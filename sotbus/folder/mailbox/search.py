@@ -13,7 +13,7 @@ from json.encoder import encode_basestring
 from typing import TYPE_CHECKING
 
 from sotbus.errors import Conflict, FilingFailed
-from sotbus.folder.folder import close_quietly, open_regular
+from sotbus.folder.folder import SharedFiles, close_quietly
 from sotbus.folder.mailbox.blocks import end_of_last_line, read_block
 from sotbus.folder.mailbox.inbox import clear_append_flag
 from sotbus.machine import system
@@ -52,7 +52,7 @@ class IdSearch:
     Entering it searches without the inbox lock. ``Inbox.append`` then finishes the search under the lock, and appends
     nothing::
 
-        with IdSearch(inbox.path, {"id": 4096}) as search:
+        with IdSearch(inbox.folder.files, inbox.path, {"id": 4096}) as search:
             inbox.append(search, bound_s)
 
     :param begins: maps each wanted ID to the byte offset where its line probably begins, or to None if that is unknown.
@@ -65,7 +65,8 @@ class IdSearch:
     *Errors*: FilingFailed where the inbox cannot be read; see also :meth:`Inbox.append`.
     """
 
-    def __init__(self, path: str, begins: Mapping[str, int | None]) -> None:
+    def __init__(self, files: SharedFiles, path: str, begins: Mapping[str, int | None]) -> None:
+        self._files = files
         self._path = path
         self._begins = begins
         self._fd = -1
@@ -75,7 +76,7 @@ class IdSearch:
     def __enter__(self) -> IdSearch:
         """Search the inbox as it is now, without its lock."""
         try:
-            self._fd = open_regular(self._path)
+            self._fd = self._files.open(self._path)
         except FileNotFoundError:
             return self
         except OSError as error:
@@ -130,8 +131,8 @@ class IdSearch:
 class _AppendOnce(IdSearch):
     """An append that writes its line only if the inbox does not contain the message ID yet."""
 
-    def __init__(self, path: str, message_id: str, line: bytes) -> None:
-        super().__init__(path, {message_id: None})
+    def __init__(self, files: SharedFiles, path: str, message_id: str, line: bytes) -> None:
+        super().__init__(files, path, {message_id: None})
         self._message_id = message_id
         self._line = line
 
@@ -157,7 +158,7 @@ def append_once(inbox: Inbox, message_id: str, line: bytes, deadline: float) -> 
     *Durability*: the line is on disk when this returns, whether it was appended or found.
     *Errors*: Conflict if a different message has the ID; see also :meth:`Inbox.append`.
     """
-    with _AppendOnce(inbox.path, message_id, line) as once:
+    with _AppendOnce(inbox.folder.files, inbox.path, message_id, line) as once:
         inbox.append(once, max(0.0, deadline - time.monotonic()))
 
 

@@ -19,7 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.folder.folder import make_folder, open_regular, read_file, replace_file, sync_folder, write_whole
+from sotbus.folder.folder import make_folder, replace_file, sync_folder, write_whole
 from sotbus.folder.mailbox.blocks import count_lines, line_before
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.folder.mailbox.shown_replies import LineSpan
@@ -67,7 +67,7 @@ def read(folder: Folder, key: str) -> list[Step]:
     Call this before reading the cursor, because the record is trimmed behind it.
     """
     try:
-        data = read_file(record_path(folder, key))
+        data = folder.files.read(record_path(folder, key))
     except FileNotFoundError:
         return []
     while data:
@@ -193,7 +193,7 @@ class RecordWriter:
         sync_folder(os.path.dirname(self._folder.state))
 
     def _append(self, line: bytes, syncs: bool) -> None:
-        fd = open_regular(self._path, os.O_WRONLY | os.O_APPEND)
+        fd = self._folder.files.open(self._path, os.O_WRONLY | os.O_APPEND)
         try:
             write_whole(fd, line)
             if syncs:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.errors import Conflict
-from sotbus.folder.folder import make_folder, remove_quietly
+from sotbus.folder.folder import SharedFiles, make_folder, remove_quietly
 from sotbus.folder.lock import flock, holder, managers
 from sotbus.machine.processes import arguments_of, is_alive
 from sotbus.wire.message import shown
@@ -50,14 +50,15 @@ class ServerLock:
 
     def __init__(self, path: str, name: str, box: Box) -> None:
         self._path = path
+        files = SharedFiles(box.file_systems)
         me = holder.own_record(box, fresh=True)
         make_folder(os.path.dirname(path))
         try:
-            self._lock = _lock_file(path)
+            self._lock = _lock_file(files, path)
         except flock.LockTimeoutError:
-            raise _refusal(name, _read_holder(path), me, box) from None
+            raise _refusal(name, _read_holder(files, path), me, box) from None
         try:
-            recorded = _read_holder(path)
+            recorded = _read_holder(files, path)
             if recorded is not None and recorded != me and _is_running(recorded, me, box):
                 raise _refusal(name, recorded, me, box)
         except BaseException:
@@ -73,11 +74,11 @@ class ServerLock:
         self._lock.release()
 
 
-def _lock_file(path: str) -> flock.FileLock:
+def _lock_file(files: SharedFiles, path: str) -> flock.FileLock:
     """Lock the file at ``path``, or only open it if it cannot have locks. *Errors*: LockTimeoutError, OSError."""
     while True:
         try:
-            lock = managers.acquire(path, exclusive=True, bound_s=WAIT_S, polling=True)
+            lock = managers.acquire(files, path, exclusive=True, bound_s=WAIT_S, polling=True)
         except OSError as error:
             if error.errno not in UNSUPPORTED:
                 raise
@@ -87,9 +88,9 @@ def _lock_file(path: str) -> flock.FileLock:
         lock.release()  # its holder has removed the file meanwhile
 
 
-def _read_holder(path: str) -> holder.Holder | None:
+def _read_holder(files: SharedFiles, path: str) -> holder.Holder | None:
     try:
-        return holder.parse(holder.read_first_line(path))
+        return holder.parse(holder.read_first_line(files, path))
     except OSError:
         return None
 

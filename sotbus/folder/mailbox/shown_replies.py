@@ -19,7 +19,7 @@ import zlib
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import close_quietly, open_regular, remove_quietly
+from sotbus.folder.folder import close_quietly, remove_quietly
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.mailbox.blocks import end_of_last_line, lines_backwards, newlines_between
 from sotbus.machine.files import error_reason
@@ -105,6 +105,7 @@ class MarksFile:
     """
 
     def __init__(self, folder: Folder, key: str) -> None:
+        self._files = folder.files
         self._path = "" if folder.own_manager is None else marks_path(folder, key)
         self._fd = -1
         self._end = 0
@@ -113,7 +114,7 @@ class MarksFile:
     def __enter__(self) -> MarksFile:
         try:
             if self._path:
-                self._fd = open_regular(self._path)
+                self._fd = self._files.open(self._path)
                 self._end = end_of_last_line(self._fd, os.fstat(self._fd).st_size)
         except OSError:
             pass
@@ -208,7 +209,7 @@ class MarksFile:
             numbers += span.start, span.end, span.before, span.last
         text = " ".join(map(str, numbers)).encode()
         try:
-            with open(open_regular(self._path, os.O_WRONLY | os.O_APPEND), "ab", buffering=0) as file:
+            with open(self._files.open(self._path, os.O_WRONLY | os.O_APPEND), "ab", buffering=0) as file:
                 if os.path.sameopenfile(file.fileno(), self._fd):
                     file.write(b"\n%s%d %s\n" % (SUMMARY, zlib.crc32(text), text))
         except OSError:
@@ -240,7 +241,7 @@ def add(folder: Folder, key: str, message_id: str, ts: str) -> None:
     """
     path = marks_path(folder, key)
     try:
-        with open(open_regular(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT), "ab", buffering=0) as file:
+        with open(folder.files.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT), "ab", buffering=0) as file:
             file.write(b"\n%s\n" % mark_for(message_id, ts))  # the first newline ends a torn line
     except OSError as error:
         raise SotbusError(f"cannot write {path} ({error_reason(error)}); the reply will be shown again") from error

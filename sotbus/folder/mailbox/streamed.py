@@ -28,7 +28,7 @@ def position_path(folder: Folder, key: str) -> str:
 
 def read(folder: Folder, key: str) -> Hint | None:
     """Return the location of the last streamed line, or None if there is none."""
-    return cursor.load_hint(position_path(folder, key))
+    return cursor.load_hint(folder.files, position_path(folder, key))
 
 
 def record(folder: Folder, key: str, line: Hint) -> None:

@@ -24,8 +24,6 @@ from typing import TYPE_CHECKING
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import (
     make_folders,
-    open_regular,
-    read_start,
     refresh_folder,
     remove_quietly,
     replace_file,
@@ -179,7 +177,7 @@ class Withdrawals:
         refresh_folder(self._folder.state)
         recorded = served.last_begun(served.read(self._folder, self._key))
         refresh_folder(self._folder.cursors)
-        read = cursor.read(self._folder.cursor(self._key))
+        read = cursor.read(self._folder.files, self._folder.cursor(self._key))
         if read.stamp:
             return float("inf")
         return max(recorded, read.count or 0, self._read_taken())
@@ -187,7 +185,7 @@ class Withdrawals:
     def _read_taken(self) -> int:
         refresh_folder(self._path)
         try:
-            text = read_start(f"{self._path}/taken")
+            text = self._folder.files.read_start(f"{self._path}/taken")
         except FileNotFoundError:
             return 0
         return int(text) if text.isdigit() else 0  # a power loss can empty it
@@ -204,7 +202,7 @@ class Withdrawals:
         refresh_folder(self._path)
         for kind in kinds:
             with suppress(FileNotFoundError):
-                os.close(open_regular(self._mark_path(request, kind)))
+                os.close(self._folder.files.open(self._mark_path(request, kind)))
                 return True
         return False
 
@@ -212,7 +210,7 @@ class Withdrawals:
         if self._has_mark(request, kind):
             return
         make_folders(self._path)
-        os.close(open_regular(self._mark_path(request, kind), os.O_WRONLY | os.O_CREAT))
+        os.close(self._folder.files.open(self._mark_path(request, kind), os.O_WRONLY | os.O_CREAT))
         sync_folder(self._path)
         sync_folder(self._folder.state)
 

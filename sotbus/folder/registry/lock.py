@@ -13,12 +13,11 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.errors import RegistryLockFailed
-from sotbus.folder.folder import close_quietly, remove_quietly
+from sotbus.folder.folder import SharedFiles, close_quietly, remove_quietly
 from sotbus.folder.lock.boots import Boots
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError, open_folder
 from sotbus.folder.lock.holder import Holder, link_record, open_record, own_record, read_record_line
 from sotbus.folder.lock.managers import acquire
-from sotbus.machine import mounts
 from sotbus.machine.files import error_reason
 
 if TYPE_CHECKING:
@@ -123,11 +122,11 @@ class RegistryLock:
         queue = FileLock(-1)
         try:
             if has_queue := self._identify():
-                queue = wait_for_head(self.folder.root, in_queue)
+                queue = wait_for_head(self.folder.files, self.folder.root, in_queue)
             deadline = time.monotonic() + bound_s if queue_s else in_queue
             self._take(deadline, bound_s if queue_s and has_queue else 0, backs_off=queue.fd < 0)
             self._pin_lock()
-            return Lease(self.path, self._me, mutex, queue)
+            return Lease(self.folder.files, self.path, self._me, mutex, queue)
         except BaseException:
             queue.release()
             mutex.release()
@@ -135,7 +134,7 @@ class RegistryLock:
 
     def extra_wait_s(self, queue_s: float) -> float:
         """Return how many seconds :meth:`hold` may wait beyond ``bound_s`` when it is given this ``queue_s``."""
-        return queue_s + CROWD_S if mounts.of_mount(self.box.mount_of(self.folder.root)).one_machine else 0.0
+        return queue_s + CROWD_S if self.box.file_system_of(self.folder.root).one_machine else 0.0
 
     def _identify(self) -> bool:
         """Prepare to take the lock: work out and remember the identity that this process will write into the lock file.
@@ -143,10 +142,10 @@ class RegistryLock:
         Return True if no other machine can write to the file system that holds the registry.
         """
         mount = self.box.mount_of(self.folder.root)
-        self._mount_doubt = mounts.stale_read_reason(mount)
+        self._mount_doubt = self.box.file_systems.stale_read_reason(mount)
         self.boots = Boots.on(mount, self.folder, self.box)
         self._me = own_record(self.box, fresh=self._mount_doubt is None)
-        return mounts.of_mount(mount).one_machine
+        return self.box.file_systems.of_mount(mount).one_machine
 
     def free_dead(self) -> None:
         """Remove the lock if its holder is provably dead. Best effort.
@@ -186,7 +185,7 @@ class RegistryLock:
         if self._me.is_one_process:
             return
         try:
-            _pin = open_record(self.path)
+            _pin = open_record(self.folder.files, self.path)
         except OSError as error:
             remove_quietly(self.path)
             raise RegistryLockFailed(
@@ -240,7 +239,7 @@ class RegistryLock:
         *Errors*: :class:`RegistryLockFailed`.
         """
         try:
-            return link_record(self.path, self.folder.root, self._me)
+            return link_record(self.folder.files, self.path, self.folder.root, self._me)
         except OSError as error:
             raise RegistryLockFailed(
                 f"FAILED: registry lock {self.path} cannot be taken: {error_reason(error)}"
@@ -250,9 +249,10 @@ class RegistryLock:
 class Lease:
     """A held registry lock. :meth:`release`, or leaving the ``with`` block, removes the lock file."""
 
-    __slots__ = ("_mutex", "_queue", "path", "record")
+    __slots__ = ("_files", "_mutex", "_queue", "path", "record")
 
-    def __init__(self, path: str, record: Holder, mutex: threading.Lock, queue: FileLock) -> None:
+    def __init__(self, files: SharedFiles, path: str, record: Holder, mutex: threading.Lock, queue: FileLock) -> None:
+        self._files = files
         self.path = path
         self.record = record
         self._mutex: threading.Lock | None = mutex
@@ -292,7 +292,7 @@ class Lease:
         *Errors*: OSError.
         """
         try:
-            fd = open_record(self.path)
+            fd = open_record(self._files, self.path)
         except OSError as error:
             if error.errno in NO_DESCRIPTOR:
                 return True  # it cannot be read; a lock that nobody removed by hand is ours
@@ -305,7 +305,7 @@ class Lease:
             close_quietly(fd)
 
 
-def wait_for_head(folder: str, deadline: float) -> FileLock:
+def wait_for_head(files: SharedFiles, folder: str, deadline: float) -> FileLock:
     """Wait until this process is first in this machine's queue for the registry lock.
 
     Return a file lock that holds the first place; release it to let the next process try. If the deadline passes, or
@@ -322,7 +322,9 @@ def wait_for_head(folder: str, deadline: float) -> FileLock:
     while True:
         left = deadline - time.monotonic()
         try:
-            return acquire(folder, exclusive=True, bound_s=min(left, STALLED_S), polling=False, opener=open_folder)
+            return acquire(
+                files, folder, exclusive=True, bound_s=min(left, STALLED_S), polling=False, opener=open_folder
+            )
         except LockTimeoutError:
             if left <= STALLED_S or abs(time.time() - os.stat(folder).st_mtime) > STALLED_S:
                 break

@@ -151,7 +151,7 @@ class Reclaim:
                 return LockObstacle(LockRemedy.BY_HAND, f"its record names no holder ({latest})")
             marker = self._marker(latest)
             try:
-                if link_record(marker, self.folder.root, self._me):
+                if link_record(self.folder.files, marker, self.folder.root, self._me):
                     return self._remove(chain)
             except OSError as error:
                 return LockObstacle(
@@ -208,7 +208,7 @@ class Reclaim:
             return LockObstacle(LockRemedy.BY_HAND, "held by an older version that records no holder")
         try:
             touch_folder(self.folder.root)
-            line = read_first_line(self.path)
+            line = read_first_line(self.folder.files, self.path)
         except FileNotFoundError:
             raise GoneError from None
         except OSError as error:
@@ -223,7 +223,7 @@ class Reclaim:
         """
         try:
             touch_folder(self.folder.root)
-            return parse(read_first_line(path))
+            return parse(read_first_line(self.folder.files, path))
         except OSError:
             return None
 

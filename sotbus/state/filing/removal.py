@@ -108,9 +108,9 @@ def _unread(folder: Folder, key: str, files: Sequence[str]) -> int:
     """Count the lines that no reader has been shown, including broadcasts. *Errors*: OSError, SotbusError."""
     inbox, position = folder.inbox(key), folder.cursor(key)
     source = next((path for path in (position, position + PRUNED) if path in files), None)
-    seen = take_snapshot(inbox, cursor.read(source) if source else cursor.Cursor.parse(""))
+    seen = take_snapshot(shared_files, inbox, cursor.read(shared_files, source) if source else cursor.Cursor.parse(""))
     if source != position and seen.cut_back:  # the renamed cursor was an earlier mailbox's
-        seen = take_snapshot(inbox, cursor.Cursor.parse(""))
+        seen = take_snapshot(shared_files, inbox, cursor.Cursor.parse(""))
     seen.marks = read_marks(folder, key)
     return sum(1 for line in seen.new_lines() if line)
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.search import IdSearch
+from sotbus.plugin.defaults import shared_files
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -48,7 +49,7 @@ def ids_on_disk(path: str, intents: Sequence[Intent]) -> set[str]:
 
     *Errors*: :class:`FilingFailed` if the inbox cannot be read.
     """
-    with IdSearch(path, {intent.message_id: intent.offset for intent in intents}) as search:
+    with IdSearch(shared_files, path, {intent.message_id: intent.offset for intent in intents}) as search:
         return set(search.found)
 
 
@@ -62,7 +63,7 @@ def settle(store: Store, inbox: Inbox, intents: Sequence[Intent], bound_s: float
 
     *Errors*: :class:`FilingFailed`; the store then still lists the outcomes as unknown.
     """
-    with IdSearch(inbox.path, {intent.message_id: intent.offset for intent in intents}) as search:
+    with IdSearch(shared_files, inbox.path, {intent.message_id: intent.offset for intent in intents}) as search:
         inbox.append(search, bound_s)
     store.settle({intent.message_id: intent.message_id in search.found for intent in intents})
     return set(search.found)

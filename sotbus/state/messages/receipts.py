@@ -330,7 +330,7 @@ class Receipts:
         try:
             at = message.stamp(os.stat(path).st_mtime)
             os.close(shared_files.open(path))
-            read = cursor.read(path)
+            read = cursor.read(shared_files, path)
             if read.stamp:
                 return _fact(ReceiptState.UNKNOWN, "", f"the cursor {path} has a timestamp instead of a line count")
         except FileNotFoundError:

@@ -13,6 +13,7 @@ from sotbus.folder.mailbox.cursor import Cursor, Hint, cksum
 from sotbus.folder.mailbox.reader import Position, Snapshot, take_snapshot
 from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.machine.text import quoted
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 from sotbus.wire.results import Message, Messages
 
@@ -49,10 +50,14 @@ class ServiceMailbox:
         """
         folder = self._client.folder
         with reader.locked_for_reading(self._client, self._key, self._client.notify):
-            begin = _parsed(after) if after else cursor.read(folder.cursor(self._key))
-            seen = take_snapshot(folder.inbox(self._key), begin, self._nearest_hint(begin), one_block=True)
+            begin = _parsed(after) if after else cursor.read(shared_files, folder.cursor(self._key))
+            seen = take_snapshot(
+                shared_files, folder.inbox(self._key), begin, self._nearest_hint(begin), one_block=True
+            )
             if after and seen.cut_back:  # the position stays valid if its message was pruned
-                seen = take_snapshot(folder.inbox(self._key), Cursor(begin.count, cksum(b""), ""), one_block=True)
+                seen = take_snapshot(
+                    shared_files, folder.inbox(self._key), Cursor(begin.count, cksum(b""), ""), one_block=True
+                )
             if after and (seen.cut_back or seen.offset != begin.count):
                 raise _unknown(after)
         if after and seen.offset and not peek:
@@ -83,7 +88,7 @@ class ServiceMailbox:
             last = seen.hint
             position = Cursor(last.count, last.hash, "")
             with reader.locked_for_reading(self._client, self._key, self._client.notify):
-                seen = take_snapshot(self._client.folder.inbox(self._key), position, last, one_block=True)
+                seen = take_snapshot(shared_files, self._client.folder.inbox(self._key), position, last, one_block=True)
             yield from parts(seen, self._key)
 
     def _nearest_hint(self, begin: Cursor) -> Hint | None:

@@ -14,6 +14,7 @@ from support.world import World, files
 
 from sotbus.folder.mailbox import blocks, cursor, reader
 from sotbus.folder.mailbox.reader import open_history, take_snapshot
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 
 STAMP = "2026-01-01T00:00:00Z"
@@ -180,7 +181,7 @@ def test_the_history_is_what_a_poll_would_see(
         inode, last = world.inbox("a-vm").stat().st_ino, lines[hinted - 1]
         hint = cursor.Hint(inode, hinted, start, start + len(last) + 1, cursor.cksum(last))
         cursor.write_hint(world.folder, "a-vm", hint)
-    seen = take_snapshot(str(world.inbox("a-vm")), cursor.Cursor.parse(text))
+    seen = take_snapshot(shared_files, str(world.inbox("a-vm")), cursor.Cursor.parse(text))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(blocks, "BLOCK_BYTES", block)
         patch.setattr("sotbus.folder.mailbox.blocks.BACKWARD_BLOCK_BYTES", block)

@@ -15,6 +15,7 @@ from support.world import until
 
 from sotbus.config import peers, peers_edit
 from sotbus.node.handlers.recipients import PAGE
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.stored_message import StoredMessage
 
 PRIVATE = {"project", "summary", "status", "unread", "unread_since"}
@@ -201,7 +202,7 @@ def test_the_hubs_entry_limits_a_colleague_on_all_boxes(federation, lab):
     assert web.send("train@bob.gpu", "refused")["error"] == "op_denied"
     web.ok("reply", question, "answer")
 
-    peers_edit.remove(lab.bob_fs.peers_file, "ann.fs")
+    peers_edit.remove(shared_files, lab.bob_fs.peers_file, "ann.fs")
     lab.bob_fs.process.reload()
     lab.ann_fs.until_links("bob.fs", up=False)
     assert web.send("train@bob.gpu", "refused", "--no-hold")["error"] == "unavailable"
@@ -435,7 +436,7 @@ def test_the_host_of_ones_own_spoke_never_selects_a_colleague(federation):
     assert web.send("train@gpu")["error"] == "ambiguous"
     assert bob.texts() == []
 
-    peers_edit.remove(hub.peers_file, "ann.gpu")
+    peers_edit.remove(shared_files, hub.peers_file, "ann.gpu")
     hub.trust(ws, role="linked", allow=(*TALK, "forward"), same_user=True)
     assert web.send("train@gpu")["to"]["address"] == "train@bob.gpu"
 
@@ -448,7 +449,7 @@ def test_a_hub_forwards_to_the_own_box_that_has_its_host_as_a_nickname(federatio
     writer, trainer = laptop.agent("writer"), gpu.agent("trainer")
     assert writer.send("trainer@gpu")["error"] == "ambiguous"
     entry = next(peer for peer in peers.read(hub.peers_file) if peer.name == gpu.name)
-    peers_edit.put(hub.peers_file, replace(entry, nickname="gpu"))
+    peers_edit.put(shared_files, hub.peers_file, replace(entry, nickname="gpu"))
     hub.process.reload()
     assert writer.send("trainer@gpu")["to"]["address"] == "trainer@ann.gpu"
     assert len(trainer.mail()) == 1

@@ -15,6 +15,7 @@ from support.zmq_ends import Node, serving, until_up
 
 from sotbus.config import peers, peers_edit
 from sotbus.config.peers import Peer
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.messages.lines import new_ulid
 from sotbus.testing import FakeInbound
 from sotbus.wire import link_frames
@@ -29,7 +30,7 @@ class Scene:
     def __init__(self, federation):
         self.ann, self.bob, eve = federation.site("ann.alpha"), federation.site("bob.beta"), Node("eve", "far")
         federation.link(self.ann, self.bob)
-        peers_edit.put(self.ann.peers_file, Peer("eve", "far", eve.key.public, allow=TALK))
+        peers_edit.put(shared_files, self.ann.peers_file, Peer("eve", "far", eve.key.public, allow=TALK))
         self.ann.more_config = "[limits]\npeer_per_min = 1000000\n"
         for site in federation.sites:
             site.start()
@@ -75,7 +76,7 @@ def test_only_a_guest_has_mail_filed_for_it_and_gains_no_right_by_that(scene):
     def work():
         assert file() == "unknown_op"
         (eve,) = (peer for peer in peers.validate("", Path(scene.ann.peers_file).read_bytes())[0] if peer.name == EVE)
-        peers_edit.put(scene.ann.peers_file, replace(eve, role="guest"))
+        peers_edit.put(shared_files, scene.ann.peers_file, replace(eve, role="guest"))
         scene.ann.trust(scene.bob, role="linked")
         scene.bob.trust(scene.ann, role="hub")
         far, _ = scene.bob.agent("far"), scene.ann.service("guard")
@@ -120,7 +121,7 @@ def test_a_false_origin_and_relaying_without_the_grant_are_refused(scene):
 @pytest.mark.promise("peer rights")
 def test_a_relayed_message_is_not_forwarded_again(scene):
     entry = next(peer for peer in peers.read(scene.ann.peers_file) if peer.name == EVE)
-    peers_edit.put(scene.ann.peers_file, replace(entry, allow=peers.MAIL_RIGHTS))
+    peers_edit.put(shared_files, scene.ann.peers_file, replace(entry, allow=peers.MAIL_RIGHTS))
     scene.bob.trust(scene.ann, allow=peers.MAIL_RIGHTS)
     scene.ann.trust(scene.bob)  # which also reloads eve's entry
     worker = scene.bob.agent("worker")
@@ -271,7 +272,7 @@ def test_top_shows_no_command_that_a_peer_has_written(scene):
         assert scene.ask("box", work="rows") == scene.ask("spoke_boxes", work="rows") == "op_denied"
         assert scene.ann.command("top").stdout.startswith("Nothing needs you on this box.")
         (eve,) = (peer for peer in peers.validate("", Path(scene.ann.peers_file).read_bytes())[0] if peer.name == EVE)
-        peers_edit.put(scene.ann.peers_file, replace(eve, same_user=True))
+        peers_edit.put(shared_files, scene.ann.peers_file, replace(eve, same_user=True))
         scene.ann.process.reload()
         listed, _, rest = scene.ann.command("top").stdout.partition("\n\n")
         assert {line.strip() for line in listed.splitlines() if line.startswith(" ")} == {

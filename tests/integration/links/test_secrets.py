@@ -23,6 +23,7 @@ from sotbus.config.peers import Peer
 from sotbus.links import public
 from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers import table
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.messages.lines import new_ulid
 from sotbus.state.values import CallerKind
 from sotbus.testing import FakeInbound
@@ -137,7 +138,7 @@ class Colleague:
 
     def be_trusted(self, *more_rights, **keys):
         entry = Peer("eve", "far", self._node.key.public, allow=(*TALK, *more_rights), **keys)
-        peers_edit.put(self._hub.peers_file, entry)
+        peers_edit.put(shared_files, self._hub.peers_file, entry)
 
     def link_all_boxes(self):
         self.be_trusted("oversee", view=False)  # without same_user, that right has no effect

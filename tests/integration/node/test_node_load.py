@@ -15,6 +15,7 @@ from support.node_world import NodeProcess, NodeWorld, Wire, request
 from support.world import until
 
 from sotbus.folder.lock import managers
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = pytest.mark.never_rerun
 
@@ -105,7 +106,7 @@ def test_a_stalled_mailbox_blocks_no_other_mailbox_or_query(nodes: NodeWorld) ->
     nodes.join("a", "b")
     nodes.serve(env={"SOT_INBOX_LOCK_WAIT_SECS": "6"})  # longer than a busy machine needs for all the others
     with (
-        managers.acquire(nodes.folder.inbox_lock("b"), exclusive=True, bound_s=0, polling=False),
+        managers.acquire(shared_files, nodes.folder.inbox_lock("b"), exclusive=True, bound_s=0, polling=False),
         Wire(str(nodes.socket)) as stuck,
         Wire(str(nodes.socket)) as free,
     ):

@@ -13,6 +13,7 @@ from support.world import until
 
 from sotbus.config import peers_edit
 from sotbus.config.peers import Peer
+from sotbus.plugin.defaults import shared_files
 
 SOURCE = Path(faulty_plugin.__file__).read_text()
 
@@ -28,7 +29,7 @@ class Box(NodeWorld):
         (self.config / "sotbus").mkdir(parents=True)
         (self.config / "sotbus/vm.toml").write_text('plugins = ["audit", "filesystem", "sock"]\n')
         hub = Peer("u", "far", "", role="hub", via="sock", allow=("send",), view=False)
-        peers_edit.put(str(self.config / "sotbus/vm.peers.toml"), hub)
+        peers_edit.put(shared_files, str(self.config / "sotbus/vm.peers.toml"), hub)
         self.join("a", "b")
 
     def environ(self, extra=None):

@@ -14,6 +14,7 @@ from support.world import MACHINE
 from sotbus.api import Filing, FlockManager, FolderDelivery
 from sotbus.folder.folder import Folder
 from sotbus.folder.lock import managers
+from sotbus.plugin.defaults import shared_files
 
 NODE = "u.vm"
 MANAGER = FlockManager(f"local {MACHINE}")
@@ -26,7 +27,7 @@ def delivery(folder: Folder, limiter: trio.CapacityLimiter | None = None, **more
 
 def is_free(folder: Folder, handle: str) -> bool:
     """Whether nobody holds the inbox lock, and nobody waits for it."""
-    managers.acquire(folder.inbox_lock(handle), exclusive=True, bound_s=0, polling=True).release()
+    managers.acquire(shared_files, folder.inbox_lock(handle), exclusive=True, bound_s=0, polling=True).release()
     waiting = [thread for thread in threading.enumerate() if thread.name == "sotbus-flock"]
     for thread in waiting:
         thread.join(10)  # one that has been given up is on its way out

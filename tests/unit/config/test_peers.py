@@ -18,6 +18,7 @@ from zmq.utils import z85
 from sotbus.config import peers, peers_edit
 from sotbus.config.peers import Peer, clash
 from sotbus.errors import BadRequest, ConfigError
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.kinds import Role
 
 ONE = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"
@@ -224,9 +225,9 @@ def test_a_file_with_a_byte_order_mark_is_read_and_edited_without_loss(path: Pat
     original = f'\ufeff# Zoë\r\n[peers."ann.labhost"]\r\npublic_key = "{ONE}"\r\n'.encode(encoding)
     written(path, "")
     path.write_bytes(original)
-    peers_edit.put(str(path), Peer("bob", "desk", TWO))
+    peers_edit.put(shared_files, str(path), Peer("bob", "desk", TWO))
     assert [peer.name for peer in peers.read(str(path))] == ["ann.labhost", "bob.desk"]
-    peers_edit.remove(str(path), "bob.desk")
+    peers_edit.remove(shared_files, str(path), "bob.desk")
     assert path.read_bytes() == original
 
 
@@ -282,7 +283,7 @@ def test_a_written_file_round_trips_with_mode_0600_in_a_0700_folder(path: Path) 
     before = os.umask(0)
     try:
         for peer in PEERS:
-            peers_edit.put(str(path), peer)
+            peers_edit.put(shared_files, str(path), peer)
     finally:
         os.umask(before)
     assert peers.read(str(path)) == PEERS
@@ -294,21 +295,21 @@ def test_a_written_file_round_trips_with_mode_0600_in_a_0700_folder(path: Path) 
 def test_an_invalid_peer_is_not_written(path: Path) -> None:
     written(path, FILE)
     with pytest.raises(ConfigError, match="has the same public key as"):
-        peers_edit.put(str(path), Peer("x", "y", ONE))
+        peers_edit.put(shared_files, str(path), Peer("x", "y", ONE))
     with pytest.raises(ConfigError):
-        peers_edit.put(str(path), Peer('a"', "b", "0" * 40))
+        peers_edit.put(shared_files, str(path), Peer('a"', "b", "0" * 40))
     assert path.read_text() == FILE
 
 
 def test_a_new_peer_is_put_at_the_end_and_the_rest_stays_as_it_is(path: Path) -> None:
     third = "0" * 40
-    assert peers_edit.put(written(path, FILE), Peer("c", "box3", third)) is None
+    assert peers_edit.put(shared_files, written(path, FILE), Peer("c", "box3", third)) is None
     assert path.read_text() == FILE + f'\n[peers."c.box3"]\nuser = "c"\npublic_key = "{third}"\nrole = "peer"\n'
 
 
 def test_a_changed_peer_takes_the_place_of_the_old_one_and_comments_stay(path: Path) -> None:
     new = Peer("ann", "labhost", "0" * 40, Role.PEER)
-    assert peers_edit.put(written(path, FILE), new) == PEERS[0]
+    assert peers_edit.put(shared_files, written(path, FILE), new) == PEERS[0]
     assert peers.read(str(path))[0] == new
     text = path.read_text()
     assert text.startswith('# who this box talks to\n[peers."ann.labhost"]\n')
@@ -319,10 +320,10 @@ def test_a_changed_peer_takes_the_place_of_the_old_one_and_comments_stay(path: P
 
 @pytest.mark.parametrize("name", ["ann.labhost", "ann.LABHOST"])
 def test_a_removed_peer_is_gone_and_comments_stay(path: Path, name: str) -> None:
-    assert peers_edit.remove(written(path, FILE), name) == PEERS[0]
+    assert peers_edit.remove(shared_files, written(path, FILE), name) == PEERS[0]
     assert [peer.name for peer in peers.read(str(path))] == ["bob.smith.box2"]
     assert path.read_text() == "# who this box talks to\n\n" + FILE[FILE.index("# the laptop") :]
-    assert peers_edit.remove(str(path), "ann.labhost") is None
+    assert peers_edit.remove(shared_files, str(path), "ann.labhost") is None
 
 
 INLINE = f'peers."ann.labhost" = {{ public_key = "{ONE}" }}\npeers."bob.box" = {{ public_key = "{TWO}" }}\n'
@@ -334,12 +335,12 @@ DOTTED = f'[peers]\n"ann.labhost".public_key = "{ONE}"\n"bob.box".public_key = "
 def test_a_file_in_any_toml_layout_is_edited_correctly(path: Path, text: str, host: str) -> None:
     other = peers.read(written(path, text))[1]
     new = Peer("ann", host, "0" * 40, Role.HUB, "tcp://[::1]:1")
-    peers_edit.put(str(path), new)
+    peers_edit.put(shared_files, str(path), new)
     assert set(peers.read(str(path))) == {new, other}
     third = Peer("c", "box3", "1" * 40)
-    peers_edit.put(str(path), third)
+    peers_edit.put(shared_files, str(path), third)
     assert set(peers.read(str(path))) == {new, other, third}
-    peers_edit.remove(str(path), "ann.labhost")
+    peers_edit.remove(shared_files, str(path), "ann.labhost")
     assert set(peers.read(str(path))) == {other, third}
 
 
@@ -349,10 +350,10 @@ def test_comments_stay_whatever_characters_are_in_them(path: Path, odd: str) -> 
         "her letter", f"her{odd}letter"
     )
     new = Peer("bob.smith", "box2", "0" * 40)
-    peers_edit.put(written(path, text), new)
+    peers_edit.put(shared_files, written(path, text), new)
     assert path.read_text().startswith(text[: text.index('[peers."bob')])
     assert peers.read(str(path)) == (PEERS[0], new)
-    peers_edit.remove(str(path), "bob.smith.box2")
+    peers_edit.remove(shared_files, str(path), "bob.smith.box2")
     assert path.read_text() == text[: text.index('[peers."bob')]
 
 
@@ -364,9 +365,9 @@ def test_any_series_of_edits_keeps_the_other_peers_and_every_comment_line(path, 
         user, host = draw.choice([("ann", "labhost"), ("bob", "box"), ("bob.smith", "box2")])
         peer = Peer(user, host, f"0#{number:038}", Role.PEER, draw.choice([None, "tcp://h:1"]))
         if draw.random() < 0.5:
-            assert peers_edit.remove(str(path), peer.name) == expected.pop(peer.name, None)
+            assert peers_edit.remove(shared_files, str(path), peer.name) == expected.pop(peer.name, None)
         else:
-            assert peers_edit.put(str(path), peer) == expected.get(peer.name)
+            assert peers_edit.put(shared_files, str(path), peer) == expected.get(peer.name)
             expected[peer.name] = peer
         assert set(peers.read(str(path))) == set(expected.values())
         assert {"# first", "# last"} <= set(path.read_text().splitlines())
@@ -375,7 +376,7 @@ def test_any_series_of_edits_keeps_the_other_peers_and_every_comment_line(path, 
 def test_an_invalid_file_is_not_changed(path: Path) -> None:
     written(path, f"{FILE}[other]\n")
     with pytest.raises(ConfigError, match="unknown top-level table or key 'other'"):
-        peers_edit.put(str(path), Peer("c", "box3", "0" * 40))
+        peers_edit.put(shared_files, str(path), Peer("c", "box3", "0" * 40))
     assert path.read_text() == f"{FILE}[other]\n"
 
 
@@ -385,7 +386,7 @@ def test_a_link_to_the_file_stays_a_link(path: Path, tmp_path: Path) -> None:
     (kept / "peers.toml").write_text(FILE)
     path.parent.mkdir()
     path.symlink_to(kept / "peers.toml")
-    peers_edit.remove(str(path), "ann.labhost")
+    peers_edit.remove(shared_files, str(path), "ann.labhost")
     assert path.is_symlink()
     assert len(peers.read(str(path))) == 1
 
@@ -394,14 +395,14 @@ def test_a_disk_that_fails_leaves_the_old_file(path: Path, monkeypatch: pytest.M
     written(path, FILE)
     monkeypatch.setattr(os, "fsync", refuse(errno.EIO))
     with pytest.raises(ConfigError, match=r"cannot be written: Input/output error; nothing was changed"):
-        peers_edit.put(str(path), Peer("c", "box3", "0" * 40))
+        peers_edit.put(shared_files, str(path), Peer("c", "box3", "0" * 40))
     assert path.read_text() == FILE
     assert sorted(os.listdir(path.parent)) == [path.name, f"{path.name}.lock"]
 
 
 def test_concurrent_edits_both_add_their_peer(path: Path) -> None:
     def add(number: int) -> None:
-        peers_edit.put(str(path), Peer("u", f"box{number}", f"{number:040}"))
+        peers_edit.put(shared_files, str(path), Peer("u", f"box{number}", f"{number:040}"))
 
     threads = [threading.Thread(target=add, args=(number,)) for number in range(12)]
     for thread in threads:
@@ -415,10 +416,10 @@ def test_an_edit_times_out_waiting_for_the_lock(path: Path, monkeypatch: pytest.
     written(path, FILE)
     monkeypatch.setattr(peers_edit, "LOCK_WAIT_S", 0.05)
     with (
-        peers_edit._locked(str(path)),
+        peers_edit._locked(shared_files, str(path)),
         pytest.raises(ConfigError, match="locked by another process for more than 0\\.05s"),
     ):
-        peers_edit.remove(str(path), "ann.labhost")
+        peers_edit.remove(shared_files, str(path), "ann.labhost")
     assert path.read_text() == FILE
 
 
@@ -447,7 +448,7 @@ SECOND = f'[peers."bob.box"]\npublic_key = "{TWO}"\n'
 
 def test_an_entry_with_every_key_is_written_and_read_back(path):
     peer = Peer("ann", "lab", ONE, Role.HUB, None, "lab", ("send", "relayed"), ("guard", "@a"), True, False, True)
-    peers_edit.put(str(path), peer)
+    peers_edit.put(shared_files, str(path), peer)
     assert peers.read(str(path)) == (peer,)
     assert (peer.is_federated, peer.in_view, peer.may("send"), peer.may("list")) == (True, False, True, False)
 

@@ -19,6 +19,7 @@ from sotbus.folder.mailbox import cursor
 from sotbus.folder.mailbox.cursor import Cursor
 from sotbus.folder.mailbox.inbox import Batch, Inbox
 from sotbus.folder.mailbox.reader import take_snapshot
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = pytest.mark.never_rerun
 
@@ -115,7 +116,7 @@ def test_the_lines_are_chosen_under_the_lock_after_the_cut_and_before_the_write(
 
     def choose(offset: int) -> list[bytes]:
         with pytest.raises(flock.LockTimeoutError):
-            managers.acquire(inbox.lock_path, exclusive=True, bound_s=0, polling=True)
+            managers.acquire(shared_files, inbox.lock_path, exclusive=True, bound_s=0, polling=True)
         seen.extend([offset, path_of(inbox).read_bytes()])
         return LINES
 
@@ -280,7 +281,7 @@ class Readers:
 
     def _poll(self, text: bytes) -> tuple[bytes, list[bytes]]:
         """One poll by a cursor: the cursor after it, and the lines that it showed."""
-        seen = take_snapshot(self._path, Cursor.parse(text.decode()))
+        seen = take_snapshot(shared_files, self._path, Cursor.parse(text.decode()))
         after = cursor.written_form(seen.total, seen.last) if seen.lines else text
         return after, [line + b"\n" for line in seen.lines]
 

@@ -15,6 +15,7 @@ from sotbus.api import FlockManager
 from sotbus.errors import FilingFailed, InboxLockHeld
 from sotbus.folder.lock import managers
 from sotbus.folder.mailbox.inbox import Inbox
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = pytest.mark.never_rerun
 
@@ -156,7 +157,7 @@ def test_waiting_for_a_held_fence_shares_the_timeout_and_writes_nothing(inbox: I
         with pytest.raises(InboxLockHeld, match=r"the inbox lock for @h was held for 0\.05s — nothing was appended"):
             inbox.append(LINE, 0.05)
     assert Path(inbox.path).read_bytes() == OLD
-    with managers.acquire(inbox.lock_path, exclusive=True, bound_s=0.0, polling=True):
+    with managers.acquire(shared_files, inbox.lock_path, exclusive=True, bound_s=0.0, polling=True):
         pass
     inbox.append(LINE, 0.05)
     assert Path(inbox.path).read_bytes() == OLD + LINE

@@ -16,6 +16,7 @@ from support.world import until
 from sotbus.folder.lock import waiter as lock_waiter
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.managers import acquire
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = [
     pytest.mark.usefixtures("nothing_left_open"),
@@ -51,7 +52,7 @@ class Kernel:
 @pytest.mark.parametrize("exclusive", [True, False])
 @pytest.mark.parametrize("polling", [True, False])
 def test_the_lock_file_is_opened_read_write_whatever_the_lock(path: str, exclusive: bool, polling: bool) -> None:
-    with acquire(path, exclusive=exclusive, bound_s=0, polling=polling) as lock:
+    with acquire(shared_files, path, exclusive=exclusive, bound_s=0, polling=polling) as lock:
         assert fcntl.fcntl(lock.fd, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
         assert os.path.samestat(os.fstat(lock.fd), os.stat(path))
 
@@ -60,32 +61,32 @@ def test_the_lock_file_is_opened_read_write_whatever_the_lock(path: str, exclusi
 def test_the_lock_file_is_private_and_never_removed(path: str) -> None:
     old = os.umask(0)
     try:
-        acquire(path, exclusive=True, bound_s=0, polling=False).release()
+        acquire(shared_files, path, exclusive=True, bound_s=0, polling=False).release()
     finally:
         os.umask(old)
     before = os.stat(path)
     assert before.st_mode & 0o777 == 0o600
-    acquire(path, exclusive=True, bound_s=0, polling=True).release()
+    acquire(shared_files, path, exclusive=True, bound_s=0, polling=True).release()
     assert os.stat(path).st_ino == before.st_ino
 
 
 @pytest.mark.spec("S56", "S73")
 def test_readers_share_and_a_writer_excludes(path: str) -> None:
     with (
-        acquire(path, exclusive=False, bound_s=0, polling=False),
-        acquire(path, exclusive=False, bound_s=0, polling=False),
+        acquire(shared_files, path, exclusive=False, bound_s=0, polling=False),
+        acquire(shared_files, path, exclusive=False, bound_s=0, polling=False),
         pytest.raises(LockTimeoutError),
     ):
-        acquire(path, exclusive=True, bound_s=0, polling=True)
-    with acquire(path, exclusive=True, bound_s=0, polling=False), pytest.raises(LockTimeoutError):
-        acquire(path, exclusive=False, bound_s=0, polling=True)
+        acquire(shared_files, path, exclusive=True, bound_s=0, polling=True)
+    with acquire(shared_files, path, exclusive=True, bound_s=0, polling=False), pytest.raises(LockTimeoutError):
+        acquire(shared_files, path, exclusive=False, bound_s=0, polling=True)
 
 
 @pytest.mark.spec("S58")
 @pytest.mark.parametrize("polling", [True, False])
 def test_a_zero_timeout_tries_once(path: str, polling: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     kernel = Kernel(monkeypatch)
-    acquire(path, exclusive=True, bound_s=0, polling=polling).release()
+    acquire(shared_files, path, exclusive=True, bound_s=0, polling=polling).release()
     assert kernel.calls == ["EX_NB", "UN"]
 
 
@@ -98,13 +99,13 @@ def test_an_nfs4_lock_is_tried_every_15_to_25_ms_until_the_bound(path: str, monk
         pauses.append(for_s)
         now[0] += for_s
 
-    with acquire(path, exclusive=True, bound_s=0, polling=True):
+    with acquire(shared_files, path, exclusive=True, bound_s=0, polling=True):
         kernel = Kernel(monkeypatch)
         with monkeypatch.context() as patch:
             patch.setattr(time, "monotonic", lambda: now[0])
             patch.setattr(time, "sleep", sleep)
             with pytest.raises(LockTimeoutError):
-                acquire(path, exclusive=False, bound_s=2, polling=True)
+                acquire(shared_files, path, exclusive=False, bound_s=2, polling=True)
         assert set(kernel.calls[:-1]) == {"SH_NB"}
         assert kernel.calls[-1] == "UN"
         assert len(kernel.calls) == len(pauses) + 2
@@ -116,7 +117,7 @@ def test_an_nfs4_lock_is_tried_every_15_to_25_ms_until_the_bound(path: str, monk
 @pytest.mark.spec("S58")
 def test_any_other_lock_is_waited_for_in_the_kernels_queue(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     kernel = Kernel(monkeypatch)
-    lock = acquire(path, exclusive=True, bound_s=0, polling=False)
+    lock = acquire(shared_files, path, exclusive=True, bound_s=0, polling=False)
     real = threading.Event.wait
 
     def wait(event: threading.Event, timeout: float | None = None) -> bool:
@@ -125,7 +126,7 @@ def test_any_other_lock_is_waited_for_in_the_kernels_queue(path: str, monkeypatc
         return real(event, timeout)
 
     monkeypatch.setattr(threading.Event, "wait", wait)
-    with acquire(path, exclusive=True, bound_s=30, polling=False):
+    with acquire(shared_files, path, exclusive=True, bound_s=30, polling=False):
         pass
     assert kernel.calls[:2] == ["EX_NB", "EX_NB"]
     assert sorted(kernel.calls[2:]) == ["EX", "UN", "UN"]
@@ -134,10 +135,10 @@ def test_any_other_lock_is_waited_for_in_the_kernels_queue(path: str, monkeypatc
 @pytest.mark.spec("S58")
 @pytest.mark.parametrize("polling", [True, False])
 def test_the_wait_ends_at_the_timeout(path: str, polling: bool) -> None:
-    with acquire(path, exclusive=True, bound_s=0, polling=False):
+    with acquire(shared_files, path, exclusive=True, bound_s=0, polling=False):
         start = time.monotonic()
         with pytest.raises(LockTimeoutError):
-            acquire(path, exclusive=True, bound_s=0.1, polling=polling)
+            acquire(shared_files, path, exclusive=True, bound_s=0.1, polling=polling)
         assert time.monotonic() - start >= 0.1
 
 
@@ -155,32 +156,32 @@ def test_an_interrupt_while_waiting_gives_the_lock_up(
             return real(event)
         raise KeyboardInterrupt
 
-    with acquire(path, exclusive=True, bound_s=0, polling=False), monkeypatch.context() as patch:
+    with acquire(shared_files, path, exclusive=True, bound_s=0, polling=False), monkeypatch.context() as patch:
         patch.setattr(time, "sleep", interrupt)
         patch.setattr(threading.Event, "wait", interrupt_if_bounded)
         with pytest.raises(KeyboardInterrupt):
-            acquire(path, exclusive=True, bound_s=30, polling=polling)
-    acquire(path, exclusive=True, bound_s=30, polling=False).release()
+            acquire(shared_files, path, exclusive=True, bound_s=30, polling=polling)
+    acquire(shared_files, path, exclusive=True, bound_s=30, polling=False).release()
 
 
 @pytest.mark.parametrize(("operation", "polling"), [("EX_NB", True), ("EX_NB", False), ("EX", False)])
 def test_a_system_error_while_locking_propagates(
     path: str, operation: str, polling: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with acquire(path, exclusive=True, bound_s=0, polling=False):
+    with acquire(shared_files, path, exclusive=True, bound_s=0, polling=False):
         Kernel(monkeypatch, **{operation: errno.ENOLCK})
         with pytest.raises(OSError, match="No locks available"):
-            acquire(path, exclusive=True, bound_s=30, polling=polling)
+            acquire(shared_files, path, exclusive=True, bound_s=30, polling=polling)
         monkeypatch.undo()
 
 
 def test_a_failed_unlock_still_closes_the_file(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    lock = acquire(path, exclusive=True, bound_s=0, polling=False)
+    lock = acquire(shared_files, path, exclusive=True, bound_s=0, polling=False)
     with monkeypatch.context() as patch:
         Kernel(patch, UN=errno.EIO)
         lock.release()
     lock.release()
-    acquire(path, exclusive=True, bound_s=0, polling=False).release()
+    acquire(shared_files, path, exclusive=True, bound_s=0, polling=False).release()
 
 
 # ---- one waiter a lock file
@@ -188,24 +189,24 @@ def test_a_failed_unlock_still_closes_the_file(path: str, monkeypatch: pytest.Mo
 
 def test_timed_out_callers_share_one_waiter_per_lock_file(path: str) -> None:
     before = len(os.listdir("/proc/self/fd"))
-    with acquire(path, exclusive=True, bound_s=0, polling=False):
+    with acquire(shared_files, path, exclusive=True, bound_s=0, polling=False):
         for exclusive in (True, False) * 10:
             with pytest.raises(LockTimeoutError):
-                acquire(path, exclusive=exclusive, bound_s=0.005, polling=False)
+                acquire(shared_files, path, exclusive=exclusive, bound_s=0.005, polling=False)
         assert len(waiters()) == 1
         assert len(os.listdir("/proc/self/fd")) == before + 2
-    acquire(path, exclusive=True, bound_s=30, polling=False).release()
+    acquire(shared_files, path, exclusive=True, bound_s=30, polling=False).release()
 
 
 def test_waiters_in_one_process_get_the_lock_in_order(path: str) -> None:
     got: list[int] = []
 
     def wait(number: int) -> None:
-        with acquire(path, exclusive=number % 2 == 0, bound_s=30, polling=False):
+        with acquire(shared_files, path, exclusive=number % 2 == 0, bound_s=30, polling=False):
             got.append(number)
 
     threads = [threading.Thread(target=wait, args=(number,)) for number in range(6)]
-    with acquire(path, exclusive=True, bound_s=0, polling=False):
+    with acquire(shared_files, path, exclusive=True, bound_s=0, polling=False):
         for number, thread in enumerate(threads):
             thread.start()
             until(lambda number=number: in_line(path) > number)
@@ -223,21 +224,21 @@ def in_line(path: str) -> int:
 
 def test_a_call_polls_once_too_many_lock_files_have_waiters(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lock_waiter, "MAX_WAITERS", 0)
-    lock = acquire(path, exclusive=True, bound_s=0, polling=False)
+    lock = acquire(shared_files, path, exclusive=True, bound_s=0, polling=False)
     with pytest.raises(LockTimeoutError):
-        acquire(path, exclusive=True, bound_s=0.05, polling=False)
+        acquire(shared_files, path, exclusive=True, bound_s=0.05, polling=False)
     assert not waiters()
     threading.Timer(0.02, lock.release).start()
-    acquire(path, exclusive=True, bound_s=30, polling=False).release()
+    acquire(shared_files, path, exclusive=True, bound_s=30, polling=False).release()
 
 
 def test_a_call_polls_if_no_thread_can_be_started(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def start(thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
-    with acquire(path, exclusive=True, bound_s=0, polling=False):
+    with acquire(shared_files, path, exclusive=True, bound_s=0, polling=False):
         monkeypatch.setattr(threading.Thread, "start", start)
         with pytest.raises(LockTimeoutError):
-            acquire(path, exclusive=True, bound_s=0.05, polling=False)
-    acquire(path, exclusive=True, bound_s=30, polling=False).release()
+            acquire(shared_files, path, exclusive=True, bound_s=0.05, polling=False)
+    acquire(shared_files, path, exclusive=True, bound_s=30, polling=False).release()
     assert lock_waiter._waiters == {}

@@ -15,6 +15,7 @@ from sotbus.folder.mailbox import blocks
 from sotbus.folder.mailbox import search as message_ids
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.search import IdSearch, append_once, find_lines, parse_message_id
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 
 MANAGER = FlockManager(f"local {MACHINE}")
@@ -103,7 +104,7 @@ def test_existing_lines_are_searched_without_the_lock(inbox: Inbox, monkeypatch:
         return data
 
     monkeypatch.setattr(os, "pread", pread)
-    with IdSearch(inbox.path, {"1": None, "not there": 50}) as search:
+    with IdSearch(shared_files, inbox.path, {"1": None, "not there": 50}) as search:
         inbox.append(search, 0)
     assert search.found.keys() == {"1"}
     assert read_bytes[False] > size
@@ -119,7 +120,7 @@ def test_a_line_at_its_expected_offset_needs_no_search(inbox: Inbox, monkeypatch
         return blocks.read_block(fd, size, at)
 
     monkeypatch.setattr(message_ids, "read_block", read_block)
-    with IdSearch(inbox.path, {"1": len(line(None))}) as search:
+    with IdSearch(shared_files, inbox.path, {"1": len(line(None))}) as search:
         assert search.found == {"1": (len(line(None)), line("1"))}
         assert len(sizes) == 1
 
@@ -149,7 +150,7 @@ def test_changes_between_the_search_and_the_lock_are_seen(
     inbox: Inbox, change: Callable[[Inbox], None], found: set[str]
 ) -> None:
     write(inbox, line(None) + line("1"))
-    with IdSearch(inbox.path, {"1": None, "2": None, "3": None}) as search:
+    with IdSearch(shared_files, inbox.path, {"1": None, "2": None, "3": None}) as search:
         change(inbox)
         inbox.append(search, 0)
     assert search.found.keys() == found
@@ -161,7 +162,7 @@ def test_an_inbox_that_cannot_be_read_is_an_error_that_names_it(inbox: Inbox) ->
     os.mkdir(inbox.path)
     with (
         pytest.raises(FilingFailed, match=f"the inbox {inbox.path} cannot be read: it is a folder"),
-        IdSearch(inbox.path, {"1": None}),
+        IdSearch(shared_files, inbox.path, {"1": None}),
     ):
         pass
 

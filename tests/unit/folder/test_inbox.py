@@ -27,6 +27,7 @@ from sotbus.folder.mailbox.cursor import Cursor, Hint, cksum
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.reader import Snapshot, advance, look_at, take_snapshot
 from sotbus.folder.settings import Settings
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 
 NFS4 = "nfs4 filer.example:/export"
@@ -55,7 +56,7 @@ def append(box: Inbox, line: bytes = LINE, bound_s: float = 0) -> int:
 
 def is_free(box: Inbox) -> bool:
     """Whether nobody holds the inbox lock."""
-    managers.acquire(box.folder.inbox_lock(box.handle), exclusive=True, bound_s=0, polling=True).release()
+    managers.acquire(shared_files, box.folder.inbox_lock(box.handle), exclusive=True, bound_s=0, polling=True).release()
     return True
 
 
@@ -186,7 +187,7 @@ def test_long_line_is_written_and_read_completely(size: int, box: Inbox) -> None
         box.append(line, 0)
     assert path_of(box).read_bytes() == LINE + long + LINE
     for shown in range(4):
-        seen = take_snapshot(str(path_of(box)), Cursor.parse(str(shown)))
+        seen = take_snapshot(shared_files, str(path_of(box)), Cursor.parse(str(shown)))
         assert (seen.offset, seen.total) == (shown, 3)
         assert [len(line) + 1 for line in seen.lines] == [len(LINE), len(long), len(LINE)][shown:]
 
@@ -351,7 +352,7 @@ def test_nothing_is_appended_after_the_lock_timeout(
         now[0] += for_s
 
     with (
-        managers.acquire(world.folder.inbox_lock("b"), exclusive=False, bound_s=0, polling=False),
+        managers.acquire(shared_files, world.folder.inbox_lock("b"), exclusive=False, bound_s=0, polling=False),
         monkeypatch.context() as patch,
     ):
         patch.setattr(time, "monotonic", lambda: now[0])
@@ -370,7 +371,7 @@ def test_readers_share_the_lock_and_are_told_to_retry_while_a_writer_holds_it(wo
     assert Settings.of({"SOT_INBOX_READ_WAIT_SECS": "7"}).inbox_read_wait_s == 7
     with box.locked_for_reading(0), box.locked_for_reading(0), pytest.raises(InboxLockHeld):
         box.append(LINE, 0)
-    with managers.acquire(world.folder.inbox_lock("b"), exclusive=True, bound_s=0, polling=False):
+    with managers.acquire(shared_files, world.folder.inbox_lock("b"), exclusive=True, bound_s=0, polling=False):
         with pytest.raises(InboxBusy) as caught:
             box.locked_for_reading(0.02)
         assert str(caught.value) == "the inbox for @b is being written — nothing was read"
@@ -455,7 +456,7 @@ def test_snapshot_matches_splitting_the_whole_file(case: tuple[bytes, str], bloc
     path = tmp_path / "b.jsonl"
     path.write_bytes(data)
     with mock.patch.object(blocks, "BLOCK_BYTES", block):
-        seen = take_snapshot(str(path), Cursor.parse(text))
+        seen = take_snapshot(shared_files, str(path), Cursor.parse(text))
     assert found(seen) == expected(data, text)
     whole = data.split(b"\n")[:-1]
     if whole:
@@ -467,7 +468,7 @@ def test_snapshot_matches_splitting_the_whole_file(case: tuple[bytes, str], bloc
 @pytest.mark.spec("S70")
 @pytest.mark.parametrize("text", ["", "0", "1", "1 ", "1 2-3", "2 2-3", STAMPS[0], "oops"])
 def test_an_absent_inbox_has_no_lines(text: str, tmp_path: Path) -> None:
-    assert found(take_snapshot(str(tmp_path / "none"), Cursor.parse(text))) == expected(None, text)
+    assert found(take_snapshot(shared_files, str(tmp_path / "none"), Cursor.parse(text))) == expected(None, text)
 
 
 def spans(data: bytes) -> list[tuple[int, int]]:
@@ -527,7 +528,7 @@ def test_offset_hint_never_changes_a_snapshot(
     elif kind == "garbage":
         hint.start, hint.end, hint.count = -shift, shift * 1000, 10**17
     with mock.patch.object(blocks, "BLOCK_BYTES", block):
-        assert found(take_snapshot(str(path), Cursor.parse(text), hint)) == expected(data, text)
+        assert found(take_snapshot(shared_files, str(path), Cursor.parse(text), hint)) == expected(data, text)
 
 
 @pytest.mark.parametrize(
@@ -544,7 +545,7 @@ def test_a_wrong_hint_is_not_used_even_where_all_lines_are_alike(
     path.write_bytes(b"xx\n" * 6)
     text = f"3 {cksum(b'xx')}"
     hint = Hint(path.stat().st_ino + inode, 2, *place, cksum(hash_.encode()))
-    assert found(take_snapshot(str(path), Cursor.parse(text), hint)) == expected(b"xx\n" * 6, text)
+    assert found(take_snapshot(shared_files, str(path), Cursor.parse(text), hint)) == expected(b"xx\n" * 6, text)
 
 
 def test_a_right_hint_spares_the_count_from_the_start(box: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -560,7 +561,7 @@ def test_a_right_hint_spares_the_count_from_the_start(box: Inbox, monkeypatch: p
         return real(fd, size, at)
 
     monkeypatch.setattr(os, "pread", pread)
-    seen = take_snapshot(str(path_of(box)), Cursor.parse(f"1000 {hint.hash}"), hint)
+    seen = take_snapshot(shared_files, str(path_of(box)), Cursor.parse(f"1000 {hint.hash}"), hint)
     assert (seen.lines, seen.total) == ([b"new"], 1001)
     assert min(read) >= start - blocks.TAIL_BLOCK_BYTES > 0
 
@@ -640,10 +641,10 @@ def test_the_next_write_removes_leftovers_of_killed_writers_and_reads_do_not_wai
         os.utime(temp, (time.time() - 61, time.time() - 61))
     pauses: list[float] = []
     monkeypatch.setattr(time, "sleep", pauses.append)
-    assert cursor.read(str(path)).count is None
+    assert cursor.read(shared_files, str(path)).count is None
     assert pauses == []
     recent.write_bytes(b"3 1-1")
-    assert cursor.read(str(path)).count is None
+    assert cursor.read(shared_files, str(path)).count is None
     assert pauses  # somebody may be about to rename it
     replace_file(str(path), b"4 1-1")
     assert sorted(path.parent.iterdir()) == [path, recent, another]
@@ -651,6 +652,6 @@ def test_the_next_write_removes_leftovers_of_killed_writers_and_reads_do_not_wai
 
 def test_an_absent_or_unreadable_cursor_is_0(world: World) -> None:
     world.folder.ensure()
-    assert cursor.read(world.folder.cursor("b")).count is None
+    assert cursor.read(shared_files, world.folder.cursor("b")).count is None
     Path(world.folder.cursor("b")).mkdir()
-    assert cursor.read(world.folder.cursor("b")).count is None
+    assert cursor.read(shared_files, world.folder.cursor("b")).count is None

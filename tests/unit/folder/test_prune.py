@@ -27,6 +27,7 @@ from sotbus.folder.mailbox import blocks, cursor, reader
 from sotbus.folder.mailbox import prune as pruning
 from sotbus.folder.mailbox.reader import take_snapshot
 from sotbus.folder.settings import Settings
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message, plain_lines
 
 OVERLAY = "22 1 0:40 / / rw - overlay overlay rw\n"
@@ -101,10 +102,10 @@ def test_prune_removes_only_lines_that_a_poll_would_not_show(mailbox: Mailbox, t
     all_lines = lines(5)
     mailbox.lay(all_lines)
     mailbox.cursor.write_text(text)
-    expected = take_snapshot(str(mailbox.inbox), cursor.Cursor.parse(text))
+    expected = take_snapshot(shared_files, str(mailbox.inbox), cursor.Cursor.parse(text))
     mailbox.prune()
     assert mailbox.inbox.read_bytes() == b"\n" * kept_from + b"".join(all_lines[kept_from:])
-    found = take_snapshot(str(mailbox.inbox), cursor.Cursor.parse(text))
+    found = take_snapshot(shared_files, str(mailbox.inbox), cursor.Cursor.parse(text))
     assert (found.offset, found.total, found.lines) == (expected.offset, expected.total, expected.lines)
 
 
@@ -147,12 +148,12 @@ def test_counts_and_hashes_are_right_for_every_cursor_that_there_may_be(
     text = mailbox.cursor.read_text()
     later = [cursor.written_form(n, choices[n - 1][:-1]).decode() for n in range(max(count, 1), len(choices) + 1)]
     path = str(mailbox.inbox)
-    before = [take_snapshot(path, cursor.Cursor.parse(one)) for one in (text, *later)]
+    before = [take_snapshot(shared_files, path, cursor.Cursor.parse(one)) for one in (text, *later)]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(blocks, "BLOCK_BYTES", block)
         patch.setattr(plain_lines, "WORTH_BYTES", worth)
         plan = mailbox.prune()
-    after = [take_snapshot(path, cursor.Cursor.parse(one)) for one in (text, *later)]
+    after = [take_snapshot(shared_files, path, cursor.Cursor.parse(one)) for one in (text, *later)]
     facts = [(one.offset, one.total, one.lines, one.cut_back, one.last) for one in before]
     assert [(one.offset, one.total, one.lines, one.cut_back, one.last) for one in after] == facts
     data = mailbox.inbox.read_bytes()

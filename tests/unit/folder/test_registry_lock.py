@@ -20,6 +20,7 @@ from sotbus.folder.lock import holder
 from sotbus.folder.lock.holder import Holder, link_record
 from sotbus.folder.registry.lock import RegistryLock
 from sotbus.folder.settings import Settings
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = [
     pytest.mark.never_rerun,
@@ -87,11 +88,11 @@ def test_a_process_with_the_same_record_does_not_take_the_others_link_for_its_ow
             taken.append(False)
             with monkeypatch.context() as patch:  # the other one is at its link, its temp file still there
                 patch.setattr(holder, "remove_quietly", str)
-                taken[0] = link_record(target, home, record)
+                taken[0] = link_record(shared_files, target, home, record)
         real(source, target)
 
     monkeypatch.setattr(os, "link", link)
-    assert link_record(target, home, record) is False
+    assert link_record(shared_files, target, home, record) is False
     assert taken == [True]
 
 

@@ -18,6 +18,7 @@ from sotbus.errors import FilingFailed, InboxLockHeld
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.managers import acquire
 from sotbus.folder.mailbox.inbox import Batch, Inbox
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = pytest.mark.never_rerun
 
@@ -130,17 +131,17 @@ def test_a_reader_does_not_keep_a_torn_tail(inbox: Inbox) -> None:
 @pytest.mark.parametrize("exclusive", [True, False])
 def test_a_waiter_switches_to_a_recreated_lock_file(exclusive: bool, tmp_path: Path) -> None:
     path = str(tmp_path / "a.lock")
-    first = acquire(path, exclusive=True, bound_s=0, polling=False)
-    with in_thread(lambda: acquire(path, exclusive=exclusive, bound_s=0.3, polling=False)) as errors:
+    first = acquire(shared_files, path, exclusive=True, bound_s=0, polling=False)
+    with in_thread(lambda: acquire(shared_files, path, exclusive=exclusive, bound_s=0.3, polling=False)) as errors:
         deadline = time.monotonic() + LATE_S
         while not any(thread.name == "sotbus-flock" for thread in threading.enumerate()):
             assert time.monotonic() < deadline
         os.unlink(path)
-        second = acquire(path, exclusive=True, bound_s=0, polling=False)
+        second = acquire(shared_files, path, exclusive=True, bound_s=0, polling=False)
         first.release()
     assert [type(error) for error in errors] == [LockTimeoutError]
     second.release()
-    acquire(path, exclusive=True, bound_s=LATE_S, polling=False).release()
+    acquire(shared_files, path, exclusive=True, bound_s=LATE_S, polling=False).release()
 
 
 def test_a_repeatedly_removed_lock_file_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -154,7 +155,7 @@ def test_a_repeatedly_removed_lock_file_times_out(tmp_path: Path, monkeypatch: p
 
     monkeypatch.setattr(fcntl, "flock", removed)
     with pytest.raises(LockTimeoutError):
-        acquire(path, exclusive=True, bound_s=0.0, polling=False)
+        acquire(shared_files, path, exclusive=True, bound_s=0.0, polling=False)
 
 
 def test_a_repeatedly_removed_inbox_is_reported_as_a_held_lock(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,6 +19,7 @@ from sotbus.client.session.outbox import Outbox
 from sotbus.folder.mailbox import reader
 from sotbus.folder.mailbox.blocks import read_signature
 from sotbus.folder.registry.registry import RegistryFile
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.stored_message import StoredMessage
 
 FOREIGN = f"other:{OTHER}:-:-:1:1\n"
@@ -97,8 +98,8 @@ def watches_the_registry(world):
 
 
 def watches_a_cursor(world):
-    signature = read_signature(world.folder.cursor("b"))
-    return lambda: signature in (None, read_signature(world.folder.cursor("b")))
+    signature = read_signature(shared_files, world.folder.cursor("b"))
+    return lambda: signature in (None, read_signature(shared_files, world.folder.cursor("b")))
 
 
 @pytest.mark.parametrize("operation", [joins, leaves, sends, polls, watches_the_registry, watches_a_cursor])

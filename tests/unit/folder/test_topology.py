@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from support.world import LOCAL, MACHINE, NFS, World
 
 from sotbus.api import BoxFacts, FolderDelivery
+from sotbus.comm import Box
 from sotbus.config.loader import Config
 from sotbus.errors import FilingFailed
 from sotbus.folder.settings import NO_TOPOLOGY, Topology
@@ -25,15 +26,19 @@ ON_A_DISK = (LOCAL, "local x")
 # Which role
 
 
+def box_named(host: str) -> Box:
+    return Box(host, host, None, None)
+
+
 @pytest.mark.spec("S65")
 @pytest.mark.parametrize("identity", IDENTITIES)
 @pytest.mark.parametrize("own_folder", [False, True])
 def test_without_a_topology_every_box_is_the_hub_whatever_its_mount(identity: str | None, own_folder: bool) -> None:
     alone = Topology(None, own_folder)
-    assert alone.role(identity, "vm") == Role.HUB
+    assert alone.role(identity, box_named("vm")) == Role.HUB
     assert not alone.configured
-    assert not alone.is_linked(identity, "vm")
-    assert alone.described(identity, "vm") == ""
+    assert not alone.is_linked(identity, box_named("vm"))
+    assert alone.described(identity, box_named("vm")) == ""
 
 
 @pytest.mark.spec("S65")
@@ -44,17 +49,17 @@ def test_the_box_that_the_topology_names_is_the_hub_whatever_its_mount_and_its_c
     named: str, host: str, identity: str | None
 ) -> None:
     topology = Topology(named)
-    assert topology.role(identity, host) == Role.HUB
-    assert not topology.is_linked(identity, host)
-    assert topology.described(identity, host) == "this box is the folder's hub"
+    assert topology.role(identity, box_named(host)) == Role.HUB
+    assert not topology.is_linked(identity, box_named(host))
+    assert topology.described(identity, box_named(host)) == "this box is the folder's hub"
 
 
 @pytest.mark.spec("S65")
 @pytest.mark.parametrize("topology", [Topology("far"), Topology(relayed=True), Topology("far", relayed=True)])
 @pytest.mark.parametrize("identity", ON_A_DISK)
 def test_a_box_whose_folder_is_on_its_own_disk_is_its_hub_and_a_linked_box(topology: Topology, identity: str) -> None:
-    assert topology.role(identity, "vm") == Role.HUB
-    assert topology.is_linked(identity, "vm")
+    assert topology.role(identity, box_named("vm")) == Role.HUB
+    assert topology.is_linked(identity, box_named("vm"))
 
 
 @pytest.mark.spec("S65")
@@ -63,16 +68,16 @@ def test_a_box_whose_folder_is_on_its_own_disk_is_its_hub_and_a_linked_box(topol
     "identity", [NFS, NONE_AT, "none", "ceph mon:/", "", None, "local", f"Local {MACHINE}", f" local {MACHINE}"]
 )
 def test_any_other_box_is_a_guest(topology: Topology, identity: str | None) -> None:
-    assert topology.role(identity, "vm") == Role.GUEST
-    assert not topology.is_linked(identity, "vm")
+    assert topology.role(identity, box_named("vm")) == Role.GUEST
+    assert not topology.is_linked(identity, box_named("vm"))
 
 
 @pytest.mark.parametrize("identity", IDENTITIES)
 def test_a_box_configured_to_own_its_folder_is_its_hub_on_any_mount(identity: str | None) -> None:
     topology = Topology("far", own_folder=True)
-    assert topology.role(identity, "vm") == Role.HUB
-    assert topology.is_linked(identity, "vm")
-    assert not topology.is_linked(identity, "far")
+    assert topology.role(identity, box_named("vm")) == Role.HUB
+    assert topology.is_linked(identity, box_named("vm"))
+    assert not topology.is_linked(identity, box_named("far"))
 
 
 @pytest.mark.parametrize(
@@ -81,12 +86,12 @@ def test_a_box_configured_to_own_its_folder_is_its_hub_on_any_mount(identity: st
 )
 def test_another_name_is_another_box(named: str, host: str) -> None:
     assert not Topology(named).names(host)
-    assert Topology(named).role(NFS, host) == Role.GUEST
+    assert Topology(named).role(NFS, box_named(host)) == Role.GUEST
 
 
 def test_an_empty_hub_or_host_name_never_matches() -> None:
     assert not Topology("").configured
-    assert Topology("", relayed=True).role(NFS, "") == Role.GUEST
+    assert Topology("", relayed=True).role(NFS, box_named("")) == Role.GUEST
 
 
 # Where it comes from
@@ -125,7 +130,7 @@ def test_a_named_hub_or_an_endpoint_is_a_topology(
     ],
 )
 def test_the_role_description_includes_the_hub_name(topology: Topology, identity: str | None, said: str) -> None:
-    assert topology.described(identity, "vm") == said
+    assert topology.described(identity, box_named("vm")) == said
 
 
 # The hub's name in the config is a host's name

@@ -16,6 +16,7 @@ from sotbus.folder.mailbox.cursor import Cursor, cksum
 from sotbus.folder.mailbox.reader import take_snapshot
 from sotbus.folder.registry import handles
 from sotbus.machine.mounts import find_mount
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 
 
@@ -84,7 +85,7 @@ def test_lock_identity(case: dict[str, Any]) -> None:
 def test_cursor(case: dict[str, Any], tmp_path: Path) -> None:
     inbox = tmp_path / "a.jsonl"
     inbox.write_bytes(case["inbox"].encode())
-    seen = take_snapshot(str(inbox), Cursor.parse(case["cursor"] or ""))
+    seen = take_snapshot(shared_files, str(inbox), Cursor.parse(case["cursor"] or ""))
     assert (seen.offset, seen.cut_back, seen.total) == (case["offset"], case["note"], case["total"])
     assert sum(message.counts(line, case["handle"]) for line in seen.lines) == case["unread"]
     whole = case["inbox"].encode().split(b"\n")[:-1]

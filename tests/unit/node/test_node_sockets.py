@@ -39,6 +39,7 @@ from sotbus.node.sockets.node_lock import (
     lock_path,
     read_running,
 )
+from sotbus.plugin.defaults import shared_files
 
 
 @pytest.fixture
@@ -283,7 +284,7 @@ def test_renewing_a_claim_recreates_only_the_removed_lock_files(place: Place, so
 def test_a_socket_in_the_comm_folder_does_not_block_the_queue_of_registry_writers(place: Place) -> None:
     place.comm.chmod(0o700)
     lock = place.take(socket=place.comm / "sotbus.sock")
-    with wait_for_head(str(place.comm), deadline=0) as head:
+    with wait_for_head(shared_files, str(place.comm), deadline=0) as head:
         assert head.fd >= 0
     lock.release()
 

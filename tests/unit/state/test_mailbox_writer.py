@@ -31,6 +31,7 @@ from sotbus.folder.mailbox import inbox as inbox_module
 from sotbus.folder.mailbox.search import parse_message_id
 from sotbus.folder.settings import NO_TOPOLOGY, Settings
 from sotbus.machine import shared_thread
+from sotbus.plugin.defaults import shared_files
 from sotbus.protocols import Filing, Receipt
 from sotbus.state.filing import batch as group_commit
 from sotbus.state.filing.batch import (
@@ -159,7 +160,7 @@ class Ask:
 @contextmanager
 def held(world: World, handle: str = "b") -> Iterator[Callable[[], None]]:
     """The inbox lock is another's; gives the call that makes it let go."""
-    lock = managers.acquire(world.folder.inbox_lock(handle), exclusive=True, bound_s=0, polling=True)
+    lock = managers.acquire(shared_files, world.folder.inbox_lock(handle), exclusive=True, bound_s=0, polling=True)
     try:
         yield lock.release
     finally:

@@ -21,7 +21,7 @@ from sotbus.folder.lock.managers import NONE, fresh_read_doubt, is_fallback
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin import unused_locks
 from sotbus.plugin.default_locks import FlockManager
-from sotbus.plugin.defaults import file_systems
+from sotbus.plugin.defaults import file_systems, shared_files
 from sotbus.plugin.guard import GuardedLockManager
 from sotbus.wire.kinds import Role
 
@@ -56,7 +56,7 @@ def lock_manager(place: Place) -> Check:
             f"{manager.plugin} cannot take a lock: {cause}", "check its settings, and any server that it needs"
         )
     text = manager.identity
-    if declared.named_in(manager.identity):
+    if declared.named_in(file_systems, manager.identity):
         text += ": the config declares that its locks work between machines; there is no fence"
     elif is_fallback(manager.identity):
         text += ": locks apply only to processes on this machine"
@@ -202,7 +202,7 @@ def registry_lock(place: Place) -> Check:
             f"stop all older clients, then run: rmdir {shlex.quote(path)}",
         )
     try:
-        line = read_first_line(path)
+        line = read_first_line(shared_files, path)
     except FileNotFoundError:
         return ok("free")
     except OSError as error:
@@ -280,7 +280,7 @@ def _predates_boot(place: Place) -> bool:
 def _holder(place: Place) -> Holder:
     """Return the registry lock's holder. *Errors*: :class:`NotChecked` if the lock is free or names no holder."""
     try:
-        holder = parse(read_first_line(place.folder.registry_lock))
+        holder = parse(read_first_line(shared_files, place.folder.registry_lock))
     except FileNotFoundError as error:
         raise NotChecked("the lock is free") from error
     except OSError as error:

@@ -307,7 +307,7 @@ def files_itself(place: Place) -> bool:
 
 
 def _is_linked(place: Place) -> bool:
-    return place.topology.is_linked(place.identity, place.box.declared_host)
+    return place.topology.is_linked(place.identity, place.box)
 
 
 def _listens(place: Place) -> bool:

@@ -23,6 +23,7 @@ from sotbus.machine.processes import pid_namespace
 from sotbus.machine.runtime_folder import peer_credentials
 from sotbus.node import keeper, systemd
 from sotbus.node.preflight import Severity
+from sotbus.plugin.defaults import shared_files
 
 PROGRAM_WAIT_S = 10.0
 
@@ -59,7 +60,7 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
         return fault(f"the node cannot start, because {shlex.join(launch['command'])} fails: {failure}", SETUP)
     if refused := autostart.refusal(client):
         return (fault if is_needed or launch else warning)(f"no node is running: {refused[0]}", refused[1])
-    if not record.node and read_pool(config_folder(place.environ)):
+    if not record.node and read_pool(shared_files, config_folder(place.environ)):
         return ok("no node is running yet; the first agent on this host of the login pool starts one")
     is_used = is_needed or launch or find_state_folder(client)[1]
     is_default = {"state": not config.node_state, "socket": not (config.node_socket or config.node_agent_socket)}

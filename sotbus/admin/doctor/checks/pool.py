@@ -10,13 +10,13 @@ from sotbus.config.pool import LoginPool, members, read_pool
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE
 from sotbus.machine.text import quoted
-from sotbus.plugin.defaults import file_systems
+from sotbus.plugin.defaults import file_systems, shared_files
 
 
 def login_pool(place: Place) -> Check:
     """Describe the pool, and report agents that nothing can wake because their host has no node."""
     folder, host = config_folder(place.environ), place.box.declared_host
-    pool, set_up = read_pool(folder), autostart.hosts_set_up(folder)
+    pool, set_up = read_pool(shared_files, folder), autostart.hosts_set_up(folder)
     if host in set_up and (stranded := _stranded_agents(place, set_up)):
         other = next(iter(stranded.values()))
         agents = some([f"@{handle} on {name}" for handle, name in stranded.items()])

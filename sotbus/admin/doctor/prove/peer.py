@@ -149,8 +149,9 @@ def lock_managers(pair: Pair) -> Check:
     lacking = " and ".join(label for party, label in parties if party.on_trial)
     if not lacking:
         return ok(f"{manager} on both")
+    setting = declared.setting(declared.named_in(file_systems, manager))
     remedy = (
-        f"set {declared.setting(declared.named_in(manager))} in the config of {lacking}; then run 'sotbus init' on "
+        f"set {setting} in the config of {lacking}; then run 'sotbus init' on "
         "the box that wrote the lock record, and restart the nodes and agents"
     )
     if pair.parties[0].boot == pair.parties[1].boot:
@@ -175,7 +176,7 @@ def mount_advice(parties: Sequence[BoxDescription], labels: Sequence[str]) -> st
     """Return advice on how to mount the folder so that locks work between the two boxes."""
     source = parties[0].source
     if _share_lock_manager(parties):
-        if name := declared.named_in(parties[0].lock_manager):
+        if name := declared.named_in(file_systems, parties[0].lock_manager):
             return (
                 f"leave [comm] shared_locks unset until the locks of {name} work between machines; meanwhile, run "
                 "'sotbus link' to send all mail through one box"
@@ -184,7 +185,7 @@ def mount_advice(parties: Sequence[BoxDescription], labels: Sequence[str]) -> st
     steps, usual = [], file_systems.for_sharing()
     for party, label in zip(parties, labels, strict=True):
         kind = file_systems.of_type(party.fstype)
-        if declared.named_in(party.lock_manager):
+        if declared.named_in(file_systems, party.lock_manager):
             if parties[0].fstype == parties[1].fstype:
                 continue
         elif file_systems.of_lock(party.lock_manager).network:

@@ -29,6 +29,7 @@ from sotbus.admin.doctor.checks.box import loadable
 from sotbus.admin.doctor.place import Place
 from sotbus.admin.doctor.prove import peer, probe, round_trip
 from sotbus.cli.doctor import place_here
+from sotbus.comm import Box
 from sotbus.config.loader import Config
 from sotbus.errors import ConfigError, PluginError, RegistryUnreadable
 from sotbus.folder.folder import Folder, SharedFiles
@@ -36,7 +37,6 @@ from sotbus.folder.lock.holder import own_record
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.folder.registry.lock import RegistryLock
 from sotbus.folder.settings import NO_TOPOLOGY, Topology
-from sotbus.machine.box import Box
 from sotbus.wire.message import stamp
 
 pytestmark = pytest.mark.quick
@@ -45,13 +45,16 @@ DOCS = ROOT / "docs" / "doctor.md"
 OTHER_MACHINE = "f" * 32
 HOLDS_AND_DIES = """
 import os, sys
-from sotbus.machine.box import Box
 from sotbus.folder.folder import Folder
 from sotbus.folder.registry.lock import RegistryLock
 boot = open("/proc/sys/kernel/random/boot_id").read().strip()
 RegistryLock(Folder(sys.argv[1]), Box("vm", "vm", sys.argv[2], boot, sys.argv[3])).hold(5)
 os._exit(0)
 """
+
+
+def box_named(host: str) -> Box:
+    return Box(host, host, None, None)
 
 
 @pytest.fixture(scope="module")
@@ -520,7 +523,7 @@ def test_a_guest_is_never_told_to_write_a_record_that_its_own_machine_once_wrote
 def test_a_hub_is_told_to_renew_its_record_or_to_begin_another(seeded: World, topology: Topology) -> None:
     check = differing(seeded, f"nfs4 srv:/x\n{MACHINE}\n", topology)
     assert "this machine's lock manager before a remount" in check.text
-    assert topology.described(f"local {MACHINE}", "vm") in check.text
+    assert topology.described(f"local {MACHINE}", box_named("vm")) in check.text
     assert check.remedy == RUN
     check = differing(seeded, f"nfs4 srv:/x\n{OTHER_MACHINE}\n", topology)
     assert check.remedy == f"stop every daemon that uses the folder, rm {seeded.folder.manager_record}; then {RUN}"

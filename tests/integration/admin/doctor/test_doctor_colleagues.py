@@ -11,6 +11,7 @@ from support.world import until
 from sotbus.config import peers_edit
 from sotbus.config.key_file import KeyPair
 from sotbus.config.peers import Peer
+from sotbus.plugin.defaults import shared_files
 
 
 def checks(site):
@@ -106,7 +107,7 @@ def test_a_grant_that_does_not_count_is_a_warning_with_its_reason(federation, na
     hub.trust(bob)
     if entry is not None:
         keys = {"public_key": other.key.public, "allow": TALK} | entry
-        peers_edit.put(hub.peers_file, Peer(other.user, other.host, **keys))
+        peers_edit.put(shared_files, hub.peers_file, Peer(other.user, other.host, **keys))
     hub.grant_all_boxes(bob, other)
     found = findings(hub)["all-boxes"]
     assert found["status"] == "ok"

@@ -14,6 +14,7 @@ from support.setup_home import SYSTEMCTL, UNIT, setup_home
 
 from sotbus.config import loader, peers, peers_edit
 from sotbus.config.key_file import KeyPair
+from sotbus.plugin.defaults import shared_files
 
 
 @pytest.fixture
@@ -87,7 +88,7 @@ def test_the_plan_to_remove_a_hub_says_that_its_spokes_lose_each_other(homes):
 
     def plan_with(user, host, **keys):
         entry = peers.Peer(user, host, KeyPair.new().public, allow=("send",), **keys)
-        peers_edit.put(str(vm.config.with_suffix(".peers.toml")), entry)
+        peers_edit.put(shared_files, str(vm.config.with_suffix(".peers.toml")), entry)
         return vm.run("setup", "--remove", status=2)
 
     plan_with("bob", "lab")
@@ -125,7 +126,7 @@ def test_a_colleague_on_the_host_of_an_own_box_does_not_take_its_address(homes):
     vm, lab = homes
     own = peers.Peer("me", "lab", KeyPair.new().public, allow=("send",), same_user=True, address="tcp://127.0.0.1:1")
     vm.write(vm.config.with_suffix(".peers.toml"), "")
-    peers_edit.put(str(vm.config.with_suffix(".peers.toml")), own)
+    peers_edit.put(shared_files, str(vm.config.with_suffix(".peers.toml")), own)
     assert 'nickname me.lab "lab"' in vm.run("link", "--accept", invite(lab, "--no-listen"), *listening(), "--yes")
     assert "held -> trainer@me.lab" in vm.run("send", "--from", "me", "trainer@lab", "hello")
 

@@ -12,6 +12,7 @@ from sotbus.admin.link import invitation
 from sotbus.admin.link.facts import LinkFacts
 from sotbus.config import peers, peers_edit
 from sotbus.config.key_file import KeyPair
+from sotbus.plugin.defaults import shared_files
 
 KEYS = {user: KeyPair.new().public for user in ("bob", "cy")}
 
@@ -97,7 +98,7 @@ def test_a_single_y_links_without_the_grant(home, typed, is_granted):
 @pytest.mark.parametrize("command", ["link", "keys"])
 def test_a_stale_grant_does_not_revive(home, command):
     accept(home, [line("bob"), line("cy")], "--all-boxes", "--yes")
-    peers_edit.remove(peers_file(home), "bob.lab")
+    peers_edit.remove(shared_files, peers_file(home), "bob.lab")
     if command == "link":
         accept(home, [], "--yes")
     else:

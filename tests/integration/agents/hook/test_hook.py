@@ -26,6 +26,7 @@ from sotbus.errors import FolderError
 from sotbus.folder.mailbox.cursor import Cursor
 from sotbus.folder.mailbox.reader import take_snapshot
 from sotbus.plugin.base_harness import UnknownHarness
+from sotbus.plugin.defaults import shared_files
 from sotbus.plugin.harnesses import harness_named
 from sotbus.wire import message
 from sotbus.wire.hook_events import BOUNDS_S
@@ -343,7 +344,7 @@ def test_quiet_and_expired_mail_asks_for_no_attention(
     line = {"from": "b", "to": "a", "repo": "r", "msg": 'says "quiet"', "ts": "2026-01-01T00:00:00Z", "sotbus": more}
     others = {**line, "to": "c", "sotbus": {}}
     (tmp_path / "inbox").write_text("".join(json.dumps(one) + "\n" for one in (others, line, others)))
-    seen = take_snapshot(str(tmp_path / "inbox"), Cursor(None, "", ""))
+    seen = take_snapshot(shared_files, str(tmp_path / "inbox"), Cursor(None, "", ""))
     assert needs_attention(seen, "a", time.time()) == asks_for_it
     assert needs_attention(seen, "c", time.time())
     assert not needs_attention(seen, "d", time.time())

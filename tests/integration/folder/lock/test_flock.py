@@ -18,6 +18,7 @@ from support.world import until
 
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError
 from sotbus.folder.lock.managers import acquire
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = [
     pytest.mark.usefixtures("nothing_left_open"),
@@ -40,7 +41,7 @@ def test_the_lock_excludes_other_processes_and_is_released_on_kill(path: str) ->
     held = FORK.Event()
 
     def hold() -> None:
-        lock = acquire(path, exclusive=True, bound_s=10, polling=False)
+        lock = acquire(shared_files, path, exclusive=True, bound_s=10, polling=False)
         held.set()
         signal.pause()
         lock.release()
@@ -49,9 +50,9 @@ def test_the_lock_excludes_other_processes_and_is_released_on_kill(path: str) ->
     with running(process):
         assert held.wait(30)
         with pytest.raises(LockTimeoutError):
-            acquire(path, exclusive=False, bound_s=0, polling=True)
+            acquire(shared_files, path, exclusive=False, bound_s=0, polling=True)
     process.close()
-    acquire(path, exclusive=True, bound_s=30, polling=False).release()
+    acquire(shared_files, path, exclusive=True, bound_s=30, polling=False).release()
 
 
 # ---- forks: a child shares the open files of its parent, and with them the locks (flock(2))
@@ -76,7 +77,7 @@ def forked(work: Callable[[], object] = signal.pause) -> Iterator[int]:
 
 def is_free(path: str) -> bool:
     try:
-        acquire(path, exclusive=True, bound_s=0, polling=True).release()
+        acquire(shared_files, path, exclusive=True, bound_s=0, polling=True).release()
     except LockTimeoutError:
         return False
     return True
@@ -84,12 +85,12 @@ def is_free(path: str) -> bool:
 
 @pytest.mark.parametrize("gives_up", [True, False])
 def test_a_child_forked_while_a_lock_is_waited_for_does_not_keep_it(path: str, gives_up: bool) -> None:
-    lock = acquire(path, exclusive=True, bound_s=0, polling=False)
+    lock = acquire(shared_files, path, exclusive=True, bound_s=0, polling=False)
     got: list[FileLock] = []
 
     def wait() -> None:
         try:
-            got.append(acquire(path, exclusive=True, bound_s=0.02 if gives_up else 30, polling=False))
+            got.append(acquire(shared_files, path, exclusive=True, bound_s=0.02 if gives_up else 30, polling=False))
         except LockTimeoutError:
             return
 
@@ -113,7 +114,7 @@ def test_a_killed_holder_releases_the_lock_although_its_child_lives(path: str) -
     receiver, sender = os.pipe()
 
     def hold() -> None:
-        acquire(path, exclusive=True, bound_s=0, polling=False)
+        acquire(shared_files, path, exclusive=True, bound_s=0, polling=False)
         with forked() as child:
             os.write(sender, f"{child}\n".encode())
             signal.pause()
@@ -125,13 +126,13 @@ def test_a_killed_holder_releases_the_lock_although_its_child_lives(path: str) -
     os.close(sender)
     try:
         os.kill(child, 0)
-        acquire(path, exclusive=True, bound_s=10, polling=False).release()
+        acquire(shared_files, path, exclusive=True, bound_s=10, polling=False).release()
     finally:
         os.kill(child, signal.SIGKILL)
 
 
 def test_a_forked_child_that_leaves_the_block_does_not_unlock_for_its_parent(path: str) -> None:
-    with acquire(path, exclusive=True, bound_s=0, polling=False) as lock:
+    with acquire(shared_files, path, exclusive=True, bound_s=0, polling=False) as lock:
         pid = os.fork()
         if pid == 0:
             other = os.open("/dev/null", os.O_RDONLY)  # has the lock's number now
@@ -147,12 +148,12 @@ def test_a_forked_child_that_leaves_the_block_does_not_unlock_for_its_parent(pat
 
 def test_a_forked_child_does_not_rely_on_its_parents_waiter_thread(path: str) -> None:
     """It has none of its parent's threads."""
-    lock = acquire(path, exclusive=True, bound_s=0, polling=False)
+    lock = acquire(shared_files, path, exclusive=True, bound_s=0, polling=False)
     with pytest.raises(LockTimeoutError):
-        acquire(path, exclusive=True, bound_s=0.01, polling=False)
+        acquire(shared_files, path, exclusive=True, bound_s=0.01, polling=False)
 
     def wait() -> None:
-        acquire(path, exclusive=True, bound_s=30, polling=False).release()
+        acquire(shared_files, path, exclusive=True, bound_s=30, polling=False).release()
 
     process = FORK.Process(target=wait)
     with running(process):
@@ -163,7 +164,7 @@ def test_a_forked_child_does_not_rely_on_its_parents_waiter_thread(path: str) ->
 
 
 def test_a_program_that_inherits_all_descriptors_does_not_hold_the_lock(path: str) -> None:
-    lock = acquire(path, exclusive=True, bound_s=0, polling=False)
+    lock = acquire(shared_files, path, exclusive=True, bound_s=0, polling=False)
     with subprocess.Popen(["sleep", "60"], close_fds=False) as program:
         try:
             os.close(lock.fd)  # as a kill does

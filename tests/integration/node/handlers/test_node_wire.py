@@ -17,6 +17,7 @@ from support.world import until
 
 from sotbus.folder.lock import managers
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin.defaults import shared_files
 
 MIB = 1 << 20
 SENT = {"from": "projA-vm", "to": "far", "repo": "daemon", "msg": "/slash msg"}
@@ -419,7 +420,7 @@ def test_raw_bytes_after_a_frame_are_skipped(nodes: NodeWorld, node: NodeProcess
 
 def test_a_message_stays_filed_if_its_client_disconnects_early(nodes: NodeWorld, node: NodeProcess) -> None:
     with (
-        managers.acquire(nodes.folder.inbox_lock("far"), exclusive=True, bound_s=0, polling=False),
+        managers.acquire(shared_files, nodes.folder.inbox_lock("far"), exclusive=True, bound_s=0, polling=False),
         nodes.wire() as wire,
     ):
         wire.say(HELLO + FILE)

@@ -22,6 +22,7 @@ from sotbus.folder.mailbox import cursor
 from sotbus.folder.mailbox.reader import take_snapshot
 from sotbus.folder.protocols import LockManager
 from sotbus.machine.processes import ProcessId
+from sotbus.plugin.defaults import shared_files
 from sotbus.protocols import Filing, Receipt
 from sotbus.state.filing.writer import FolderWriter
 from sotbus.state.sessions import subagents
@@ -175,7 +176,7 @@ def texts(mail: AddressNode, kind: str, key: str) -> list[str]:
 def unread(mail: AddressNode) -> list[str]:
     """What the subagent has not read."""
     folder = mail.targets["subagent"].folder
-    seen = take_snapshot(folder.inbox(f"{U}/a1"), cursor.read(folder.cursor(f"{U}/a1")))
+    seen = take_snapshot(shared_files, folder.inbox(f"{U}/a1"), cursor.read(shared_files, folder.cursor(f"{U}/a1")))
     return [json.loads(line)["msg"] for line in seen.lines]
 
 

@@ -16,6 +16,7 @@ from support.paths import TESTS
 from support.world import ENTRY, until
 
 from sotbus.config import peers_edit
+from sotbus.plugin.defaults import shared_files
 
 pytestmark = pytest.mark.never_rerun
 
@@ -197,7 +198,7 @@ def test_each_message_that_cannot_be_delivered_gets_one_notice_with_the_reason(f
     assert writer.send("nobody@laptop", "lost", "--key", "k")["error"] == "not_found"  # the key is free again
     stop(laptop, desk)
     reasons[writer.send("reader@laptop")["id"]] = "unlinked"
-    peers_edit.remove(desk.peers_file, laptop.name)
+    peers_edit.remove(shared_files, desk.peers_file, laptop.name)
     desk.process.tell(signal.SIGHUP)
 
     until(lambda: notices.extend(writer.mail()) or len(notices) >= len(reasons))

@@ -15,6 +15,7 @@ from sotbus.config.pool import VERSION, LoginPool, card_path, matches, pool_path
 from sotbus.config.pool_cards import trust_members
 from sotbus.errors import ConfigError, UsageError
 from sotbus.machine import confinement
+from sotbus.plugin.defaults import shared_files
 
 FIELDS = {
     "hosts": "login*",
@@ -104,7 +105,7 @@ def test_a_login_that_was_adopted_into_a_job_counts_as_part_of_it(monkeypatch, g
 def test_an_invalid_or_newer_file_is_refused_with_a_remedy(tmp_path, content):
     documents.write(pool_path(str(tmp_path)), json.dumps(content))
     with pytest.raises(ConfigError, match=r"pool\.json cannot be used") as raised:
-        read_pool(str(tmp_path))
+        read_pool(shared_files, str(tmp_path))
     assert "--pool" in raised.value.hint
 
 
@@ -120,7 +121,7 @@ def test_a_bad_card_does_not_keep_the_other_hosts_out(tmp_path):
     documents.write(card_path(folder, "b"), "not TOML")
     good = publish(folder, "c", "guest")
     with pytest.raises(ConfigError, match=r"b\.toml"):
-        trust_members(folder, "a")
+        trust_members(shared_files, folder, "a")
     assert peers.read(peers.peers_file(folder, "a")) == (good.with_rights("oversee"),)
 
 
@@ -131,8 +132,8 @@ def test_an_existing_entry_gains_no_right(tmp_path, allow, role):
     path = peers.peers_file(folder, "a")
     publish(folder, "a", "hub", "tcp://a:7710")
     card = publish(folder, "b", "guest")
-    peers_edit.put(path, replace(card, allow=allow, role=role))
-    trust_members(folder, "a")
+    peers_edit.put(shared_files, path, replace(card, allow=allow, role=role))
+    trust_members(shared_files, folder, "a")
     assert peers.read(path) == (replace(card, allow=allow),)
 
 
@@ -141,9 +142,9 @@ def test_a_new_key_and_port_keep_the_users_changes_to_an_entry(tmp_path):
     path, old = peers.peers_file(folder, "b"), publish(folder, "a", "hub", "tcp://a:7710")
     for host in "bc":
         publish(folder, host, "guest")
-    peers_edit.put(path, replace(old, nickname="first", view=True))
+    peers_edit.put(shared_files, path, replace(old, nickname="first", view=True))
     new = publish(folder, "a", "hub", "tcp://a:7711")
-    trust_members(folder, "b")
+    trust_members(shared_files, folder, "b")
     assert peers.read(path) == (replace(new, nickname="first"),)
 
 
@@ -156,4 +157,4 @@ def test_a_host_with_the_home_at_another_path_reads_its_own_paths(tmp_path, conf
 
     folder = f"{tmp_path}/{config}/sotbus"
     documents.write(pool_path(folder), json.dumps({"version": VERSION, **FIELDS, "node": node("/export/ann")}))
-    assert read_pool(folder).node == node(str(tmp_path))
+    assert read_pool(shared_files, folder).node == node(str(tmp_path))
