@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from sotbus.cli.parser import Parser
     from sotbus.client.node import NodeClient
-    from sotbus.wire.show import Place, Question, Shown
+    from sotbus.wire.show import Question, SessionPlace, Shown
 
 POLL_S = 1.0
 """Seconds between two looks at the session during ``--wait``."""
@@ -203,7 +203,7 @@ def _describe_places(found: Found, title: str) -> Iterator[str]:
         yield escaped(f"{title}: {way}")
 
 
-def _tmux_command(place: Place) -> str:
+def _tmux_command(place: SessionPlace) -> str:
     """Return the command that shows a pane of this box. A tmux client cannot attach to its own server again."""
     if os.environ.get("TMUX", "").startswith(f"{place.tmux_socket},"):
         return shlex.join(["tmux", "switch-client", "-t", place.tmux_pane])

@@ -16,7 +16,7 @@ class Question(Result):
     text: str = ""
 
 
-class Place(Result):
+class SessionPlace(Result):
     """A terminal in which a session may be shown: its process, and in tmux the server's socket and the pane."""
 
     pid: int
@@ -40,7 +40,7 @@ class Shown(Session):
     said_at: float = 0.0
     at_work: bool = False
     folder: str = ""
-    places: list[Place] = []
+    places: list[SessionPlace] = []
     owes: list[Question] = []
     awaits: list[Question] = []
 

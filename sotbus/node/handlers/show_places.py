@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.session.unprompted import list_terminals
 from sotbus.machine.processes import environ_at_start
 from sotbus.plugin.defaults import ancestry, read_process
-from sotbus.wire.show import Place
+from sotbus.wire.show import SessionPlace
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 MAX_PLACES = 5
 
 
-def find_places(session: RegisteredSession, processes: Processes, client: Client) -> list[Place]:
+def find_places(session: RegisteredSession, processes: Processes, client: Client) -> list[SessionPlace]:
     """Return the terminal of a running session. This blocks.
 
     A daemon's conversation cannot be traced to its terminal, so it gets each of that program's in its project.
@@ -26,7 +26,7 @@ def find_places(session: RegisteredSession, processes: Processes, client: Client
     if not pid:
         return []
     if processes.is_contained(session.process):  # its variables describe the container
-        return [Place(pid=pid)]
+        return [SessionPlace(pid=pid)]
     pids = [pid]
     if session.shared and not _has_terminal(pid, processes.proc):
         wanted = session.harness, session.cwd
@@ -42,9 +42,9 @@ def _has_terminal(pid: int, proc: str) -> bool:
     return process is not None and bool(process.terminal)
 
 
-def _describe(pid: int, proc: str) -> Place:
+def _describe(pid: int, proc: str) -> SessionPlace:
     """Name a process's pane only if that is its terminal. An editor or a daemon may have inherited the variables."""
-    place = Place(pid=pid)
+    place = SessionPlace(pid=pid)
     environ = environ_at_start(pid, proc)
     socket, _, server = environ.get("TMUX", "").rpartition(",")[0].rpartition(",")
     family = ancestry(pid, proc)
