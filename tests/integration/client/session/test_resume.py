@@ -23,6 +23,7 @@ from sotbus.client.session.recipient_note import judge_holder
 from sotbus.client.session.resume import Resumable
 from sotbus.client.session.resume_prompt import RESUMED
 from sotbus.client.session.spawn import Spawn
+from sotbus.client.session.states import Restricted
 from sotbus.errors import SlotTaken, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
 
@@ -96,7 +97,7 @@ def ran_restricted(client, *options, **fields):
     """Leave the record and the restrictions of an agent that was killed. ``fields`` then change only the record."""
     variables = {"CLAUDE_CONFIG_DIR": "/strict"}
     restrictions.store(client, ran(client), restrictions.Restrictions(options, variables, client.project.root))
-    ran(client, **{"restrictions": restrictions.STORED, **fields})
+    ran(client, **{"restrictions": Restricted.STORED, **fields})
 
 
 @pytest.mark.quick
@@ -111,7 +112,7 @@ def test_restrictions_are_repeated_once_and_with_the_last_mode(client):
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("forged", [{"restrictions": restrictions.NONE}, {"mode": "bypassPermissions"}])
+@pytest.mark.parametrize("forged", [{"restrictions": Restricted.NO}, {"mode": "bypassPermissions"}])
 def test_a_changed_record_lifts_no_restriction(client, forged):
     ran_restricted(client, ["--restricted"], **forged)
     assert Resumable(client, "api", []).command[3:-2] == ["--restricted"]
