@@ -120,7 +120,7 @@ async def test_the_node_takes_no_path_and_no_new_session_from_a_containers_recor
     agent = night.agent("api")
     [session] = state.sessions.instances.running()
     agent.hook(transcript="/transcript", gate="/hook-gate")
-    assert state.reconciler.current(session).gate == "/hook-gate"
+    assert state.reconciler.current(session).hooks.gate == "/hook-gate"
 
     monkeypatch.setattr(state.sessions.instances.processes, "is_contained", lambda _process: True)
     record = state.reconciler.current(session)
