@@ -55,7 +55,7 @@ def run_resume(given: Namespace) -> int:
     return _change(PauseAction.RESUME, given)
 
 
-def _change(action: str, given: Namespace) -> int:
+def _change(action: PauseAction, given: Namespace) -> int:
     if bool(given.name) == given.all:
         raise UsageError(f"{action}: give either a session's name or --all", hint="run 'sotbus recipients' for names")
     if given.node and "@" in (given.name or "").lstrip("@"):

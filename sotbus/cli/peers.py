@@ -48,7 +48,7 @@ def run_peers(given: Namespace) -> int:
 
 
 def _lines(peer: PeerStatus) -> Iterator[str]:
-    state = [peer.state]
+    state: list[str] = [peer.state]
     if peer.round_trip_s is not None:
         if peer.version:  # a peer that refuses the greeting states none
             state.append(f"sotbus {peer.version}")

@@ -105,9 +105,9 @@ class MailView:
         """Return the reader of everybody's mailboxes, without the mail in the node's store."""
         return BoxReader(self._list_folders(), lambda _: None, self._warn)
 
-    def _list_folders(self) -> dict[str, Client]:
+    def _list_folders(self) -> dict[RecipientKind, Client]:
         state, is_announced = find_state_folder(self.client)
-        folders: dict[str, Client] = {RecipientKind.HANDLE: self.client}
+        folders = {RecipientKind.HANDLE: self.client}
         if is_announced or not is_foreign_state(self.client, state):
             folders |= {kind: self.client.with_folder(StateMail(DEFAULTS, state, kind)) for kind in FOLDERS}
         return folders

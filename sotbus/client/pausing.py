@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.own_boxes import Answer, ask_about, ask_box, ask_boxes, list_boxes
 from sotbus.errors import SotbusError
+from sotbus.wire.actions import PauseAction
 from sotbus.wire.boxes import is_plain_word
 from sotbus.wire.operations import PauseRequest
 from sotbus.wire.oversight import OwnBox
@@ -19,12 +20,12 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Paused
 
 
-def change_one(node: NodeClient, action: str, name: str, selector: str = "") -> list[Answer[Paused]]:
+def change_one(node: NodeClient, action: PauseAction, name: str, selector: str = "") -> list[Answer[Paused]]:
     """Do ``pause`` or ``resume`` to the session with this name or address. *Errors*: SotbusError."""
     return [Answer(*ask_about(node, name, partial(PauseRequest, action), selector))]
 
 
-def change_all(node: NodeClient, action: str, selector: str = "") -> list[Answer[Paused]]:
+def change_all(node: NodeClient, action: PauseAction, selector: str = "") -> list[Answer[Paused]]:
     """Do it to every agent on all boxes, or on the one that ``selector`` names. *Errors*: SotbusError.
 
     A host that has agents in a shared home, and no link, gets an answer with an error: mail still reaches them.
@@ -39,7 +40,7 @@ def change_all(node: NodeClient, action: str, selector: str = "") -> list[Answer
     return answers + [_not_linked(host, action) for host in sorted(filter(is_plain_word, unlinked))]
 
 
-def _change_rest(node: NodeClient, action: str, answer: Answer[Paused]) -> Answer[Paused]:
+def _change_rest(node: NodeClient, action: PauseAction, answer: Answer[Paused]) -> Answer[Paused]:
     """Go on with a box that has more agents than one request has time for. After an error, the result is partial."""
     box, result, _ = answer
     while result is not None and result.stopped_after:
@@ -52,7 +53,7 @@ def _change_rest(node: NodeClient, action: str, answer: Answer[Paused]) -> Answe
     return answer._replace(result=result)
 
 
-def _not_linked(host: str, action: str) -> Answer[Paused]:
+def _not_linked(host: str, action: PauseAction) -> Answer[Paused]:
     hint = f"run 'sotbus {action} --all' there"
     error = SotbusError("its agents share a comm folder with yours, but no link leads to it", hint=hint)
     return Answer(OwnBox(node=host, box=host), error=error)

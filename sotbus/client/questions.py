@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 NOT_RUN = "error: the request ended before the service began it, and will not run"
 
-VERDICTS: dict[str, str] = {
+VERDICTS = {
     ReceiptState.WILL_NOT_RUN: "It had not begun the request, and will not run it.",
     ReceiptState.MAY_HAVE_BEGUN: "It may have begun the request; if not, it will not run it.",
 }

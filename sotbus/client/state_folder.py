@@ -15,6 +15,7 @@ from sotbus.folder.folder import Folder, SharedFiles, make_folders, replace_file
 from sotbus.folder.lock.managers import FileLockManager
 from sotbus.machine.box import DefaultPlugins
 from sotbus.machine.files import error_reason
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from sotbus.folder.protocols import LockManager
@@ -31,7 +32,7 @@ class Located(Protocol):
     settings: Settings
 
 
-FOLDERS = {"instance": "instance", "service": "service", "subagent": "turn"}
+FOLDERS = {RecipientKind.INSTANCE: "instance", RecipientKind.SERVICE: "service", RecipientKind.SUBAGENT: "turn"}
 """The subfolder of ``mail/`` for each kind of recipient."""
 
 SERVED_FILE = "comm-folder"
@@ -112,7 +113,7 @@ def _announcement(client: Located) -> str:
     return f"{client.folder.state}/state-folder.{client.box.declared_host}"
 
 
-def mail_root(state: str, kind: str) -> str:
+def mail_root(state: str, kind: RecipientKind) -> str:
     """Return the path of the :class:`StateMail` for one kind of recipient."""
     return f"{state}/mail/{FOLDERS[kind]}"
 
@@ -126,7 +127,7 @@ class StateMail(Folder):
 
     __slots__ = ()
 
-    def __init__(self, plugins: DefaultPlugins, state: str, kind: str) -> None:
+    def __init__(self, plugins: DefaultPlugins, state: str, kind: RecipientKind) -> None:
         super().__init__(mail_root(state, kind), plugins=plugins)
         self.inboxes = self.cursors = self.state = self.root
         disk = next(

@@ -215,7 +215,7 @@ def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:
     return row
 
 
-def address_on(node: str, text: str, kind: str) -> str:
+def address_on(node: str, text: str, kind: RecipientKind) -> str:
     """Return an address from a peer in its usual form, or ``""`` unless it names this kind of recipient on ``node``."""
     try:
         address = parse(text)
@@ -225,7 +225,7 @@ def address_on(node: str, text: str, kind: str) -> str:
     return str(Address(address.recipient, node)) if is_valid else ""
 
 
-def is_kind(kind: str, recipient: Recipient) -> bool:
+def is_kind(kind: RecipientKind, recipient: Recipient) -> bool:
     """Return whether a recipient's name is valid for the given kind of recipient."""
     if isinstance(recipient, Name):
         return (

@@ -24,7 +24,7 @@ from sotbus.state.messages.lines import id_on_links
 from sotbus.state.messages.receipts import MAX_NOTE, STATES, message_state
 from sotbus.wire import message
 from sotbus.wire.address import Address, parse
-from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.label import clean
 from sotbus.wire.operations import FileRequest
 from sotbus.wire.peer_operations import LEFT_TO_OTHER, NOT_LIVE, PeerAck, PeerMessage, PeerSend
@@ -381,7 +381,7 @@ class Remote:
         """
         if (peer := _peer_of(crossing)) == ANY_BOX:
             raise Unavailable("no box confirmed delivery")
-        origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
+        origin = {"kind": SenderKind.NONE, "id": crossing.sender, "node": crossing.origin}
         request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient, withdraw)
         receipt = await self._links.call(peer, request, deadline - trio.current_time())
         is_filed = any(fact.state == ReceiptState.FILED for fact in receipt.facts)

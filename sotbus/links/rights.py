@@ -200,7 +200,7 @@ def list_targets_on(peer: Peer, node: KnownNode) -> set[str]:
     return {str(address.recipient) for address in addresses if address.node and select(address.node, [node])}
 
 
-def may_reach(peer: Peer, node: KnownNode, kind: str, key: str, *aliases: str) -> bool:
+def may_reach(peer: Peer, node: KnownNode, kind: RecipientKind, key: str, *aliases: str) -> bool:
     """Return whether a peer's ``targets`` setting allows it to reach a recipient on ``node``.
 
     A subagent is allowed if its parent session is.

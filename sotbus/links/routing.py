@@ -366,7 +366,7 @@ class Router:
             may_forward = peer.same_user and peer.may(FORWARD) and not hop.forwarded and not peer.is_called(inbox.node)
         return self.nodes.explicit(inbox, forwarding=True) if may_forward else None
 
-    def is_target(self, peer: Peer, kind: str, key: str, snapshot: RegistrySnapshot) -> bool:
+    def is_target(self, peer: Peer, kind: RecipientKind, key: str, snapshot: RegistrySnapshot) -> bool:
         """Check whether a peer may see and reach a recipient. A session matches by its ID or its handle."""
         if peer.targets is None:
             return True

@@ -133,7 +133,7 @@ def link_statuses(links: Links, reports: LinkReports) -> list[LinkStatus]:
     """
     now = trio.current_time()
 
-    def row(name: str, role: str, way: str, address: str | None, since: float | None) -> LinkStatus:
+    def row(name: str, role: Role, way: LinkWay, address: str | None, since: float | None) -> LinkStatus:
         reported = reports.of(name) if role != Role.LINK else {}
         trip_s = reported.get("round_trip_s")
         problem = links.greetings.problems.get(name) if role != Role.LINK else None
@@ -172,7 +172,9 @@ def link_statuses(links: Links, reports: LinkReports) -> list[LinkStatus]:
     found = []
     for name, peer in sorted(links.peers.items()):
         since = min(links.up.get(name, {}).values(), default=None)
-        found.append(row(name, peer.role, LinkWay.DIALLED if peer.address else LinkWay.DIALS_IN, peer.address, since))
+        found.append(
+            row(name, Role(peer.role), LinkWay.DIALLED if peer.address else LinkWay.DIALS_IN, peer.address, since)
+        )
     return found + [daemon_row(name, daemon) for name, daemon in sorted(links.linked_daemons().items())]
 
 
@@ -219,7 +221,7 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
     return PeerStatus(
         node=peer.name,
         nickname=peer.nickname or "",
-        role=peer.role,
+        role=Role(peer.role),
         address=peer.address or "",
         state=LinkState.DOWN if trip_s is None else LinkState.UP,
         detail=detail,

@@ -218,7 +218,7 @@ class View:
             down = Unavailable(f"cannot query {node} ({listing.answer.detail})")
             return ResolveResult(to if self._links.is_up(node) else down, steps)
         rule, best = rank(looked_up(wanted), listing.claims())
-        if not best:
+        if rule is None:
             return ResolveResult(NotFound(f"{node} has no recipient {bounded(str(wanted))}", hint=LIST_HINT), steps)
         return _resolution(wanted, choose(wanted, node, rule, best), [*steps, ("rule", rule)])
 

@@ -243,7 +243,7 @@ class Line(NamedTuple):
 
     name: str
     text: str
-    level: str = ""
+    level: Severity = Severity.NONE
     hint: str = ""
 
 

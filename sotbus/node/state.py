@@ -111,7 +111,7 @@ class State:
     shared_mutes: SharedMutes
     wakes: WakeHistory
     attempts: Attempts
-    targets: Mapping[str, WriteTarget]
+    targets: Mapping[RecipientKind, WriteTarget]
     hand_over: HandOver
     receipts: Receipts
     askers: Askers
@@ -235,7 +235,12 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
 
 
 def _open_index(
-    setup: Setup, store: Store, instances: Instances, client: Client, targets: Mapping[str, WriteTarget], node: str
+    setup: Setup,
+    store: Store,
+    instances: Instances,
+    client: Client,
+    targets: Mapping[RecipientKind, WriteTarget],
+    node: str,
 ) -> MessageIndex:
     folders = {**{kind: target.folder for kind, target in targets.items()}, RecipientKind.HANDLE: client.folder}
     clients = {kind: client.with_folder(folder) for kind, folder in folders.items()}
@@ -286,7 +291,9 @@ def _warn_of_lost_state(before: str, folder: str, store: Store, instances: Insta
         log.warning("store rebuilt", count=len(instances.sessions), reason=LOST)
 
 
-def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, WriteTarget]:
+def open_mailboxes(
+    state: str, store: Store, settings: Settings, limit: UnreadLimit
+) -> dict[RecipientKind, WriteTarget]:
     """Create the mail folders in the node's state folder, and return a write target for each kind of mailbox.
 
     This also finds out which of the previous run's interrupted writes reached their mailboxes.

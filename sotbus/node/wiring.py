@@ -130,7 +130,7 @@ class Bus:
     """The parts that deliver mail and wake its recipients."""
 
     router: Router
-    writers: Mapping[str, FolderWriter]
+    writers: Mapping[RecipientKind, FolderWriter]
     pipeline: Pipeline
     counters: Counters
     waiters: Waiters
@@ -245,7 +245,7 @@ def build_parts(
 # The bus
 
 
-def _build_bus(state: State, router: Router, writers: Mapping[str, FolderWriter], log: EventLog) -> Bus:
+def _build_bus(state: State, router: Router, writers: Mapping[RecipientKind, FolderWriter], log: EventLog) -> Bus:
     """Build the send pipeline, and the parts that act on the mail that it files or holds."""
     counters = Counters(warn=log.warning)
     waiters = Waiters()
@@ -280,7 +280,7 @@ def _build_bus(state: State, router: Router, writers: Mapping[str, FolderWriter]
 
 
 def _build_pipeline(
-    state: State, router: Router, writers: Mapping[str, FolderWriter], waiters: Waiters
+    state: State, router: Router, writers: Mapping[RecipientKind, FolderWriter], waiters: Waiters
 ) -> tuple[Pipeline, HeldMail]:
     """Build the stages of a send. Return the pipeline, and the mail that it holds for unreachable nodes."""
     config = state.setup.config

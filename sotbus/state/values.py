@@ -18,7 +18,7 @@ from sotbus.machine.times import MAX_WHOLE_S
 from sotbus.protocols import Filing
 from sotbus.wire.address import Address, Name, Subagent
 from sotbus.wire.deadline import LONGEST_S, UNTIL, Moment
-from sotbus.wire.kinds import Proof, RecipientKind, SenderKind, SendOutcome
+from sotbus.wire.kinds import Proof, RecipientKind, Role, SenderKind, SendOutcome
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.label import clean, shown
 from sotbus.wire.message import ASK, FROM_SERVICE, TO_NAME
@@ -80,7 +80,6 @@ CLIENTS = frozenset([CallerKind.SESSION, CallerKind.DAEMON])
 class Indexed(NamedTuple):
     """An entry of the node's message index, which finds a message's mailbox and line by the message's ID.
 
-    :param kind: the mailbox's kind; see :mod:`sotbus.wire.resolve.local`.
     :param mailbox: the handle, ID or service name that identifies the mailbox.
     :param number: the line number, starting at 1. It never changes.
     :param offset: the line's last known byte offset.
@@ -97,7 +96,7 @@ class Indexed(NamedTuple):
     """
 
     message_id: str
-    kind: str
+    kind: RecipientKind
     mailbox: str
     number: int
     offset: int
@@ -115,14 +114,9 @@ class Indexed(NamedTuple):
 class Sender(NamedTuple):
     """The sender of a message or request, as identified by the node.
 
-    :param kind: ``instance``, ``service``, ``subagent``, ``anonymous`` or ``claimed``. An instance is a session that is
-        known by its ID; a claimed sender gave a name that nobody verified.
     :param node: the node that identified the sender: this one, or the peer that sent the request.
     :param handle: the sender's handle, or ``""``.
     :param repo: the sender's project name, as listed with its handle.
-    :param proof: how a subagent was identified: ``SAID`` if its session named it, or ``TOOL`` if the ID of a tool call
-        revealed it. For an anonymous sender, ``USER`` if it is a process of its node's user. For the person's
-        inbox, ``PERSON``.
     :param is_remote: whether the sender is on another node, which has verified the sender's identity.
     :param mailboxes: the kind and key of each mailbox that the sender owns. Looking them up may need I/O, so they are
         only filled in for requests about received messages.
@@ -136,16 +130,16 @@ class Sender(NamedTuple):
     :param public_label: the label for other users, if ``label`` is private; otherwise None.
     """
 
-    kind: str
+    kind: SenderKind
     recipient: Recipient
     node: str
     label: str = ""
     handle: str = ""
     repo: str = "daemon"
-    proof: str = ""
+    proof: Proof = Proof.NONE
     is_remote: bool = False
-    mailboxes: frozenset[tuple[str, str]] = frozenset()
-    former: tuple[tuple[str, str, str], ...] = ()
+    mailboxes: frozenset[tuple[RecipientKind, str]] = frozenset()
+    former: tuple[tuple[RecipientKind, str, str], ...] = ()
     joined: str = FOREVER
     remote_handle: str = ""
     is_service: bool = False
@@ -238,7 +232,7 @@ class Sender(NamedTuple):
         )
         return self.has_sent(message) or self.has_received(message) or is_for_subagent
 
-    def child(self, child: Child, proof: str) -> Sender:
+    def child(self, child: Child, proof: Proof) -> Sender:
         """Return the sender for one of this session's subagents. Replies go to its unique ID, not to its name."""
         recipient = Subagent(child.parent, child.agent_id)
         return Sender(SenderKind.SUBAGENT, recipient, self.node, clean(child.name) or "", repo=self.repo, proof=proof)
@@ -315,7 +309,7 @@ class Dispatch(NamedTuple):
     """
 
     message_id: str
-    kind: str
+    kind: RecipientKind
     mailbox: str
     address: str
     waits: str
@@ -505,8 +499,7 @@ class Outgoing:
 class Caller:
     """The client or node that made a request.
 
-    :param kind: ``AGENT`` for a client of ``agent.sock``, ``HTTP`` for an HTTP client, or one of ``CLIENTS`` for a
-        client of the main socket. For another node, it is the role that this node gives that node.
+    :param kind: for another node, the role that this node gives it.
     :param waits_s: the seconds after which the caller gives up.
     :param bound_s: the seconds within which this node must have its response ready.
     :param process: the calling process, for a client of ``agent.sock``.
@@ -518,7 +511,7 @@ class Caller:
     :param answers_to: see :class:`Sender`.
     """
 
-    kind: str
+    kind: CallerKind | Role
     name: str
     waits_s: float
     bound_s: float
@@ -549,7 +542,7 @@ class Operation(Generic[S, R]):
     """
 
     name: str
-    callers: frozenset[str]
+    callers: frozenset[CallerKind | Role]
     read: Callable[[Mapping[str, Any]], R]
     handler: Handler[S, R]
     bound_s: float

@@ -101,7 +101,7 @@ class Notice(NamedTuple):
     text: str
     fields: str
     at: float
-    state: str
+    state: NoticeState
     why: str
     replaces: str
 
@@ -111,7 +111,7 @@ class UncopiedNotice(NamedTuple):
 
     id: int
     at: float
-    state: str
+    state: NoticeState
     target: str
     fields: str
 

@@ -416,7 +416,7 @@ class LocalSessions:
             boxes.append(Mailbox(self._mail.clients[RecipientKind.INSTANCE], entry.instance))
         return self._with_mail(row, boxes)
 
-    def _row(self, kind: str, address: str, state: str) -> Session:
+    def _row(self, kind: RecipientKind, address: str, state: str) -> Session:
         return Session(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)
 
     def _with_mail(self, row: Session, boxes: Sequence[Mailbox]) -> Local:

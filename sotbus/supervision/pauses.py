@@ -49,7 +49,9 @@ class Pauses:
         with suppress(OSError):
             self._reconciler.edit(session, lambda record: record.budget.refund(woken_at))
 
-    def change(self, action: str, instance: str, after: str, within_s: float) -> tuple[list[RegisteredSession], str]:
+    def change(
+        self, action: PauseAction, instance: str, after: str, within_s: float
+    ) -> tuple[list[RegisteredSession], str]:
         """Pause or resume the running session with this ID, or every running agent if the ID is ``""``.
 
         Each takes a sync. So they are changed in the order of their IDs, from the one that follows ``after``, until
@@ -87,7 +89,7 @@ class Pauses:
             raise Unavailable(f"cannot {action} {name}: it has no record", hint="run 'sotbus join' in it")
         return changed, ""
 
-    def _is_chosen(self, session: RegisteredSession, action: str, instance: str) -> bool:
+    def _is_chosen(self, session: RegisteredSession, action: PauseAction, instance: str) -> bool:
         if instance:
             is_meant = _id(session) == instance
         else:  # a terminal is paused only by name

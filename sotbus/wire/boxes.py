@@ -4,6 +4,7 @@ import re
 from enum import StrEnum
 
 from sotbus.wire.fields import Request, Result
+from sotbus.wire.kinds import Role
 from sotbus.wire.results import Need, Session
 
 
@@ -81,8 +82,8 @@ class BoxContact(Result):
     """
 
     node: str
-    role: str
-    outcome: str
+    role: Role | str
+    outcome: ContactOutcome
     transport: str = ""
     version: str = ""
     detail: str = ""
@@ -147,11 +148,11 @@ class NeedsRequest(Request[Needs], op="sotbus.needs", for_agents=False):
 class PeerBox(Request[BoxReport], op="box", for_agents=False):
     """A request for the report of another node of the same user."""
 
-    work: str = ""
+    work: WorkScope = WorkScope.NONE
 
 
 class PeerSpokeBoxes(Request[BoxContacts], op="spoke_boxes", for_agents=False):
     """A spoke's request that its hub ask the user's other spokes for their reports."""
 
-    work: str = ""
+    work: WorkScope = WorkScope.NONE
     wait_s: float = 0.0

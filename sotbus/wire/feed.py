@@ -65,7 +65,7 @@ class FeedRow(Result):
     place: str
     weight: int
     link_id: str = ""
-    part: str = ""
+    part: RunPart = RunPart.NONE
     from_program: bool = False
     to_program: bool = False
 

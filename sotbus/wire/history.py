@@ -7,6 +7,7 @@ from dataclasses import field
 from enum import StrEnum
 
 from sotbus.wire.fields import Request, Result
+from sotbus.wire.kinds import RecipientKind
 
 NO_END = 1e18
 """A position after all stored mail, and the end of a period that has not ended."""
@@ -52,7 +53,7 @@ class StoredMailRequest(Request[StoredPage], op="stored_mail"):
     :param words: going backwards, the node may leave out the messages that have none of these, in any case.
     """
 
-    kind: str
+    kind: StoredKind
     position: float
     backwards: bool = False
     words: list[str] = field(default_factory=list)
@@ -64,7 +65,7 @@ class MailboxPart(Result):
     That holds only if the file still has this ``checksum`` before ``end``. Otherwise it must read all.
     """
 
-    kind: str
+    kind: RecipientKind
     stem: str
     offsets: list[int] = []
     end: int = 0

@@ -21,6 +21,7 @@ class RecipientKind(StrEnum):
 class SenderKind(StrEnum):
     """The kind of a sender. One that can get a reply has the value of its :class:`RecipientKind`."""
 
+    NONE = ""  # a sender that is only compared with that of a message
     INSTANCE = "instance"
     SERVICE = "service"
     SUBAGENT = "subagent"

@@ -15,9 +15,6 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Listed
 
 
-INBOX = "inbox"
-"""The state of a person's inbox, which is listed as a service."""
-
 PERSON = "person"
 """The kind by which such an inbox is described to people and agents."""
 

@@ -10,6 +10,7 @@ from typing import Any
 from sotbus.errors import BadRequest, Refused
 from sotbus.machine.text import quoted
 from sotbus.wire import results
+from sotbus.wire.actions import Boundary, Farewell, MuteAction, PauseAction, ServiceAction
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.message import check_sender
 from sotbus.wire.message_fields import check_fields
@@ -245,7 +246,7 @@ class ReleaseRequest(Request[Result], op="release"):
     ``ended`` is ``closed`` if the agent program reported that it closed the conversation, and otherwise ``released``.
     """
 
-    ended: str = "released"
+    ended: Farewell = Farewell.RELEASED
 
 
 class EndProbeRequest(Request[Result], op="end_probe"):
@@ -263,7 +264,7 @@ class ServiceRequest(Request[results.Services], op="service"):
     HTTP client that presents it acts as the service.
     """
 
-    action: str
+    action: ServiceAction
     name: str = ""
     pid: int = 0
     start: int = 0
@@ -284,7 +285,7 @@ class TurnRequest(Request[results.Bound], op="turn"):
     Repeating a request has no effect. A turn also ends with its session's process.
     """
 
-    action: str
+    action: Boundary
     agent_id: str
     name: str = ""
 
@@ -295,7 +296,7 @@ class ToolRequest(Request[Result], op="tool"):
     In between, messages sent with this tool use's ``id`` are attributed to the subagent.
     """
 
-    action: str
+    action: Boundary
     id: str
     agent_id: str = ""
 
@@ -444,7 +445,7 @@ class PauseRequest(Request[results.Paused], op="pause"):
     :param after: begin after the agent with this ID; see :class:`results.Paused`.
     """
 
-    action: str
+    action: PauseAction
     address: str = ""
     everyone: bool = False
     after: str = ""
@@ -467,7 +468,7 @@ class MuteRequest(Request[results.Mutes], op="mute"):
     :param for_s: how many seconds the mute lasts; 0 means until it is removed.
     """
 
-    action: str
+    action: MuteAction
     address: str = ""
     for_s: int = 0
 

@@ -9,6 +9,7 @@ class ReceiptState(StrEnum):
     HELD = "held"  # waiting on its sender's node for another node
     RETURNED = "returned"  # no longer held, and given back to its sender
     UNCONFIRMED = "unconfirmed"  # sent to a node that has never said whether it filed it; only in histories
+    NOT_FILED = "not filed"  # its write has failed
     FILED = "filed"
     HANDED_OVER = "handed over"
     SHOWN = "shown"

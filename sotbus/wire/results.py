@@ -5,6 +5,11 @@ from typing import Any
 
 from sotbus.machine.text import ago, counted
 from sotbus.wire.fields import Result
+from sotbus.wire.kinds import RecipientKind, Role
+from sotbus.wire.link_states import LinkCause, LinkState, LinkWay, QueryStatus
+from sotbus.wire.needs import NeedKind
+from sotbus.wire.notices import NoticeState
+from sotbus.wire.receipts import ReceiptState, RequestStage, ReturnReason
 from sotbus.wire.sending import Addressed as Addressed
 from sotbus.wire.sending import NameCheck as NameCheck
 from sotbus.wire.sending import RecipientNote as RecipientNote
@@ -40,14 +45,14 @@ class HeldEntry(Result):
     """
 
     id: str
-    state: str
+    state: ReceiptState
     to: str
     at: str
     detail: str
     from_: str = ""
     text: str = ""
     until: str = ""
-    reason: str = ""
+    reason: ReturnReason | str = ""
     hint: str = ""
     to_name: str = ""
 
@@ -96,9 +101,9 @@ class PeerStatus(Result):
 
     node: str
     nickname: str
-    role: str
+    role: Role
     address: str
-    state: str
+    state: LinkState
     detail: str
     version: str
     round_trip_s: float | None
@@ -114,7 +119,7 @@ class PeerStatus(Result):
     held: HeldSummary | None = None
     all_boxes: bool = False
     all_boxes_granted: bool | None = None
-    cause: str = ""
+    cause: LinkCause | str = ""
     advice: str = ""
 
 
@@ -148,9 +153,9 @@ class LinkStatus(Result):
     """
 
     node: str
-    role: str
+    role: Role
     up: bool
-    way: str = ""
+    way: LinkWay | str = ""
     address: str | None = None
     up_s: float | None = None
     why: str = ""
@@ -163,7 +168,7 @@ class LinkStatus(Result):
     answers_as: str = ""
     hint: str = ""
     held: HeldSummary | None = None
-    cause: str = ""
+    cause: LinkCause | str = ""
     advice: str = ""
 
 
@@ -296,7 +301,7 @@ class WaitEnd(StrEnum):
 
 
 class Woken(Result):
-    why: str
+    why: WaitEnd
 
 
 class Dismissal(Result):
@@ -396,7 +401,7 @@ class NodeAnswer(Result):
     """
 
     node: str
-    status: str
+    status: QueryStatus
     detail: str = ""
     roams: bool = False
     colleague: bool = False
@@ -445,7 +450,9 @@ class Recipients(Result):
     @classmethod
     def joined(cls, pages: "list[Recipients]") -> "Recipients":
         """Merge pages into one result. A node that failed for any page counts as failed."""
-        answers = sorted((answer for page in pages for answer in page.nodes), key=lambda answer: answer.status != "ok")
+        answers = sorted(
+            (answer for page in pages for answer in page.nodes), key=lambda answer: answer.status != QueryStatus.OK
+        )
         whole = cls(recipients=[row for page in pages for row in page.recipients])
         if pages[-1].omitted:
             whole["omitted"] = pages[-1].omitted
@@ -460,7 +467,7 @@ class PrunedMailbox(Result):
     Either it has unread mail, or it could not be examined, and ``problem`` says why.
     """
 
-    kind: str
+    kind: RecipientKind
     key: str
     unread: int
     removed: bool
@@ -514,7 +521,7 @@ class Fact(Result):
     ``reply`` is the ID of the reply, if the state is ``replied``.
     """
 
-    state: str
+    state: ReceiptState
     at: str
     by: str
     reason: str = ""
@@ -542,14 +549,14 @@ class RecipientState(Result):
     jobs: list[str] = []
     reported: bool = False
     offered: bool = False
-    request: str = ""
+    request: RequestStage = RequestStage.NONE
     expires: bool = False
     status: SessionStatus | None = None
 
 
 class Receipt(Result):
     id: str
-    state: str
+    state: ReceiptState
     address: str
     facts: list[Fact]
     recipient: RecipientState | None = None
@@ -652,7 +659,7 @@ class Mutes(Result):
 
 class Link(Result):
     node: str
-    role: str
+    role: Role
     up: bool
     why: str
 
@@ -701,7 +708,7 @@ class Job(Result):
     node: str = ""
     trouble: str = ""
     trouble_hint: str = ""
-    notice: str = ""
+    notice: NoticeState | str = ""
     notice_detail: str = ""
     recipient_absent: bool = False
     dismissed: bool = False
@@ -782,7 +789,7 @@ class Session(Result):
     ``last_words`` and a dialog's ``request`` are untrusted, and only for the person; see :mod:`sotbus.wire.show`.
     """
 
-    kind: str
+    kind: RecipientKind
     address: str
     box: str
     state: str
@@ -832,7 +839,7 @@ class Need(Result):
     ``dismiss_by``. ``has_log`` is true for a failed job whose log is known.
     """
 
-    kind: str
+    kind: NeedKind
     text: str
     cause: str = ""
     age_s: int | None = None

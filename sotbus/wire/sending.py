@@ -8,10 +8,11 @@ from enum import StrEnum
 from typing import NamedTuple, TypedDict
 
 from sotbus.wire.fields import Request, Result
+from sotbus.wire.kinds import RecipientKind, SendOutcome
 
 
 class Addressed(Result):
-    kind: str
+    kind: RecipientKind
     address: str
     live: bool
 
@@ -63,7 +64,7 @@ class SendResult(Result):
     reply that came at once, for a question without ``describe``.
     """
 
-    outcome: str
+    outcome: SendOutcome
     id: str
     to: Addressed
     waits: str = ""

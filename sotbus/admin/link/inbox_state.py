@@ -20,6 +20,7 @@ from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.defaults import shared_files
 from sotbus.plugin.own_node import OwnNode
 from sotbus.wire.fields import convert
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.nodes import KnownNode, select
 
 
@@ -87,7 +88,7 @@ def read(node: NodeControl, memo: Memo) -> InboxState:
 def count_unread(node: NodeControl, name: str) -> int:
     """Count the unread mail in a present or former inbox of this box. *Errors*: SotbusError, OSError."""
     state, key = find_state_folder(node.client)[0], name.lower()
-    folder = StateMail(DEFAULTS, state, "service")
+    folder = StateMail(DEFAULTS, state, RecipientKind.SERVICE)
     if not os.path.exists(folder.inbox(key)) or read_claim(state, key) != PERSON_CLAIM:
         return 0
     return reader.unread(reader.look_at(node.client.with_folder(folder), key, lambda _: None), key)

@@ -23,6 +23,7 @@ from sotbus.plugin.defaults import ancestry
 from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.hook_events import BOUNDS_S
 from sotbus.wire.operations import WaitRequest
+from sotbus.wire.results import WaitEnd
 from sotbus.wire.wording import WAKE
 
 if TYPE_CHECKING:
@@ -104,10 +105,10 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
                     _register_again(call, client)
             elif not isinstance(error, NeedsNode) and not error.outcome_unknown and is_recorded:
                 noted = _note_once(note, noted, error)
-        if why == "woken":
+        if why == WaitEnd.WOKEN:
             _announce(call, client, note)
             return WOKEN
-        if why == "replaced" and not must_repair:  # the watcher of an earlier conversation cannot do that
+        if why == WaitEnd.REPLACED and not must_repair:  # the watcher of an earlier conversation cannot do that
             if load_own_record(client).hooks.watcher != os.getpid():
                 return 0
             continue  # an older watcher reached the node after this one

@@ -19,6 +19,7 @@ from sotbus.folder.mailbox.blocks import (
 from sotbus.folder.mailbox.reader import locked_for_reading
 from sotbus.machine.files import error_reason
 from sotbus.plugin.defaults import shared_files
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -85,7 +86,7 @@ def _skip_blanks(fd: int, end: int) -> int:
 class MailFolder:
     """The folder with one kind of mailbox. A mailbox is named by its *stem*, the file's name without its extension."""
 
-    def __init__(self, kind: str, client: Client) -> None:
+    def __init__(self, kind: RecipientKind, client: Client) -> None:
         self.kind = kind
         self.client = client
         self.path = client.folder.inboxes

@@ -243,7 +243,7 @@ class BoxReader(MailReader):
 
     def __init__(
         self,
-        clients: Mapping[str, Client],
+        clients: Mapping[RecipientKind, Client],
         read_store: Callable[[StoredMailRequest], StoredPage | None],
         warn: Callable[[SotbusError], None],
         locate: Callable[[LocateRequest], MailboxParts | None] = lambda _: None,

@@ -446,7 +446,7 @@ class Top(App[int]):
                     return
         self._status = [StyledLine("Neither its sender nor its recipient is running on this box.")]
 
-    def _pause(self, action: str, selected: Session | None, *, everyone: bool) -> None:
+    def _pause(self, action: PauseAction, selected: Session | None, *, everyone: bool) -> None:
         if everyone:
             self.run_worker(self._ask_to_pause(action, ""))
         elif selected is not None and selected.state == Activity.INBOX:
@@ -458,7 +458,7 @@ class Top(App[int]):
             self._items.move(0)  # keep it selected when its place in the list changes
             self.run_worker(self._ask_to_pause(action, selected.address))
 
-    async def _ask_to_pause(self, action: str, address: str) -> None:
+    async def _ask_to_pause(self, action: PauseAction, address: str) -> None:
         try:
             async with self._pausing:
                 answers = await self._monitor.pause(action, address)

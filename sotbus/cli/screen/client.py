@@ -9,6 +9,7 @@ from sotbus.bus.feed.box_feed import read_events
 from sotbus.client.inbox import InboxClient
 from sotbus.client.pausing import change_all, change_one
 from sotbus.client.show import overview_with_words
+from sotbus.wire.actions import PauseAction
 from sotbus.wire.feed import FeedQuery
 from sotbus.wire.operations import DismissRequest
 
@@ -35,7 +36,7 @@ class TopClient(Monitor):
         """Return the latest messages of this box, oldest first."""
         return await self._call(_read_feed)
 
-    async def pause(self, action: str, address: str = "") -> list[Answer[Paused]]:
+    async def pause(self, action: PauseAction, address: str = "") -> list[Answer[Paused]]:
         """Do ``pause`` or ``resume`` to one session, or without an address to all agents on the user's boxes."""
         if address:
             return await self._call(lambda node: change_one(node, action, address))

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 WIDTH = 80
 """The width to which texts are wrapped if the output is not a terminal."""
 
-STYLES: dict[str, str] = {NeedKind.MAIL: "", NeedKind.UNCHECKED: "yellow"}
+STYLES = {NeedKind.MAIL: "", NeedKind.UNCHECKED: "yellow"}
 
 _NAME = r"[\w.][\w.~:@-]*"
 _FORMS = "|".join(

@@ -9,7 +9,7 @@ from sotbus.client.session.outbox import Outbox
 from sotbus.client.session.self_file import SelfFile
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
-from sotbus.wire.kinds import Proof
+from sotbus.wire.kinds import Proof, SenderKind
 from sotbus.wire.label import ANONYMOUS, SCRIPT, clean_script_name, shown
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ class AnonymousOutbox(Outbox):
         self._name = shown(label, f"{ANONYMOUS}@{node}")
         super().__init__(client)
         origin = {
-            "kind": "anonymous",
+            "kind": SenderKind.ANONYMOUS,
             "id": ANONYMOUS,
             "node": node,
             "label": label,

@@ -70,7 +70,7 @@ The dict is saved when the agent is notified of mail.
 
 def claim_path(state: str, name: str) -> str:
     """Return the path of a service's claim file, which says which process may read the service's mailbox."""
-    return f"{mail_root(state, 'service')}/{name.lower()}{CLAIM_SUFFIX}"
+    return f"{mail_root(state, RecipientKind.SERVICE)}/{name.lower()}{CLAIM_SUFFIX}"
 
 
 def read_claim(state: str, name: str) -> str | None:
@@ -254,7 +254,7 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
 
 def subagent_mailbox(client: Client, agent_id: str) -> Mailbox:
     """Return the mailbox of one of this session's subagents. *Errors*: NotJoined."""
-    folder = StateMail(client.box.plugins, find_state_folder(client)[0], "subagent")
+    folder = StateMail(client.box.plugins, find_state_folder(client)[0], RecipientKind.SUBAGENT)
     return Mailbox(client.with_folder(folder), f"{find_parent_id(client)}/{agent_id}")
 
 
@@ -292,7 +292,7 @@ def _person_mailboxes(client: Client) -> Mailboxes:
 
     name = find_inbox(client).mailbox.lower()
     state, _ = find_state_folder(client)
-    return Mailboxes([Mailbox(client.with_folder(StateMail(client.box.plugins, state, "service")), name)])
+    return Mailboxes([Mailbox(client.with_folder(StateMail(client.box.plugins, state, RecipientKind.SERVICE)), name)])
 
 
 def named_inbox(client: Client, named: str) -> Mailbox:
@@ -370,12 +370,12 @@ def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
         was_ours = still
         return still
 
-    return Mailbox(client.with_folder(StateMail(client.box.plugins, state, "instance")), instance, is_ours)
+    return Mailbox(client.with_folder(StateMail(client.box.plugins, state, RecipientKind.INSTANCE)), instance, is_ours)
 
 
 def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailbox:
     """Return a service's mailbox, which is readable only while the session holds the service."""
-    folder = client.with_folder(StateMail(client.box.plugins, state, "service"))
+    folder = client.with_folder(StateMail(client.box.plugins, state, RecipientKind.SERVICE))
 
     def is_ours() -> bool:
         latest = claim and load_own_record(client).services.get(name, claim)  # the session may register again

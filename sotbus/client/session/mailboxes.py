@@ -22,7 +22,7 @@ def list_mailboxes(
     handles: Iterable[str],
     services: Iterable[str],
     find_entry: Callable[[str], Entry | None] | None,
-) -> list[tuple[str, str]]:
+) -> list[tuple[RecipientKind, str]]:
     """Return ``(kind, name)`` for each mailbox of a session: its handles first, then its IDs, then its services.
 
     :param handles: possible handles of the session, in addition to those in ``record``. They are listed first.

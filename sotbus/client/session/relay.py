@@ -68,7 +68,7 @@ class Relay:
         if (status := _own_status(client)) is not None:
             if status.socket == relay.endpoint.removeprefix("unix:"):  # the node has taken that daemon's place
                 return None
-            roles = [link.role for link in status.links]
+            roles: list[str] = [link.role for link in status.links]
         elif is_listed or (SOCKET in _own_environ(client) and not relay.is_named):
             return None  # the box's own daemon may be another program's, and comes first
         else:

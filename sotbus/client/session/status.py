@@ -14,7 +14,6 @@ from sotbus.client.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.client.session.states import FailureKind, PauseReason
 from sotbus.machine.times import local_minute
 from sotbus.wire.activity import Activity
-from sotbus.wire.listing import DOWN, INBOX, UP
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
@@ -72,7 +71,7 @@ STATES: dict[str, str] = {
     Activity.PARKED: "closed, and reads no mail until it is resumed",
     Activity.ENDED: "no longer running",
     Activity.CLEARED: "in a new conversation, which does not know your message",
-    **dict.fromkeys((INBOX, Activity.PERSON), "a person's inbox; an answer may take hours"),
+    **dict.fromkeys((Activity.INBOX, Activity.PERSON), "a person's inbox; an answer may take hours"),
 }
 """The words that tell a sender each state of its recipient. They follow "is"."""
 
@@ -422,7 +421,7 @@ class Status:
 
         A service stays ``up`` or ``down``, by which listings know it. Its pause is an obstacle.
         """
-        is_outranked = self.doing in (Activity.BLOCKED, Activity.SUSPENDED, Activity.PARKED, UP, DOWN)
+        is_outranked = self.doing in (Activity.BLOCKED, Activity.SUSPENDED, Activity.PARKED, Activity.UP, Activity.DOWN)
         return Activity.PAUSED if self.pause and not is_outranked else self.doing
 
     @property
@@ -473,7 +472,7 @@ class Status:
             return "answer the menu in its own terminal"
         if self.obstacle == ObstacleKind.DOWN and self.pause:
             return f"start the service again, and run 'sotbus resume {name}'"
-        if self.obstacle == ObstacleKind.PAUSED and self.doing == UP:
+        if self.obstacle == ObstacleKind.PAUSED and self.doing == Activity.UP:
             return f"run 'sotbus resume {name}'"
         if self.needs_terminal and self.obstacle in (ObstacleKind.BUDGET, ObstacleKind.PAUSED):
             return f"run 'sotbus resume {name}', and type a prompt into it, since no mail can wake it"
@@ -548,7 +547,7 @@ def judge_service(service: ServiceRun, now: float) -> Status:
 
 
 def _judge_down(service: ServiceRun, now: float) -> Status:
-    status = Status(DOWN, *_service_obstacle(service, now))
+    status = Status(ObstacleKind.DOWN, *_service_obstacle(service, now))
     status.pause = PauseReason.MANUAL if service.is_paused else PauseReason.NONE
     status.delay = "the service is down"
     status.mail_wakes = False
@@ -651,7 +650,7 @@ def _doing(facts: Facts) -> str:
     A ``blocked`` or ``done`` that the agent set with ``sotbus status`` is still shown after its turn has ended.
     """
     if facts.service is not None:
-        return UP
+        return Activity.UP
     declared = declared_state(facts.entry)
     reported = (facts.record.turn.activity if facts.record is not None else "") or declared
     if facts.has_dialog:

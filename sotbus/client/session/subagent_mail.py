@@ -14,6 +14,7 @@ from sotbus.errors import FolderError, NeedsNode, Refused
 from sotbus.machine.files import error_reason, is_there, open_regular
 from sotbus.machine.text import quoted
 from sotbus.wire.address import Subagent, parse
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ def subagent_mailboxes(client: Client, own: Mailboxes) -> Mailboxes:
 
     :param own: the session's own mailboxes, which give its IDs.
     """
-    folder = StateMail(client.box.plugins, find_state_folder(client)[0], "subagent")
+    folder = StateMail(client.box.plugins, find_state_folder(client)[0], RecipientKind.SUBAGENT)
     parents = tuple(f"{box.key}/" for box in own if box.owner is None)
     try:
         names = sorted(os.listdir(folder.root)) if parents else []

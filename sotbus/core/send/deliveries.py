@@ -62,7 +62,12 @@ class Deliveries:
     """
 
     def __init__(
-        self, node: str, links: Links, writers: Mapping[str, FolderWriter], receipts: Receipts, hand_over: HandOver
+        self,
+        node: str,
+        links: Links,
+        writers: Mapping[RecipientKind, FolderWriter],
+        receipts: Receipts,
+        hand_over: HandOver,
     ) -> None:
         self._node = node
         self._links = links

@@ -176,7 +176,7 @@ class Repeats:
         rows = await run_in_thread(read, self._threads)
         return bool(rows)
 
-    async def state(self, sent: Dispatch) -> int:
+    async def state(self, sent: Dispatch) -> IntentState:
         """Return whether an earlier attempt wrote its message: ``FILED``, ``NOT_FILED`` or ``OPEN`` (unknown).
 
         The result is ``OPEN`` also while the write is in progress, and if the message went to another node.

@@ -54,7 +54,7 @@ class SessionMail:
     :param clients: the folder client for each kind of mailbox.
     """
 
-    def __init__(self, clients: Mapping[str, Client], services: ServiceTable, reconciler: Reconciler) -> None:
+    def __init__(self, clients: Mapping[RecipientKind, Client], services: ServiceTable, reconciler: Reconciler) -> None:
         self.clients = clients
         self.summaries = Summaries()
         self._services = services
@@ -84,13 +84,13 @@ class SessionMail:
         """Return the paths of the mailboxes that a session has or had. No I/O."""
         return tuple(self.clients[kind].folder.inbox(key) for kind, key in self.keys(session, None))
 
-    def keys(self, session: RegisteredSession, agents: Mapping[str, Any] | None) -> list[tuple[str, str]]:
+    def keys(self, session: RegisteredSession, agents: Mapping[str, Any] | None) -> list[tuple[RecipientKind, str]]:
         """Return the kind and key of each of a session's mailboxes. This uses cached data and does no I/O."""
         record = self.last_record(session)
         handles = self._reconciler.joined_handles(session)
         return self._list(session, record, handles, agents)
 
-    def current_keys(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[tuple[str, str]]:
+    def current_keys(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[tuple[RecipientKind, str]]:
         """Return the kind and key of each of a session's mailboxes, from fresh data.
 
         Unlike :meth:`keys`, this reads the session's record file and searches the registry, so it finds a handle that
@@ -106,7 +106,7 @@ class SessionMail:
         record: Record | None,
         handles: Iterable[str],
         agents: Mapping[str, Any] | None,
-    ) -> list[tuple[str, str]]:
+    ) -> list[tuple[RecipientKind, str]]:
         if record is None or record.instance != str(session.instance):
             record = _describe(session)
         held = self._services.all_held_by(session.process)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import time
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.core.wake.backlog import extend_backlog, read_backlog
@@ -62,13 +63,13 @@ class _Summary(NamedTuple):
     files: Files | None
 
 
+@dataclass
 class _Known:
     """The summaries of one mailbox, by the reason for a pause. ``appended`` is its version after the node's append."""
 
-    def __init__(self, key: str) -> None:
-        self.key = key
-        self.summaries: dict[str, _Summary] = {}
-        self.appended: Version | None = None
+    key: str
+    summaries: dict[str, _Summary] = field(default_factory=dict)
+    appended: Version | None = None
 
 
 class Summaries:

@@ -99,8 +99,8 @@ class AskedQuestions:
         sent = await self._pipeline.repeats.by_id(message_id)  # it is being written, or was never filed
         if sent is None:
             raise unknown(message_id)
-        words: dict[int, str] = {IntentState.FILED: "filed", IntentState.NOT_FILED: "not filed"}
-        state = words.get(await self._pipeline.repeats.state(sent), "unknown")
+        states = {IntentState.FILED: ReceiptState.FILED, IntentState.NOT_FILED: ReceiptState.NOT_FILED}
+        state = states.get(await self._pipeline.repeats.state(sent), ReceiptState.UNKNOWN)
         return results.Receipt(id=message_id, state=state, address=sent.address, facts=[])
 
     async def _look_up(

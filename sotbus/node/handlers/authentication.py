@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import trio
 
@@ -387,9 +387,10 @@ class Authenticator:
         return await work(await self.with_mailboxes(sender, caller, bound_s))
 
     @staticmethod
-    def _own(sender: Sender) -> set[tuple[str, str]]:
+    def _own(sender: Sender) -> set[tuple[RecipientKind, str]]:
         name = str(sender.recipient)
-        return {(sender.kind, name.lower() if sender.kind == SenderKind.SERVICE else name)}
+        kind = cast(RecipientKind, sender.kind)  # a sender's mailbox has its kind, if it has one
+        return {(kind, name.lower() if sender.kind == SenderKind.SERVICE else name)}
 
     async def with_mailboxes(self, sender: Sender, caller: Caller, bound_s: float) -> Sender:
         """Return a copy of ``sender`` whose ``mailboxes`` field lists the mailboxes in which it receives mail.
@@ -406,7 +407,7 @@ class Authenticator:
         session = self.callers.session(family)
         agents = (await self._router.snapshot(deadline, since=trio.current_time())).agents
 
-        def list_current() -> frozenset[tuple[str, str]]:
+        def list_current() -> frozenset[tuple[RecipientKind, str]]:
             keys = self._mail.current_keys(session, agents) if session else []
             keys = [*keys, *((RecipientKind.INSTANCE, name) for name in self._list_survived(str(sender.recipient)))]
             return frozenset(
@@ -415,7 +416,7 @@ class Authenticator:
 
         return sender._replace(mailboxes=await in_thread(list_current, bound_s, self._threads))
 
-    def _list_former(self, instance: str) -> tuple[tuple[str, str, str], ...]:
+    def _list_former(self, instance: str) -> tuple[tuple[RecipientKind, str, str], ...]:
         """Build ``Sender.former`` for a session. This blocks."""
         instances = self._recipients.instances
         handles: dict[str, str] = {}

@@ -73,9 +73,9 @@ class BoxService:
 
     async def boxes(self, request: BoxesRequest, _: Caller, __: float) -> Boxes:
         """Ask all of the user's boxes how they file mail."""
-        return await self.ask_all("", ASK_S, hub_only=request.hub_only)
+        return await self.ask_all(WorkScope.NONE, ASK_S, hub_only=request.hub_only)
 
-    async def ask_all(self, work: str, wait_s: float, *, hub_only: bool = False) -> Boxes:
+    async def ask_all(self, work: WorkScope, wait_s: float, *, hub_only: bool = False) -> Boxes:
         """Ask all of the user's boxes at once: this node's peers, and through its hub the other spokes.
 
         :param work: see :class:`PeerBox`. This box's own work is not included.
@@ -122,7 +122,7 @@ class BoxService:
         _fit([contact.report for contact in contacts if contact.report])
         return BoxContacts(contacts=contacts)
 
-    def _admit(self, caller: Caller, work: str) -> Peer:
+    def _admit(self, caller: Caller, work: WorkScope) -> Peer:
         """Return the caller's entry.
 
         *Errors*: Refused unless it has ``same_user`` and the right ``list``, and for ``work`` may see all recipients.
@@ -135,7 +135,7 @@ class BoxService:
             raise Refused(f"it limits {peer.name} to some targets", "op_denied")
         return peer
 
-    async def _ask_hub(self, hub: str, found: Boxes, work: str, wait_s: float) -> None:
+    async def _ask_hub(self, hub: str, found: Boxes, work: WorkScope, wait_s: float) -> None:
         """Add the hub's other spokes to ``found``. A hub that cannot ask them may still name them, or have done so."""
         request, bound_s = (PeerSpokeBoxes(work, wait_s * HUB_SHARE), wait_s) if work else (PeerSpokeBoxes(), math.inf)
         async with trio.open_nursery() as nursery:
@@ -151,7 +151,7 @@ class BoxService:
         if not found.unlisted:
             found["unchecked"] = []
 
-    async def _contact_all(self, peers: Iterable[Peer], work: str, wait_s: float) -> list[BoxContact]:
+    async def _contact_all(self, peers: Iterable[Peer], work: WorkScope, wait_s: float) -> list[BoxContact]:
         found: list[BoxContact] = []
 
         async def ask(peer: Peer) -> None:
@@ -198,7 +198,7 @@ class BoxService:
         contact["clash"] = self._links.clash(peer.name)
         return True
 
-    async def _fetch_report(self, peer: Peer, contact: BoxContact, work: str) -> None:
+    async def _fetch_report(self, peer: Peer, contact: BoxContact, work: WorkScope) -> None:
         """Add a peer's report to ``contact``, or the reason why there is none."""
         try:
             response = await self._links.ask(peer.name, PeerBox(work))

@@ -132,7 +132,7 @@ class NodeInbound:
         under_entry = self._links.in_progress.count_for(peer)
         under_entry.value += 1
         try:
-            return await self._charge_and_perform(decoded, self._caller(peer, role, decoded.left_s), age_s)
+            return await self._charge_and_perform(decoded, self._caller(peer, Role(role), decoded.left_s), age_s)
         finally:
             under_entry.value -= 1
 
@@ -200,7 +200,7 @@ class NodeInbound:
             error.subcode = subcodes.OUTDATED
             raise error
 
-    def _caller(self, peer: str, role: str, left_s: float | None) -> Caller:
+    def _caller(self, peer: str, role: Role, left_s: float | None) -> Caller:
         """Build the Caller for a peer's request. ``left_s`` is how long the peer will wait, or None if unknown."""
         if left_s is None:
             return Caller(role, peer, self._links.offer_s, LINK_S)  # assume the shortest timeout of any sender

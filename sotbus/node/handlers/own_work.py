@@ -140,7 +140,7 @@ class OwnWork:
             yield Need(kind=NeedKind.MAIL, text=text, age_s=max(0, age_s(backlog.oldest) or 0), count=backlog.unread)
 
 
-def _stall(kind: str, stall: Stall, is_private: bool) -> Need:
+def _stall(kind: NeedKind, stall: Stall, is_private: bool) -> Need:
     described = wording.describe(stall)
     text = described.text if is_private else f"{stall.name} {stall.why}"
     return Need(

@@ -74,7 +74,7 @@ class Roster:
     :param clients: the folder client for each kind of mailbox.
     """
 
-    def __init__(self, router: Router, clients: Mapping[str, Client], sessions: LocalSessions) -> None:
+    def __init__(self, router: Router, clients: Mapping[RecipientKind, Client], sessions: LocalSessions) -> None:
         self._router = router
         self._recipients = router.recipients
         self._clients = clients
@@ -249,7 +249,7 @@ def _describe_claim(claim: Claim) -> Listed:
     return row
 
 
-def _is_own(kind: str, snapshot: RegistrySnapshot) -> bool:
+def _is_own(kind: RecipientKind, snapshot: RegistrySnapshot) -> bool:
     """Check whether this node lists a kind of recipient to its peers. A comm folder's owner lists its handles."""
     return kind != RecipientKind.HANDLE or not snapshot.guest
 

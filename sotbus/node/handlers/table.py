@@ -361,7 +361,7 @@ class NodeService:
 
 
 def _own(
-    request: type[R], callers: frozenset[str], method: Handler[NodeService, R], bound_s: float = ANSWER_S
+    request: type[R], callers: frozenset[CallerKind | Role], method: Handler[NodeService, R], bound_s: float = ANSWER_S
 ) -> Operation[NodeService, R]:
     return Operation(request.op, callers, request.read, method, bound_s)
 
@@ -385,36 +385,38 @@ def _advising(
 
 
 def _of_agents(
-    request: type[R], callers: frozenset[str], method: Handler[AgentService, R]
+    request: type[R], callers: frozenset[CallerKind | Role], method: Handler[AgentService, R]
 ) -> Operation[NodeService, R]:
     return _own(request, callers, lambda service, *arguments: method(service.handlers.agents, *arguments))
 
 
 def _of_sessions(
-    request: type[R], method: Handler[SessionService, R], callers: frozenset[str] = AGENTS
+    request: type[R], method: Handler[SessionService, R], callers: frozenset[CallerKind | Role] = AGENTS
 ) -> Operation[NodeService, R]:
     return _own(request, callers, lambda service, *arguments: method(service.handlers.sessions, *arguments))
 
 
 def _of_feed(
-    request: type[R], method: Handler[FeedService, R], callers: frozenset[str] = AGENTS
+    request: type[R], method: Handler[FeedService, R], callers: frozenset[CallerKind | Role] = AGENTS
 ) -> Operation[NodeService, R]:
     return _own(request, callers, lambda service, *arguments: method(service.handlers.feed, *arguments))
 
 
 def _of_jobs(
-    request: type[R], method: Handler[JobService, R], callers: frozenset[str] = AGENTS
+    request: type[R], method: Handler[JobService, R], callers: frozenset[CallerKind | Role] = AGENTS
 ) -> Operation[NodeService, R]:
     return _own(request, callers, lambda service, *arguments: method(service.handlers.jobs, *arguments))
 
 
-def _of_boxes(request: type[R], callers: frozenset[str], method: Handler[BoxService, R]) -> Operation[NodeService, R]:
+def _of_boxes(
+    request: type[R], callers: frozenset[CallerKind | Role], method: Handler[BoxService, R]
+) -> Operation[NodeService, R]:
     """These change nothing and have their own time limits, so a node that has just resumed need not refuse them."""
     return _own(request, callers, lambda service, *arguments: method(service.handlers.boxes, *arguments), math.inf)
 
 
 def _of_peers(
-    request: type[R], method: Handler[PeerService, R], callers: frozenset[str] = NODES
+    request: type[R], method: Handler[PeerService, R], callers: frozenset[CallerKind | Role] = NODES
 ) -> Operation[NodeService, R]:
     return _own(request, callers, lambda service, *arguments: method(service.handlers.peers, *arguments))
 
@@ -537,7 +539,7 @@ def _expired(request: object, age_s: float, waits_s: float) -> SotbusError:
     return error
 
 
-def operation_for(name: str, kind: str) -> Operation[NodeService, Any]:
+def operation_for(name: str, kind: CallerKind | Role) -> Operation[NodeService, Any]:
     """Look up an operation for a kind of caller. *Errors*: Refused with ``unknown_op`` or ``op_denied``."""
     operation = (kind in NODES and PEER_OPERATIONS.get(name)) or OPERATIONS.get(name)
     if operation is not None and kind in operation.callers:

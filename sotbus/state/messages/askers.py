@@ -20,6 +20,7 @@ from sotbus.machine.threads import run_briefly
 from sotbus.state.values import Sender
 from sotbus.wire.address import Name
 from sotbus.wire.deadline import LONGEST_S, UNTIL, Moment
+from sotbus.wire.kinds import SenderKind
 
 if TYPE_CHECKING:
     from sotbus.machine.process_watch import Processes
@@ -78,7 +79,7 @@ class Askers:
     def load(self) -> None:
         """Take up an earlier run's questions, and end those whose askers have gone meanwhile. *Errors*: StoreError."""
         for message_id, name, wait_id, *rest, has_ended in self._store.read(f"SELECT {_COLUMNS} FROM asked"):
-            sender = Sender("", Name(name), self._node)  # it is only compared with the message's
+            sender = Sender(SenderKind.NONE, Name(name), self._node)
             process = ProcessId(*rest[:4])
             question = AskedQuestion(message_id, sender, wait_id, process if process.pid else None, Moment(*rest[4:]))
             self._questions[message_id] = question

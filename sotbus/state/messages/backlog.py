@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.bus.feed.mailbox_files import OTHER_CLOCK_S
 from sotbus.plugin.defaults import shared_files
 from sotbus.state.messages.lines import find_birth
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
@@ -43,7 +44,7 @@ class Postponed:
     ``written_s`` is its modification time at that size, and ``tail`` the progress beyond those lines.
     """
 
-    kind: str
+    kind: RecipientKind
     stem: str
     path: str
     inode: int
@@ -110,7 +111,7 @@ class Backlog:
         with self._mutex:
             self._mailboxes = {}
 
-    def list_kind(self, kind: str) -> list[Postponed]:
+    def list_kind(self, kind: RecipientKind) -> list[Postponed]:
         with self._mutex:
             return [mailbox for mailbox in self._mailboxes.values() if mailbox.kind == kind]
 
@@ -130,7 +131,7 @@ class Backlog:
                 self._searches -= 1
                 self._mutex.notify_all()
 
-    def search_once(self, ending: str, kinds: Collection[str], search: Callable[[Postponed], bool]) -> None:
+    def search_once(self, ending: str, kinds: Collection[RecipientKind], search: Callable[[Postponed], bool]) -> None:
         """Call ``search`` for each mailbox of these kinds that may mention an ID or its ending, unless that was done.
 
         :param search: returns False if the mailbox cannot be read.

@@ -45,7 +45,7 @@ class Crossing(NamedTuple):
     origin: str
     via: str
     peer: str
-    kind: str
+    kind: RecipientKind
     recipient: str
     node: str
     waits: str

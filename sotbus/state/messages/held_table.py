@@ -15,6 +15,7 @@ from sotbus.state.standstill import elapsed_s
 from sotbus.state.store.database import StoreError
 from sotbus.wire.compact_json import encode_json
 from sotbus.wire.deadline import UNTIL
+from sotbus.wire.receipts import ReturnReason
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -94,7 +95,7 @@ class ReturnRecord(NamedTuple):
     message_id: str
     sender: str
     address: str
-    reason: str
+    reason: ReturnReason
     detail: str
     at: float
 

@@ -145,10 +145,10 @@ class MessageIndex:
     def __init__(
         self,
         state: str,
-        clients: Mapping[str, Client],
+        clients: Mapping[RecipientKind, Client],
         keep_s: float = math.inf,
         clock: Callable[[], float] = time.time,
-        writes: Mapping[str, Writes] | None = None,
+        writes: Mapping[RecipientKind, Writes] | None = None,
         active: Callable[[], Iterable[str]] | None = None,
         node: str = "",
     ) -> None:
@@ -190,7 +190,7 @@ class MessageIndex:
         """Look up a message by ID, without refreshing the index."""
         return self._look_up(message_id, self.clients)
 
-    def _look_up(self, message_id: str, kinds: Iterable[str]) -> Indexed | None:
+    def _look_up(self, message_id: str, kinds: Iterable[RecipientKind]) -> Indexed | None:
         """Look up a message in the index, and then in the backlog of these kinds in turn."""
         found = self._select("message_id = ?", message_id)
         for kind in kinds:
@@ -199,7 +199,7 @@ class MessageIndex:
                 found = self._select("message_id = ?", message_id)
         return next(iter(found), None)
 
-    def update(self, *kinds: str) -> None:
+    def update(self, *kinds: RecipientKind) -> None:
         """Refresh the index, and index its backlog too. That may take minutes, so no request should wait for it."""
         self.refresh(*kinds)
         for kind in kinds or self.clients:
@@ -209,7 +209,7 @@ class MessageIndex:
                     self.backlog.remove(postponed)
             self._record_scan(kind)
 
-    def refresh(self, *kinds: str) -> None:
+    def refresh(self, *kinds: RecipientKind) -> None:
         """Let lookups find the messages filed since the last refresh. An unreadable mailbox is retried at the next.
 
         :param kinds: the kinds of mailboxes to index; all by default.
@@ -227,7 +227,7 @@ class MessageIndex:
                 if self.update_mailbox(kind, stem):
                     writes.done(stem, serial)
 
-    def update_mailbox(self, kind: str, key: str) -> bool:
+    def update_mailbox(self, kind: RecipientKind, key: str) -> bool:
         """Refresh one mailbox, and return False if it cannot be read.
 
         It is read even if it looks unchanged, because on NFS only opening a file reveals what other boxes appended.
@@ -352,7 +352,7 @@ class MessageIndex:
             raise SotbusError(f"cannot read {path}: {error.strerror or error}") from error
         return line if StoredMessage.parse_or_empty(line).filing_id == entry.message_id else None
 
-    def mailboxes(self, kind: str, after: str = "") -> Iterator[str]:
+    def mailboxes(self, kind: RecipientKind, after: str = "") -> Iterator[str]:
         """Yield the file names, without extension, of the indexed mailboxes of one kind, sorted by path.
 
         :param after: skip the files whose full name sorts at or before this string.
@@ -364,19 +364,19 @@ class MessageIndex:
             for (last,) in found:
                 yield last.removeprefix(folder).removesuffix(".jsonl")
 
-    def ids_in(self, kind: str, keys: Iterable[str]) -> list[str]:
+    def ids_in(self, kind: RecipientKind, keys: Iterable[str]) -> list[str]:
         """Return the IDs of the messages in these mailboxes, including those of the sessions' subagents."""
         query = f"SELECT message_id FROM messages WHERE {_OWNED}"
         return [message_id for key in keys for (message_id,) in self._query(query, *_owned(kind, key))]
 
-    def drop(self, kind: str, keys: Iterable[str]) -> None:
+    def drop(self, kind: RecipientKind, keys: Iterable[str]) -> None:
         """Remove mailboxes and their messages from the index. The caller has locked them and will delete them."""
         with self._transaction() as database:
             for key in keys:
                 database.execute(f"DELETE FROM messages WHERE {_OWNED}", _owned(kind, key))
                 _forget_file(database, self.clients[kind].folder.inbox(key))
 
-    def drop_missing(self, kind: str) -> None:
+    def drop_missing(self, kind: RecipientKind) -> None:
         """Forget the indexing progress of deleted mailboxes. Their messages stay in the index."""
         for path in map(self.clients[kind].folder.inbox, self.mailboxes(kind)):
             if not os.path.lexists(path):
@@ -405,7 +405,7 @@ class MessageIndex:
     def _progress(self, path: str) -> IndexProgress:
         return IndexProgress(*next(iter(self._query(_SELECT_PROGRESS, path)), ()))
 
-    def _find_change(self, kind: str, stem: str) -> _Change | None:
+    def _find_change(self, kind: RecipientKind, stem: str) -> _Change | None:
         """Return what has been written to a mailbox since it was last indexed or postponed, or None."""
         path = self.clients[kind].folder.inbox(stem)
         try:
@@ -425,7 +425,7 @@ class MessageIndex:
         mailbox = Postponed(kind, stem, path, now.st_ino, start, now.st_size, now.st_mtime)
         return _Change(mailbox, now.st_size - new_from)
 
-    def _scan(self, kind: str) -> list[str]:
+    def _scan(self, kind: RecipientKind) -> list[str]:
         """Refresh every changed mailbox of one kind. Return the names of the mailboxes that could not be read."""
         folder = self.clients[kind].folder.inboxes
         recent, newest = [], self._scanned_to.get(kind, 0.0)
@@ -445,7 +445,7 @@ class MessageIndex:
             self._scanned_to[kind] = newest
         return left
 
-    def _refresh_changed(self, kind: str, stems: Iterable[str]) -> list[str]:
+    def _refresh_changed(self, kind: RecipientKind, stems: Iterable[str]) -> list[str]:
         """Index the latest changes to these mailboxes, and postpone the others. Return those that could not be read."""
         changes = filter(None, (self._find_change(kind, stem) for stem in stems))
         prompt, postponed = [], []
@@ -462,7 +462,7 @@ class MessageIndex:
             self.backlog.add(*postponed)
         return [stem for stem in prompt if not self.update_mailbox(kind, stem)]
 
-    def _catch_up(self, kind: str, writes: Writes) -> None:
+    def _catch_up(self, kind: RecipientKind, writes: Writes) -> None:
         """Find the mail that earlier runs of the node wrote but did not index.
 
         This normally scans every mailbox of the given kind. For sessions' mailboxes, one complete scan is recorded in
@@ -482,13 +482,13 @@ class MessageIndex:
             writes.add(stem)
         self._caught_up.add(kind)
 
-    def _record_scan(self, kind: str) -> None:
+    def _record_scan(self, kind: RecipientKind) -> None:
         """Record a complete scan, once all that it has found is indexed."""
         if kind in self._unrecorded and not self.backlog.list_kind(kind):
             self._query("INSERT OR IGNORE INTO scanned VALUES (?)", self.clients[kind].folder.root)
             self._unrecorded.discard(kind)
 
-    def _index_mailbox(self, kind: str, stem: str, *, in_background: bool) -> None:
+    def _index_mailbox(self, kind: RecipientKind, stem: str, *, in_background: bool) -> None:
         """Index a mailbox's new lines, or all of its lines if the file was replaced.
 
         :param in_background: give way to requests. Otherwise leave the lines to the backlog if they are many.
@@ -513,7 +513,7 @@ class MessageIndex:
                 self._save(path, *rows, progress, read.end)
                 read = progress
 
-    def _resume(self, kind: str, stem: str, mailbox: OpenMailbox) -> IndexProgress:
+    def _resume(self, kind: RecipientKind, stem: str, mailbox: OpenMailbox) -> IndexProgress:
         """Return the saved progress in an open mailbox, after discarding it if the file was replaced."""
         path = self.clients[kind].folder.inbox(stem)
         read = self._progress(path)
@@ -542,7 +542,7 @@ class MessageIndex:
             self._save(whole.path, *index_lines(whole.kind, whole.stem, lines))
             postponed.tail = progress
 
-    def _search_backlog(self, ending: str, kinds: Collection[str]) -> None:
+    def _search_backlog(self, ending: str, kinds: Collection[RecipientKind]) -> None:
         """Index the postponed lines that mention an ID or its ending."""
         if not self.backlog:
             return
@@ -577,7 +577,7 @@ class MessageIndex:
                     self._save(postponed.path, *index_lines(kind, stem, lines))
                 start += len(block)
 
-    def _restart(self, kind: str, mailbox: str, path: str) -> None:
+    def _restart(self, kind: RecipientKind, mailbox: str, path: str) -> None:
         """Prepare to index a mailbox from the start, because its file was replaced.
 
         Its index entries that are older than ``keep_s`` are deleted.
@@ -743,7 +743,7 @@ def _mtime(entry: os.DirEntry[str]) -> float:
         return 0.0
 
 
-def _owned(kind: str, key: str) -> tuple[str, ...]:
+def _owned(kind: RecipientKind, key: str) -> tuple[str, ...]:
     return key, kind, f"{key}/", _after_all_below(f"{key}/")
 
 

@@ -105,7 +105,9 @@ class Unlisted(NamedTuple):
     thread: str
 
 
-def index_lines(kind: str, stem: str, lines: Iterable[tuple[int, int, bytes]]) -> tuple[list[Indexed], list[Unlisted]]:
+def index_lines(
+    kind: RecipientKind, stem: str, lines: Iterable[tuple[int, int, bytes]]
+) -> tuple[list[Indexed], list[Unlisted]]:
     """Parse mailbox lines, each given with its number and offset, into the rows of the index.
 
     :param stem: the mailbox's file name without its extension.
@@ -140,7 +142,7 @@ def giving_way(lines: Iterable[T]) -> Iterator[T]:
         yield line
 
 
-def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Indexed | None:
+def _row(kind: RecipientKind, stem: str, line: bytes, number: int, offset: int) -> Indexed | None:
     """Return the index row for a mailbox line.
 
     Return None unless the line is a message with an ID and an ``origin`` field (the sender's ID and node), and

@@ -67,7 +67,7 @@ MAX_NOTE = 1000
 """Maximum length of an acknowledgement's note, in characters."""
 
 
-def _fact(state: str, at: str, by: str) -> Fact:
+def _fact(state: ReceiptState, at: str, by: str) -> Fact:
     """Build one entry of a delivery receipt.
 
     ``at`` is when the state began (UTC, ``""`` if unknown), and ``by`` describes the evidence for it.
@@ -353,7 +353,7 @@ def _why_kept(entry: Indexed) -> str:
     return "the anonymous sender must fetch it" if entry.sender == ANONYMOUS else "the sender is gone"
 
 
-def message_state(facts: list[Fact]) -> str:
+def message_state(facts: list[Fact]) -> ReceiptState:
     """Choose the one state that summarizes a delivery receipt's entries.
 
     The recipient's actions (replied, acknowledged, shown) rank above other events, such as expiry. A service also

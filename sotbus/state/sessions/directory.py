@@ -120,7 +120,7 @@ class Handles(Mapping[str, Claim]):
 
 
 def _listed(
-    kind: str, address: object, label: str, waits: bool, since: float = 0.0, busy: bool | None = None
+    kind: RecipientKind, address: object, label: str, waits: bool, since: float = 0.0, busy: bool | None = None
 ) -> Listed:
     """Build one entry of the ``sotbus recipients`` list.
 

@@ -56,7 +56,7 @@ class HandOver:
     :param targets: where this node files mail, by kind of recipient.
     """
 
-    def __init__(self, client: Client, targets: Mapping[str, WriteTarget], children: Children) -> None:
+    def __init__(self, client: Client, targets: Mapping[RecipientKind, WriteTarget], children: Children) -> None:
         self.waiting: set[str] = set()
         self.version = 0  # rises after mail has moved
         self._folder = targets[RecipientKind.SUBAGENT].folder

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session.conversation import conversation_uuid
 from sotbus.machine.processes import DEAD_STATES, ProcessId, stat_fields
+from sotbus.wire.actions import Farewell
 from sotbus.wire.address import UUID, Instance
 from sotbus.wire.label import clean
 from sotbus.wire.resolve.directory import RegisteredSession
@@ -211,7 +212,7 @@ class Instances:
                 has_private_label=label is None and before.has_private_label,
                 handle=before.handle if handle is None else clean(handle) or "",
                 native=conversation if conversation and not UUID.fullmatch(conversation) else before.native,
-                ended="",
+                ended=Farewell.NONE,
                 cwd=cwd,
                 process=process,
                 shared=shared,

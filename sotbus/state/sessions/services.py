@@ -26,6 +26,7 @@ from sotbus.machine.text import quoted, suggest
 from sotbus.plugin.catalog import DEFAULTS
 from sotbus.state.store.database import StoreError
 from sotbus.wire.address import MAX_SERVICE, is_service
+from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.directory import ServiceStatus
 from sotbus.wire.resolve.errors import NotFound
 
@@ -124,7 +125,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
 
     def _read_pauses(self) -> None:
         if self._state:
-            folder = StateMail(DEFAULTS, self._state, "service")
+            folder = StateMail(DEFAULTS, self._state, RecipientKind.SERVICE)
             self._paused = frozenset(key for key in self if service_pause.is_registered_paused(folder, key))
 
     def set_paused(self, name: str, *, is_paused: bool) -> None:
@@ -133,7 +134,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
             self._set_paused(name.lower(), is_paused=is_paused)
 
     def _set_paused(self, key: str, *, is_paused: bool) -> None:
-        service_pause.set_registered(StateMail(DEFAULTS, self._state, "service"), key, is_paused=is_paused)
+        service_pause.set_registered(StateMail(DEFAULTS, self._state, RecipientKind.SERVICE), key, is_paused=is_paused)
         self._paused = self._paused | {key} if is_paused else self._paused - {key}
         self.version += 1
 
@@ -178,7 +179,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
             backup = json.dumps([holder.name, *holder.process, holder.since, holder.token.hex()])
             text = f"{holder.process.pid} {holder.process.start} {secrets.token_hex(8)}\n{backup}\n"
         self._replace_claim(name, text)
-        service_stop.clear(StateMail(DEFAULTS, self._state, "service"), name.lower())
+        service_stop.clear(StateMail(DEFAULTS, self._state, RecipientKind.SERVICE), name.lower())
         self._stopped.pop(name.lower(), None)
 
     def _replace_claim(self, name: str, text: str) -> None:
@@ -197,7 +198,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
 
     def read_stops(self) -> None:
         """Find out which services' programs have stopped serving. This blocks."""
-        folder = StateMail(DEFAULTS, self._state, "service")
+        folder = StateMail(DEFAULTS, self._state, RecipientKind.SERVICE)
         held = [key for key, service in tuple(self._registered.items()) if service.process != NO_PROCESS]
         self._stopped = {key: service_stop.read(folder, key) for key in held}
 

@@ -78,7 +78,7 @@ class Intent:
     offset: int
     size: int
     line_hash: bytes
-    state: int = IntentState.OPEN
+    state: IntentState = IntentState.OPEN
 
 
 @dataclass(frozen=True)
@@ -108,7 +108,7 @@ class _Group:
     """The pending writes that the next commit will include."""
 
     tickets: list[_Ticket] = field(default_factory=list)
-    results: dict[str, int] = field(default_factory=dict)
+    results: dict[str, IntentState] = field(default_factory=dict)
     deferred: list[Statement] = field(default_factory=list)
 
 
@@ -163,7 +163,7 @@ class Store:
         self._writing = threading.Lock()  # for the connection that writes
         self._reading = threading.Lock()  # for the connection that reads, which need not wait for a commit's sync
         self._next = _Group()
-        self._under_way: dict[str, int] = {}
+        self._under_way: dict[str, IntentState] = {}
         self._commits = self._intents = 0
         self._has_deferred = False
         self.has_failed = False
@@ -436,7 +436,7 @@ class Store:
                 ticket.done, ticket.error = True, error
         return error
 
-    def _write(self, results: Mapping[str, int], intents: Sequence[Intent]) -> None:
+    def _write(self, results: Mapping[str, IntentState], intents: Sequence[Intent]) -> None:
         """Save the results of finished mailbox writes, and then the records of new writes (the intents).
 
         The order matters: a message ID that is in both is being retried, and must end up with an open result.

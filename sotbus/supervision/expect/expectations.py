@@ -530,7 +530,7 @@ class Expectations:
             paths += [box.path for box in self._mailboxes_of(session, agents)]
         return paths
 
-    def _path(self, kind: str, key: str) -> str:
+    def _path(self, kind: RecipientKind, key: str) -> str:
         return self._mail.clients[kind].folder.inbox(key)
 
 

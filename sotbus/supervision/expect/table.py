@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from sotbus.errors import Busy
 from sotbus.state import standstill
 from sotbus.supervision.expect.contact import Contact
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     import sqlite3
@@ -44,7 +45,7 @@ class Expectation:
     message_id: str
     asker: str
     name: str
-    kind: str
+    kind: RecipientKind
     address: str
     excerpt: str
     at: float

@@ -45,7 +45,7 @@ AFTER_TURN = "Do not wait for it: go on without the answer, ask another session,
 
 LATER = "There will be no further notice, but a later reply still reaches you."
 
-REQUEST_STAGES: dict[str, str] = {
+REQUEST_STAGES = {
     RequestStage.QUEUED: "The request is queued, and will still run",
     RequestStage.RUNNING: "The service is running the request",
     RequestStage.INTERRUPTED: (
@@ -111,7 +111,7 @@ def describe(
     """
     if receipt is None:
         recipient = RecipientState()
-        facts: dict[str, str] = {ReceiptState.UNKNOWN: NO_RECEIPT}
+        facts = {ReceiptState.UNKNOWN: NO_RECEIPT}
     else:
         recipient = receipt.recipient or RecipientState()
         facts = {fact.state: fact.by for fact in receipt.facts}
@@ -202,7 +202,7 @@ def _advise_on_request(service: RecipientState) -> str:
     return "Do not send it again, or it may run twice. Go on with what does not depend on it, or end your turn."
 
 
-def _describe_reading(facts: Mapping[str, str], recipient: RecipientState) -> Reading:
+def _describe_reading(facts: Mapping[ReceiptState, str], recipient: RecipientState) -> Reading:
     """Say whether the recipient has read the message.
 
     :param facts: the ``by`` field of each entry of the message's receipt, by the entry's state.

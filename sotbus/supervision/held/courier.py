@@ -18,7 +18,7 @@ from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import trio
 
@@ -36,7 +36,7 @@ from sotbus.state.tasks import CRASH_RETRY_S, Step
 from sotbus.state.values import FEDERATED_S, Dispatch, Outgoing, Sender
 from sotbus.wire import message
 from sotbus.wire.address import Name, parse
-from sotbus.wire.kinds import RecipientKind
+from sotbus.wire.kinds import RecipientKind, SenderKind
 from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.receipts import ReceiptState, ReturnReason, UnknownReason
 from sotbus.wire.resolve.errors import Unavailable
@@ -360,7 +360,8 @@ def _rebuild(letter: HeldLetter) -> tuple[Outgoing, Dispatch]:
     if not (stored.can_be_refiled and stored.origin.kind):
         raise ValueError(f"the stored line of the held message {crossing.message_id} is damaged")
     recipient = Name(ANON) if crossing.sender == ANON else parse(crossing.sender).recipient
-    sender = Sender(stored.origin.kind, recipient, crossing.origin, stored.origin.label)
+    kind = cast(SenderKind, stored.origin.kind)  # another release may have stored one that is unknown here
+    sender = Sender(kind, recipient, crossing.origin, stored.origin.label)
     new = Outgoing(sender, record.address, stored.text, stored.copy_fields(), trio.current_time() + FEDERATED_S)
     new.written_at, new.is_first = record.at, record.attempt is None
     if crossing.re:

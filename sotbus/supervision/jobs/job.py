@@ -87,7 +87,7 @@ class TrackedJob:
     """
 
     id: int
-    kind: str
+    kind: JobKind | str
     name: str
     owner: str
     owner_name: str

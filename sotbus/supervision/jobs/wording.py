@@ -233,7 +233,7 @@ def late(job: TrackedJob, submitted_jobs: Sequence[TrackedJob], notes: Sequence[
     return "\n".join(lines), fields
 
 
-def _fields(kind: str, job: TrackedJob, tracked_s: float, *, is_news: bool = False) -> dict[str, object]:
+def _fields(kind: NoticeKind, job: TrackedJob, tracked_s: float, *, is_news: bool = False) -> dict[str, object]:
     """Return the fields that all notices have. ``is_news`` marks one that may go to the person instead."""
     described = describe(job)
     goes_to_person = is_news and not job.hears_more

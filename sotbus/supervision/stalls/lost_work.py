@@ -73,7 +73,7 @@ REMEDY = (
     "folder, choose another with 'sotbus setup --state DIR'"
 )
 
-MailboxKey = tuple[str, str]
+MailboxKey = tuple[RecipientKind, str]
 """A mailbox's kind and key."""
 
 

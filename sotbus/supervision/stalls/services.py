@@ -34,7 +34,6 @@ from sotbus.supervision.stalls.unread import filed_at
 from sotbus.supervision.stalls.wording import WorkKind, list_counts
 from sotbus.wire import message
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.listing import DOWN
 from sotbus.wire.resolve.errors import ServiceDown
 
 if TYPE_CHECKING:
@@ -112,7 +111,7 @@ class ServiceStalls:
     def __init__(
         self,
         recipients: LocalRecipients,
-        clients: Mapping[str, Client],
+        clients: Mapping[RecipientKind, Client],
         read_registry: Callable[[], Awaitable[RegistrySnapshot]],
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -318,7 +317,7 @@ def _build_stall(
         waits=", ".join(filter(None, waits)),
         since=status.since,
         counts_from=max(status.since, service.run.waiting_since) if status.since else 0.0,
-        family=status.obstacle if status.obstacle in (ObstacleKind.STUCK, ObstacleKind.UNSENT) else DOWN,
+        family=status.obstacle if status.obstacle in (ObstacleKind.STUCK, ObstacleKind.UNSENT) else ObstacleKind.DOWN,
         mark=mark,
         is_marked_by_mail=True,
         target=service.name,

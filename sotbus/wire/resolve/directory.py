@@ -10,13 +10,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
+from sotbus.wire.actions import Farewell
 from sotbus.wire.address import Instance, Name
+from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
     from sotbus.machine.processes import ProcessId
-
-INSTANCE, SERVICE, HANDLE, SUBAGENT = "instance", "service", "handle", "subagent"
-"""The kinds of recipient."""
 
 
 @dataclass(frozen=True)
@@ -25,7 +24,7 @@ class RegisteredSession:
 
     :param label: a name that the session chose and can be addressed by, normalised with
         :func:`sotbus.wire.label.clean`.
-    :param ended: ``closed`` or ``released`` if the session has ended for good, otherwise ``""``.
+    :param ended: set if the session has ended for good.
     :param native: the agent program's own ID for the conversation if that ID is not a UUID, otherwise ``""``.
     :param handle: the session's most recent handle. A session without a label is displayed under this handle, for as
         long as it still holds the handle.
@@ -40,7 +39,7 @@ class RegisteredSession:
     instance: Instance
     harness: str
     label: str | None = None
-    ended: str = ""
+    ended: Farewell = Farewell.NONE
     native: str = ""
     handle: str = ""
     cwd: str = ""
@@ -89,7 +88,6 @@ class Claim(NamedTuple):
 
     A recipient that is neither ``live`` nor ``parked`` keeps its name, but accepts no mail.
 
-    :param kind: ``INSTANCE`` (a session, known by its ID), ``SERVICE`` or ``HANDLE``.
     :param parked: true if the recipient is not running, but its mail is queued: its conversation can be resumed, or it
         is the handle of a terminal or program that was seen a few minutes ago.
     :param dead: the ID of the session that held this handle, if its process is known to have exited; otherwise None. It
@@ -98,7 +96,7 @@ class Claim(NamedTuple):
     :param instance: for a handle that is not running or is another node's, the ID of its session if that is known.
     """
 
-    kind: str
+    kind: RecipientKind
     recipient: Instance | Name
     node: str
     live: bool

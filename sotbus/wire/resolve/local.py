@@ -19,10 +19,6 @@ from sotbus.machine.text import bounded
 from sotbus.wire.address import Address, AtHandle, Instance, Name, Recipient, Subagent, Target
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.label import ANONYMOUS
-from sotbus.wire.resolve.directory import HANDLE as HANDLE
-from sotbus.wire.resolve.directory import INSTANCE as INSTANCE
-from sotbus.wire.resolve.directory import SERVICE as SERVICE
-from sotbus.wire.resolve.directory import SUBAGENT as SUBAGENT
 from sotbus.wire.resolve.directory import (
     Child,
     Claim,
@@ -46,36 +42,22 @@ class RankRule(StrEnum):
     BY_LABEL = "a label, since no service or handle matches"
 
 
-_RULES = (
-    RankRule.LIVE,
-    RankRule.PARKED,
-    RankRule.FORKS,
-    RankRule.BY_SERVICE,
-    RankRule.LIVE_HANDLE,
-    RankRule.PARKED_HANDLE,
-    RankRule.ENDED_HANDLE,
-    RankRule.BY_LABEL,
-)
-"""The rules that rank the candidate recipients for a name or an ID, best first."""
-
-
-def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Claim]]:
+def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[RankRule | None, list[Claim]]:
     """Pick the candidate recipients that match a name or an ID best.
 
-    The rules in ``_RULES`` are tried in order. Return the first rule that any candidate meets, and all candidates that
-    meet it. Return ``("", [])`` if none matches.
+    The rules are tried in order. Return the first rule that any candidate meets, and all candidates that
+    meet it. Return ``(None, [])`` if none matches.
     """
-    by_rule: dict[str, list[Claim]] = {}
+    by_rule: dict[RankRule | None, list[Claim]] = {}
     for claim in claims:
         by_rule.setdefault(_rule(wanted, claim), []).append(claim)
     if len(handles := by_rule.get(RankRule.LIVE_HANDLE, [])) > 1:
         by_rule[RankRule.LIVE_HANDLE] = _without_replaced(handles)
-    for rule in _RULES:
+    for rule in RankRule:
         if found := by_rule.get(rule):
-            return rule, sorted(found, key=lambda candidate: (candidate.node, candidate.recipient)) if len(
-                found
-            ) > 1 else found
-    return "", []
+            found.sort(key=lambda candidate: (candidate.node, candidate.recipient))
+            return rule, found
+    return None, []
 
 
 def _without_replaced(handles: list[Claim]) -> list[Claim]:
@@ -85,20 +67,22 @@ def _without_replaced(handles: list[Claim]) -> list[Claim]:
     return handles
 
 
-def _rule(wanted: Instance | Name, claim: Claim) -> str:
-    """Return the ranking rule by which a candidate recipient matches a name or an ID, or ``""`` if it does not."""
+def _rule(wanted: Instance | Name, claim: Claim) -> RankRule | None:
+    """Return the ranking rule by which a candidate recipient matches a name or an ID, or None if it does not."""
     recipient = claim.recipient
     if isinstance(wanted, Instance):
         if recipient == wanted:
-            return RankRule.LIVE if claim.live else RankRule.PARKED if claim.parked else ""
+            return RankRule.LIVE if claim.live else RankRule.PARKED if claim.parked else None
         is_fork = isinstance(recipient, Instance) and recipient.uuid == wanted.uuid and wanted.fork == 1
-        return RankRule.FORKS if is_fork and claim.live else ""
+        return RankRule.FORKS if is_fork and claim.live else None
     if claim.kind == RecipientKind.SERVICE and str(recipient).lower() == wanted.text.lower():
         return RankRule.BY_SERVICE
     if claim.kind == RecipientKind.HANDLE and recipient == wanted:
         return RankRule.LIVE_HANDLE if claim.live else RankRule.PARKED_HANDLE if claim.parked else RankRule.ENDED_HANDLE
     return (
-        RankRule.BY_LABEL if claim.kind == RecipientKind.INSTANCE and claim.label == wanted.text and claim.live else ""
+        RankRule.BY_LABEL
+        if claim.kind == RecipientKind.INSTANCE and claim.label == wanted.text and claim.live
+        else None
     )
 
 
@@ -150,8 +134,7 @@ LIST_HINT = "run 'sotbus recipients' to list addresses"
 class ResolvedTarget:
     """The result of resolving an address: the recipient, its mailbox, and the node that files the message.
 
-    :param kind: ``INSTANCE`` (a session), ``SERVICE``, ``HANDLE``, ``REMOTE`` (on another node) or ``SUBAGENT``. A
-        subagent has the kind ``SUBAGENT``, and a mailbox of its own, only while it is working.
+    :param kind: a subagent has the kind ``SUBAGENT``, and a mailbox of its own, only while it is working.
     :param address: the recipient's canonical address, or ``@handle`` if the sender used that form.
     :param waits: the reason why the mail will not be read at once, or ``""`` if the recipient is live.
     :param child: the subagent that the address names, if any. Unless ``kind`` is ``SUBAGENT``, its parent gets the
@@ -160,7 +143,7 @@ class ResolvedTarget:
         not known which linked machine has the recipient.
     """
 
-    kind: str
+    kind: RecipientKind
     address: Target
     waits: str = ""
     child: Child | None = None

@@ -103,19 +103,19 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
     if not isinstance(wanted, Name) and rule != RankRule.FORKS:
         users = dict.fromkeys(answer.user for answer in answers)
         ranked = [_rank(wanted, [answer for answer in answers if answer.user == user]) for user in users]
-        if len(listing := [claims for found, claims in ranked if found not in ("", RankRule.FORKS)]) > 1:
+        if len(listing := [claims for found, claims in ranked if found not in (None, RankRule.FORKS)]) > 1:
             best = [claim for claims in listing for claim in claims]
             error = _ambiguous(
                 f"{looked_up(wanted)} exists on the nodes of {len(listing)} different users", wanted, best
             )
             return Decision(error, "different users list the ID", best)
-    return Decision(choose(wanted, here, rule, best), rule, best)
+    return Decision(choose(wanted, here, rule, best), rule or "", best)
 
 
 def is_lacking(name: Name, answers: Sequence[Answer]) -> bool:
     """Check whether the view has no recipient for a name, as far as is known. A handle without a session is none."""
     rule, _ = _rank(name, answers)
-    return rule in ("", RankRule.ENDED_HANDLE) and not _possible_holders(answers)
+    return rule in (None, RankRule.ENDED_HANDLE) and not _possible_holders(answers)
 
 
 def decide_beyond(name: Name, here: str, view: Sequence[Answer], beyond: Sequence[Answer]) -> Decision:
@@ -131,7 +131,7 @@ def decide_beyond(name: Name, here: str, view: Sequence[Answer], beyond: Sequenc
         ]
         return decide(name, here, [*view, *handles])
     decision = decide(name, here, view)
-    if isinstance(decision.outcome, SotbusError) and rule not in ("", RankRule.ENDED_HANDLE):
+    if isinstance(decision.outcome, SotbusError) and rule not in (None, RankRule.ENDED_HANDLE):
         addresses = " or ".join(str(Address(name, claim.node)) for claim in best)
         decision.outcome.hint = f"outside this node's view, only a handle is found by its bare name; use {addresses}"
     return decision
@@ -142,7 +142,7 @@ def _possible_holders(answers: Sequence[Answer]) -> list[Answer]:
     return [answer for answer in answers if answer.failure and answer.had is not False]
 
 
-def choose(wanted: Recipient, here: str, rule: str, best: Sequence[Claim]) -> Claim | SotbusError:
+def choose(wanted: Recipient, here: str, rule: RankRule | None, best: Sequence[Claim]) -> Claim | SotbusError:
     """Choose one of the best candidates, as returned by :func:`rank`. Return an error if the choice is ambiguous."""
     if rule == RankRule.FORKS:
         return _ambiguous(f"only forks of {looked_up(wanted)} are running", wanted, best)
@@ -153,7 +153,7 @@ def choose(wanted: Recipient, here: str, rule: str, best: Sequence[Claim]) -> Cl
     return best[0]
 
 
-def _rank(wanted: Recipient, answers: Sequence[Answer]) -> tuple[str, list[Claim]]:
+def _rank(wanted: Recipient, answers: Sequence[Answer]) -> tuple[RankRule | None, list[Claim]]:
     return rank(looked_up(wanted), (claim for answer in answers if not answer.failure for claim in answer.claims))
 
 
