@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Message
     from sotbus.client.watch import MailWatch
     from sotbus.folder.mailbox.reader import Snapshot
-    from sotbus.folder.mailbox.results import Result
+    from sotbus.folder.mailbox.results import StoredResult
     from sotbus.machine.threads import Worker
     from sotbus.wire.results import Receipt
 
@@ -624,7 +624,7 @@ class Service:
         except OSError as error:
             log.warning("%s is finished, but will count as interrupted: %s", describe(begun.request), error)
 
-    def _make_result(self, request: Message, text: str | None) -> Result:
+    def _make_result(self, request: Message, text: str | None) -> StoredResult:
         """Build the result for what a handler has returned, which is an error if that cannot be sent."""
         try:
             check_reply(text, self._settings.max_text_bytes)
@@ -641,7 +641,7 @@ class Service:
         result = make_result(request, text, error=True)
         self._answer(begun, result._replace(report=format_report(request, text), is_awaited=is_awaited))
 
-    def _answer(self, begun: _Begun, result: Result) -> None:
+    def _answer(self, begun: _Begun, result: StoredResult) -> None:
         """Set a request's result. From now on, no stop of the service makes it run again."""
         if result.text is not None or result.report:
             begun.stretch.reply = PendingReply(begun.reader.results, name_result(begun.stretch.step), result)

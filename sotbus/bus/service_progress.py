@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from sotbus.folder.mailbox.cursor import cksum
-from sotbus.folder.mailbox.served import DONE, LEFT, RUNNING, SUSPECT, WAITING, Step
+from sotbus.folder.mailbox.served import ServedStep, StepState
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -28,7 +28,7 @@ class Stretch:
     :param reply: its result, from the handler's return until the request is finished.
     """
 
-    step: Step
+    step: ServedStep
     seen: Snapshot
     request: Message | None
     is_running: bool = False
@@ -126,7 +126,7 @@ class MailboxProgress:
                 self._stretches = self._stretches[index + 1 :]
                 return
 
-    def steps(self, *, is_stopping: bool) -> list[Step]:
+    def steps(self, *, is_stopping: bool) -> list[ServedStep]:
         """Describe the stretches for the record.
 
         :param is_stopping: record none as running, so that the end of this process is not taken for a death.
@@ -135,27 +135,29 @@ class MailboxProgress:
         for stretch in self._stretches:
             step = stretch.step
             state = _choose_state(stretch, is_stopping=is_stopping)
-            steps.append(Step(state, step.before, step.last, step.size, step.hash, step.deaths))
+            steps.append(ServedStep(state, step.before, step.last, step.size, step.hash, step.deaths))
         return steps
 
 
-def name_result(step: Step) -> str:
+def name_result(step: ServedStep) -> str:
     """Name the file of a request's result. Names sort as the requests do."""
     return f"{step.last:012}-{step.hash}"
 
 
-def _describe(seen: Snapshot) -> Step:
-    return Step(WAITING, before=seen.offset, last=seen.total, size=seen.end - seen.start, hash=cksum(seen.last))
+def _describe(seen: Snapshot) -> ServedStep:
+    return ServedStep(
+        StepState.WAITING, before=seen.offset, last=seen.total, size=seen.end - seen.start, hash=cksum(seen.last)
+    )
 
 
-def _choose_state(stretch: Stretch, *, is_stopping: bool) -> str:
+def _choose_state(stretch: Stretch, *, is_stopping: bool) -> StepState:
     if stretch.request is None:
-        return DONE
+        return StepState.DONE
     if stretch.is_running and not is_stopping:
-        return RUNNING
+        return StepState.RUNNING
     if stretch.is_suspect:
-        return SUSPECT
-    return LEFT if stretch.is_running or stretch.is_resumed else WAITING
+        return StepState.SUSPECT
+    return StepState.LEFT if stretch.is_running or stretch.is_resumed else StepState.WAITING
 
 
 def _can_join(first: Stretch, second: Stretch) -> bool:
@@ -164,5 +166,5 @@ def _can_join(first: Stretch, second: Stretch) -> bool:
 
 def _join(first: Stretch, second: Stretch) -> Stretch:
     size = first.step.size + second.step.size
-    step = Step(DONE, before=first.step.before, last=second.step.last, size=size, hash=second.step.hash)
+    step = ServedStep(StepState.DONE, before=first.step.before, last=second.step.last, size=size, hash=second.step.hash)
     return Stretch(step, second.seen, request=None)

@@ -94,9 +94,9 @@ class ServiceReader(MailboxReader):
             return None
         return PendingReply(self.results, name, result, is_written=True)
 
-    def _restore(self, step: served.Step, span: LineSpan, fd: int) -> Stretch:
+    def _restore(self, step: served.ServedStep, span: LineSpan, fd: int) -> Stretch:
         """Rebuild a stretch from the open mailbox. Of finished lines, only the last is read."""
-        if step.state == served.DONE:
+        if step.state == served.StepState.DONE:
             start, line = line_before(fd, span.end)
             seen = Snapshot(Position(span.last - 1, start), line + b"\n")
             request = None
@@ -110,9 +110,9 @@ class ServiceReader(MailboxReader):
             step,
             seen,
             request,
-            is_running=step.state == served.RUNNING,
-            is_resumed=step.state != served.WAITING,
-            is_suspect=step.state == served.SUSPECT,
+            is_running=step.state == served.StepState.RUNNING,
+            is_resumed=step.state != served.StepState.WAITING,
+            is_suspect=step.state == served.StepState.SUSPECT,
         )
 
     def read_ahead(self) -> None:
@@ -158,7 +158,7 @@ class ServiceReader(MailboxReader):
 
     def save(
         self,
-        steps: Sequence[served.Step],
+        steps: Sequence[served.ServedStep],
         finished: Snapshot | None,
         replies: Collection[PendingReply],
         *,

@@ -7,7 +7,7 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.errors import BadRequest, PublicError, SotbusError, TooLarge
-from sotbus.folder.mailbox.results import Result
+from sotbus.folder.mailbox.results import StoredResult
 from sotbus.machine.text import bounded
 from sotbus.wire.message import check_text, to_valid_unicode
 from sotbus.wire.quotations import quote
@@ -44,17 +44,17 @@ class PendingReply:
     :param name: the file's name in ``folder``.
     """
 
-    def __init__(self, folder: ResultFolder, name: str, result: Result, *, is_written: bool = False) -> None:
+    def __init__(self, folder: ResultFolder, name: str, result: StoredResult, *, is_written: bool = False) -> None:
         self.name = name
         self.node = result.node
         self.about = describe_request(result.re, result.asker)
-        self.cached: Result | None = result
+        self.cached: StoredResult | None = result
         self.is_settled = False
         self._folder = folder
         self._is_written = is_written
         self._lock = threading.Lock()  # a write that hangs must not land after the removal
 
-    def load(self) -> Result | None:
+    def load(self) -> StoredResult | None:
         """Return the result, or None if its file was removed."""
         return self.cached or self._folder.read(self.name)
 
@@ -92,13 +92,13 @@ class PendingReply:
             self._is_written = True
 
 
-def make_result(request: Message, text: str | None, *, error: bool = False) -> Result:
+def make_result(request: Message, text: str | None, *, error: bool = False) -> StoredResult:
     """Build a request's result. A question gets an empty reply if there is nothing to say."""
     if not request.id:  # its reply would look like a request, so two services could answer each other for ever
         text = None
     elif text is None and request.stored.is_question:
         text = ""
-    return Result(request.id, request.sender, request.node, time.time(), text, error)
+    return StoredResult(request.id, request.sender, request.node, time.time(), text, error)
 
 
 def format_report(request: Message, error: str) -> str:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sotbus.bus.service_reply import PendingReply
-    from sotbus.folder.mailbox.results import Result
+    from sotbus.folder.mailbox.results import StoredResult
     from sotbus.machine.threads import Worker
     from sotbus.wire.fields import Request
 
@@ -153,7 +153,7 @@ class ReplySender:
         self._on_settled(reply)
         return None
 
-    async def _send_result(self, result: Result) -> None:
+    async def _send_result(self, result: StoredResult) -> None:
         """Send a result's reply and report. *Errors*: SotbusError if that must be repeated."""
         about = describe_request(result.re, result.asker)
         is_told = result.is_awaited
@@ -174,7 +174,7 @@ class ReplySender:
                 raise
             log.warning("cannot tell the owner of %s: %s", about, error)
 
-    async def _send_reply(self, result: Result) -> None:
+    async def _send_reply(self, result: StoredResult) -> None:
         """Send a result's reply, if any. If a node refuses its text, tell the asker that instead."""
         if result.text is None:
             return
@@ -187,7 +187,7 @@ class ReplySender:
             await self._submit(_build_send(result.re, format_invalid(error), error=True))
 
 
-def is_final(error: SotbusError, result: Result) -> bool:
+def is_final(error: SotbusError, result: StoredResult) -> bool:
     """Check whether an error refuses a result for good."""
     if getattr(error, "unattested", False):  # a node that has just started may not know this program yet
         return False

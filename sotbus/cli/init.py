@@ -167,7 +167,7 @@ def _write_record(client: Client) -> int:
     except FilingFailed as error:
         return output.report(error, "FAILED: ")
     own = gate.own_identity(folder, box)
-    if done != gate.LEFT:
+    if done != gate.RecordOutcome.LEFT:
         role = topology.described(own, box)
         output.answer(f"record   {folder.manager_record} ({done}{'; ' if role else ''}{role})")
         return 0

@@ -504,7 +504,7 @@ def test_the_lock_managers_record_is_whole_or_the_old_one(
     def establish() -> str:
         return gate.establish(shm_world.folder, box, replace=True)
 
-    done = gate.CREATED if old is None else gate.REPLACED
+    done = gate.RecordOutcome.CREATED if old is None else gate.RecordOutcome.REPLACED
 
     def prepare() -> None:
         lay(shm_world, {} if old is None else {record.name: old})
@@ -513,7 +513,7 @@ def test_the_lock_managers_record_is_whole_or_the_old_one(
         found = record.read_bytes() if record.exists() else None
         assert found in (old, RECORD)
         assert point.answered is None or (point.answered, found) == (done, RECORD)
-        assert by_another_process(establish) == (gate.CURRENT if found == RECORD else done)
+        assert by_another_process(establish) == (gate.RecordOutcome.CURRENT if found == RECORD else done)
         assert record.read_bytes() == RECORD
         assert gate.writer_manager(shm_world.folder, box, Topology("far")).identity == LOCAL
         check_what_lies_about(shm_world)

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import CannotAppend, FilingFailed
 from sotbus.folder.folder import remove_left_temps, remove_quietly, touch_folder, write_synced
-from sotbus.folder.lock.boots import REMEDY, Boots, clone_in
 from sotbus.folder.lock.managers import NONE, declared_name, inbox_lock_manager, is_fallback
 from sotbus.folder.settings import NO_TOPOLOGY
 from sotbus.machine import mounts, system
@@ -29,15 +28,21 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.folder.folder import Folder
+    from sotbus.folder.lock.boots import Boots
     from sotbus.folder.protocols import LockManager
     from sotbus.folder.settings import Topology
     from sotbus.machine.box import Box
 
-CREATED = "created"
-CURRENT = "current"
-REPLACED = "replaced"
-LEFT = "left"
-"""The result of :func:`establish` on a machine that does not own the comm folder, and so writes no lock record."""
+
+class RecordOutcome(StrEnum):
+    """The effect of :func:`establish` on the file ``inbox-lock-manager``."""
+
+    CREATED = "created"
+    CURRENT = "current"
+    """It was already correct."""
+    REPLACED = "replaced"
+    LEFT = "left"
+    """This machine does not own the comm folder, and so writes no record."""
 
 
 RECENT_S = 0.2
@@ -104,12 +109,10 @@ def determine_role(folder: Folder, box: Box, topology: Topology) -> str:
     return topology.role(own_identity(folder, box), box)
 
 
-def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = NO_TOPOLOGY) -> str:
+def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = NO_TOPOLOGY) -> RecordOutcome:
     """Ensure that the folder's ``inbox-lock-manager`` file names this machine's lock manager (way of locking).
 
     Only the machine that owns the folder (the hub) writes the file; on any other machine this does nothing.
-
-    Return ``created``, ``replaced``, ``current`` (it was already correct) or ``left`` (this machine is not the owner).
 
     :param replace: overwrite a file that names another lock manager, if :func:`may_replace` allows it.
         ``sotbus init`` sets this, and so does the hub's node when it starts.
@@ -120,23 +123,23 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
     """
     own = own_identity(folder, box)
     if topology.role(own, box) == Role.GUEST:
-        return LEFT
+        return RecordOutcome.LEFT
     has_own = own not in (None, NONE)
     try:
         record = read(folder)
         if record is None and has_own:
             try:
                 _put(folder, box, own, os.link)
-                return CREATED
+                return RecordOutcome.CREATED
             except OSError:
                 record = read(folder)  # another process may have created it first
                 if record is None:
                     raise
         if allows(record, own):
-            return CURRENT
+            return RecordOutcome.CURRENT
         if replace and record is not None and has_own and may_replace(folder, box, record):
             _put(folder, box, own, os.rename)
-            return REPLACED
+            return RecordOutcome.REPLACED
     except OSError as error:
         raise FilingFailed(
             f"the inbox lock record at {folder.manager_record} cannot be used: {error_reason(error)}"
@@ -334,6 +337,8 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
         reason = f"the inbox lock record at {folder.manager_record} cannot be read: {error_reason(error)}"
     else:
         if manager is not None and allows(record, own):
+            from sotbus.folder.lock.boots import REMEDY, clone_in  # a reader does not need it
+
             clone = clone_in(folder, box, own)
             if clone:
                 raise FilingFailed(clone, hint=REMEDY)
@@ -430,6 +435,8 @@ class WriterGate:
         answer = writer_manager(self.folder, self.box, self.topology)
         self._keep(answer, before)
         if not self._local:
+            from sotbus.folder.lock.boots import Boots  # a reader does not need it
+
             self._boots = Boots.on(self.box.mount_of(self.folder.root), self.folder, self.box)
         return answer
 

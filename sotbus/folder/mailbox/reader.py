@@ -345,7 +345,7 @@ class UnlockedMailbox:
         self._folder = folder
         self._key = key
         self._marks = MarksFile(folder, key)
-        self._steps: list[served.Step] = []
+        self._steps: list[served.ServedStep] = []
 
     def __enter__(self) -> UnlockedMailbox:
         self._marks.__enter__()
@@ -394,13 +394,13 @@ class UnlockedMailbox:
         place = self.locate(fd)
         shown = self._marks.find_spans(fd, place.at, place.count)
         located = served.locate(self._steps, fd, place.at, place.count)
-        return shown_replies.merge([*shown, *(span for step, span in located if step.state == served.DONE)])
+        return shown_replies.merge([*shown, *(span for step, span in located if step.state == served.StepState.DONE)])
 
     def find_running(self, fd: int) -> list[LineSpan]:
         """Return the requests in the open mailbox that its service has last recorded as running."""
         place = self.locate(fd)
         located = served.locate(self._steps, fd, place.at, place.count)
-        return [span for step, span in located if step.state == served.RUNNING]
+        return [span for step, span in located if step.state == served.StepState.RUNNING]
 
 
 def read_marks(folder: Folder, key: str) -> list[LineSpan]:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from sotbus.folder.folder import Folder
 
 
-class Result(NamedTuple):
+class StoredResult(NamedTuple):
     """The outcome of one request.
 
     :param re: the request's ID.
@@ -59,15 +59,15 @@ class ResultFolder:
                     times[entry.name] = entry.stat().st_mtime
         return times
 
-    def read(self, name: str) -> Result | None:
+    def read(self, name: str) -> StoredResult | None:
         """Return a result, or None if it is missing or torn."""
         try:
             with open(self._files.open(f"{self.path}/{name}"), "rb") as file:
-                return Result(**json.load(file))
+                return StoredResult(**json.load(file))
         except (FileNotFoundError, ValueError, TypeError):
             return None
 
-    def write(self, name: str, result: Result) -> None:
+    def write(self, name: str, result: StoredResult) -> None:
         """Store a result. *Durability*: it outlasts this process, and after :meth:`sync` a power loss too."""
         path = f"{self.path}/{name}"
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC

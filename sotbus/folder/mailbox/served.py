@@ -17,6 +17,7 @@ import os
 import zlib
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from sotbus.folder.folder import make_folder, replace_file, sync_folder, write_whole
@@ -30,25 +31,32 @@ if TYPE_CHECKING:
 
     from sotbus.folder.folder import Folder
 
-WAITING, RUNNING, LEFT, SUSPECT, DONE = STATES = ("waiting", "running", "left", "suspect", "done")
-"""The states of a step.
 
-A request is ``WAITING`` if it has certainly never begun. It is ``LEFT`` if it may have, but its handler is not running.
-It is ``SUSPECT`` instead if that handler was running when the service died.
-"""
+class StepState(StrEnum):
+    """How far a service has got with the lines of a step."""
+
+    WAITING = "waiting"
+    """The request has certainly never begun."""
+    RUNNING = "running"
+    LEFT = "left"
+    """It may have begun, but its handler is not running."""
+    SUSPECT = "suspect"
+    """Its handler was running when the service died."""
+    DONE = "done"
+
 
 REWRITE_BYTES = 16 << 10
 """Bytes that are appended to a record's file before it is started afresh."""
 
 
 @dataclass(eq=False, repr=False)
-class Step:
+class ServedStep:
     """The lines after number ``before`` up to ``last``, which take ``size`` bytes. ``hash`` is that of the last one.
 
     :param deaths: how often the service has died while this request was the only one running.
     """
 
-    state: str
+    state: StepState
     before: int
     last: int
     size: int
@@ -61,7 +69,7 @@ def record_path(folder: Folder, key: str) -> str:
     return f"{folder.state}/sotbus-served-{name}"
 
 
-def read(folder: Folder, key: str) -> list[Step]:
+def read(folder: Folder, key: str) -> list[ServedStep]:
     """Return a mailbox's recorded steps, or none if it has no valid record. *Errors*: OSError.
 
     Call this before reading the cursor, because the record is trimmed behind it.
@@ -78,7 +86,7 @@ def read(folder: Folder, key: str) -> list[Step]:
     return []
 
 
-def _parse(line: bytes) -> list[Step] | None:
+def _parse(line: bytes) -> list[ServedStep] | None:
     """Parse one version of a record: ``CRC STEP,STEP,...``. Return None if it is torn or invalid."""
     checksum, _, text = line.partition(b" ")
     if not text or checksum != b"%d" % zlib.crc32(text):
@@ -87,33 +95,33 @@ def _parse(line: bytes) -> list[Step] | None:
     try:
         for item in text.decode("ascii").split(","):
             state, before, last, size, hash_, deaths = item.split(" ")
-            steps.append(Step(state, int(before), int(last), int(size), hash_, int(deaths)))
+            steps.append(ServedStep(StepState(state), int(before), int(last), int(size), hash_, int(deaths)))
     except ValueError:
         return None
-    return steps if all(step.state in STATES for step in steps) else None
+    return steps
 
 
-def _format(steps: Iterable[Step]) -> bytes:
+def _format(steps: Iterable[ServedStep]) -> bytes:
     items = (f"{step.state} {step.before} {step.last} {step.size} {step.hash} {step.deaths}" for step in steps)
     text = ",".join(items).encode()
     # The first newline ends a torn line. The last one ends this line, if a power loss turns the next into zeros.
     return b"\n%d %s\n" % (zlib.crc32(text), text)
 
 
-def last_begun(steps: Sequence[Step]) -> int:
+def last_begun(steps: Sequence[ServedStep]) -> int:
     """Return the number of the last line that a service may have begun, by its record."""
     trimmed = steps[0].before if steps else 0
-    return max((step.last for step in steps if step.state != WAITING), default=trimmed)
+    return max((step.last for step in steps if step.state != StepState.WAITING), default=trimmed)
 
 
-def has_finished(steps: Sequence[Step], lines_read: int) -> bool:
+def has_finished(steps: Sequence[ServedStep], lines_read: int) -> bool:
     """Check whether :func:`locate` may find finished lines after the cursor."""
     if steps and steps[0].before > lines_read:
         return True
-    return any(step.state == DONE and step.last > lines_read for step in steps)
+    return any(step.state == StepState.DONE and step.last > lines_read for step in steps)
 
 
-def locate(steps: Iterable[Step], inbox: int, read_to: int, lines_read: int) -> list[tuple[Step, LineSpan]]:
+def locate(steps: Iterable[ServedStep], inbox: int, read_to: int, lines_read: int) -> list[tuple[ServedStep, LineSpan]]:
     """Find the steps that follow the cursor, up to the first that does not match the mailbox.
 
     The record is trimmed behind the cursor, which a power loss can move back. The lines between them are then finished,
@@ -132,11 +140,13 @@ def locate(steps: Iterable[Step], inbox: int, read_to: int, lines_read: int) -> 
     if not located:
         return []
     _, last_line = line_before(inbox, done_to)
-    finished = Step(DONE, before=lines_read, last=lines_done, size=done_to - read_to, hash=cksum(last_line))
+    finished = ServedStep(
+        StepState.DONE, before=lines_read, last=lines_done, size=done_to - read_to, hash=cksum(last_line)
+    )
     return [(finished, LineSpan(read_to, done_to, lines_read, lines_done)), *located]
 
 
-def _match(steps: Iterable[Step], inbox: int, start: int, before: int) -> list[tuple[Step, LineSpan]]:
+def _match(steps: Iterable[ServedStep], inbox: int, start: int, before: int) -> list[tuple[ServedStep, LineSpan]]:
     """Find adjacent steps in a mailbox, from the offset ``start``, which follows ``before`` lines."""
     located = []
     for step in steps:
@@ -164,7 +174,7 @@ class RecordWriter:
         self._path = record_path(folder, key)
         self._room = 0  # the first write starts afresh
 
-    def write(self, steps: Iterable[Step], syncs: bool = False) -> None:
+    def write(self, steps: Iterable[ServedStep], syncs: bool = False) -> None:
         """Replace the recorded steps.
 
         *Durability*: the record outlasts this process, and with ``syncs`` a power loss too.

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 BEGUN = (RequestStage.RUNNING, RequestStage.INTERRUPTED, RequestStage.FINISHED, RequestStage.TAKEN)
 
-RECORDED_AS_BEGUN = (served.RUNNING, served.LEFT, served.SUSPECT)
+RECORDED_AS_BEGUN = (served.StepState.RUNNING, served.StepState.LEFT, served.StepState.SUSPECT)
 
 
-def find_recorded_state(steps: Iterable[served.Step], number: int) -> str:
-    """Return the state that a service has recorded for the line with this number, or ``""``."""
-    return next((step.state for step in steps if step.before < number <= step.last), "")
+def find_recorded_state(steps: Iterable[served.ServedStep], number: int) -> served.StepState | None:
+    """Return the state that a service has recorded for the line with this number, or None."""
+    return next((step.state for step in steps if step.before < number <= step.last), None)
 
 
 def find_stage(receipts: Receipts, request: Indexed, *, is_up: bool, sees_record: bool) -> RequestStage:
@@ -46,12 +46,12 @@ def find_stage(receipts: Receipts, request: Indexed, *, is_up: bool, sees_record
     if any(name.partition("-")[0].lstrip("0") == str(request.number) for name in results):
         return RequestStage.FINISHED
     state = find_recorded_state(steps, request.number)
-    if state == served.DONE or receipts.was_shown(request):
+    if state == served.StepState.DONE or receipts.was_shown(request):
         return RequestStage.TAKEN
     may_poll = request.kind == RecipientKind.SERVICE and not steps
     if may_poll or not sees_record:
         return RequestStage.UNFINISHED
-    if state == served.RUNNING and is_up:
+    if state == served.StepState.RUNNING and is_up:
         return RequestStage.RUNNING
     if state in RECORDED_AS_BEGUN:
         return RequestStage.INTERRUPTED

@@ -512,9 +512,9 @@ async def test_a_damaged_record_loses_no_request(node, damage):
 
 
 def test_zeros_after_a_record_do_not_spoil_it(node):
-    served.RecordWriter(node.world.folder, "stage").write([served.Step(served.DONE, 0, 1, 10, "1-9")])
+    served.RecordWriter(node.world.folder, "stage").write([served.ServedStep(served.StepState.DONE, 0, 1, 10, "1-9")])
     node.record.write_bytes(node.record.read_bytes() + bytes(100))
-    assert [step.state for step in served.read(node.world.folder, "stage")] == [served.DONE]
+    assert [step.state for step in served.read(node.world.folder, "stage")] == [served.StepState.DONE]
 
 
 async def test_the_record_of_an_earlier_mailbox_loses_no_request(node):
@@ -634,7 +634,7 @@ def test_an_exit_from_the_subtask_of_an_asyncio_handler_is_a_death(node, status,
     node.put("a")
     with pytest.raises(SystemExit):
         asyncio.run(main())
-    assert [step.state for step in served.read(node.world.folder, "stage")] == [served.RUNNING]
+    assert [step.state for step in served.read(node.world.folder, "stage")] == [served.StepState.RUNNING]
     assert node.replies == []
 
 
@@ -1324,7 +1324,7 @@ def test_ctrl_c_just_after_a_trio_handler_has_returned_loses_no_result(node, mon
 
 def test_an_asyncio_handler_that_finishes_despite_its_cancellation_is_done(node):
     def is_left():
-        return [step.state for step in served.read(node.world.folder, "stage")] == [served.LEFT]
+        return [step.state for step in served.read(node.world.folder, "stage")] == [served.StepState.LEFT]
 
     node.put("a")
 

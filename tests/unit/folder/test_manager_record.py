@@ -14,12 +14,9 @@ from support.world import LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER, Wo
 from sotbus.errors import FilingFailed
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.gate import (
-    CREATED,
-    CURRENT,
-    LEFT,
-    REPLACED,
     ManagerRecord,
     ReaderGate,
+    RecordOutcome,
     allows,
     determine_role,
     establish,
@@ -62,7 +59,7 @@ def folder(world: World) -> Folder:
 )
 def test_a_hub_records_its_manager_and_its_machine(mount: str, manager: str, folder: Folder) -> None:
     folder.mount(mount)
-    assert establish(folder.folder, folder.world.box(), replace=True) == CREATED
+    assert establish(folder.folder, folder.world.box(), replace=True) == RecordOutcome.CREATED
     assert folder.path.read_text() == f"{manager}\n{MACHINE}\n"
     assert folder.path.stat().st_mode & 0o777 == 0o600
     assert folder.leaves() == {"inbox-lock-manager"}
@@ -84,7 +81,7 @@ def test_a_record_is_synced_and_then_linked(folder: Folder, monkeypatch: pytest.
 def test_a_record_that_names_this_manager_is_kept_whoever_wrote_it(rest: str, replace: bool, folder: Folder) -> None:
     folder.path.write_text(LOCAL + rest)
     before = folder.facts()
-    assert establish(folder.folder, folder.world.box(), replace=replace) == CURRENT
+    assert establish(folder.folder, folder.world.box(), replace=replace) == RecordOutcome.CURRENT
     assert folder.facts() == before
 
 
@@ -92,7 +89,7 @@ def test_a_record_that_names_this_manager_is_kept_whoever_wrote_it(rest: str, re
 def test_a_hub_replaces_what_its_own_machine_wrote_before_a_remount(folder: Folder) -> None:
     folder.path.write_text(f"{NFS}\n{MACHINE}\n")
     before = folder.path.stat().st_ino
-    assert establish(folder.folder, folder.world.box(), replace=True) == REPLACED
+    assert establish(folder.folder, folder.world.box(), replace=True) == RecordOutcome.REPLACED
     assert folder.path.read_text() == f"{LOCAL}\n{MACHINE}\n"
     assert folder.path.stat().st_ino != before
     assert folder.leaves() == {"inbox-lock-manager"}
@@ -190,7 +187,7 @@ def test_a_record_created_just_before_the_link_is_validated(
 
     monkeypatch.setattr(os, "link", link)
     if machine == MACHINE:
-        assert establish(folder.folder, folder.world.box(), replace=True) == CURRENT
+        assert establish(folder.folder, folder.world.box(), replace=True) == RecordOutcome.CURRENT
     else:
         with pytest.raises(FilingFailed) as caught:
             establish(folder.folder, folder.world.box(), replace=True)
@@ -293,7 +290,7 @@ def test_a_guest_never_writes_the_record(
         folder.path.write_text(record)
     before = folder.facts()
     box = folder.world.box(machine=machine)
-    assert establish(folder.folder, box, replace=replace, topology=topology) == LEFT
+    assert establish(folder.folder, box, replace=replace, topology=topology) == RecordOutcome.LEFT
     if record is None or not (record.startswith(NFS) and mount == NFS4_MOUNT):
         hint(folder, topology, box=box)
     assert folder.facts() == before
@@ -310,11 +307,11 @@ def test_a_hub_by_topology_makes_renews_and_uses_the_record_on_any_mount(
 ) -> None:
     folder.mount(mount)
     box = folder.world.box()
-    assert establish(folder.folder, box, replace=True, topology=topology) == CREATED
-    assert establish(folder.folder, box, replace=True, topology=topology) == CURRENT
+    assert establish(folder.folder, box, replace=True, topology=topology) == RecordOutcome.CREATED
+    assert establish(folder.folder, box, replace=True, topology=topology) == RecordOutcome.CURRENT
     assert writer_manager(folder.folder, box, topology).identity == manager
     folder.path.write_text(f"nfs4 before:/\n{MACHINE}\n")
-    assert establish(folder.folder, box, replace=True, topology=topology) == REPLACED
+    assert establish(folder.folder, box, replace=True, topology=topology) == RecordOutcome.REPLACED
     assert folder.path.read_text() == f"{manager}\n{MACHINE}\n"
 
 
@@ -418,12 +415,12 @@ def test_a_remount_changes_the_role_at_the_next_filing(folder: Folder) -> None:
     folder.mount("ext4 /dev/vdb rw")
     assert determine_role(folder.folder, box, topology) == Role.HUB
     assert "this box is the hub of its own folder" in hint(folder, topology)
-    assert establish(folder.folder, box, replace=True, topology=topology) == CREATED
+    assert establish(folder.folder, box, replace=True, topology=topology) == RecordOutcome.CREATED
     assert writer_manager(folder.folder, box, topology).identity == LOCAL
     folder.mount(NFS4_MOUNT)
     assert determine_role(folder.folder, box, topology) == Role.GUEST
     assert "names local" in hint(folder, topology)
-    assert establish(folder.folder, box, replace=True, topology=topology) == LEFT
+    assert establish(folder.folder, box, replace=True, topology=topology) == RecordOutcome.LEFT
 
 
 # ---- the route of one filing

@@ -140,8 +140,13 @@ def test_a_declared_mount_counts_as_shared_everywhere(folder: Folder, mount: str
 def test_only_the_records_writer_moves_the_folder_to_declared_locks(folder: Folder) -> None:
     gate.establish(folder.folder, box_on(folder, LUSTRE), replace=True)
     assert SETTING in folder.refusal(box_on(folder, LUSTRE, LUSTRE_NAME, OTHER))
-    assert gate.establish(folder.folder, box_on(folder, LUSTRE, LUSTRE_NAME), replace=True) == gate.REPLACED
-    assert gate.establish(folder.folder, box_on(folder, LUSTRE, LUSTRE_NAME, OTHER), replace=True) == gate.CURRENT
+    assert (
+        gate.establish(folder.folder, box_on(folder, LUSTRE, LUSTRE_NAME), replace=True) == gate.RecordOutcome.REPLACED
+    )
+    assert (
+        gate.establish(folder.folder, box_on(folder, LUSTRE, LUSTRE_NAME, OTHER), replace=True)
+        == gate.RecordOutcome.CURRENT
+    )
 
 
 @pytest.mark.parametrize(
@@ -156,7 +161,7 @@ def test_a_start_without_shared_locks_does_not_take_the_folder_from_the_others(
 
 def test_the_writer_renews_a_declared_record_after_the_folder_has_moved(folder: Folder) -> None:
     folder.path.write_text(f"{SHARED}\n{MACHINE}\n")
-    assert gate.establish(folder.folder, box_on(folder, NFS4_MOUNT), replace=True) == gate.REPLACED
+    assert gate.establish(folder.folder, box_on(folder, NFS4_MOUNT), replace=True) == gate.RecordOutcome.REPLACED
 
 
 def advice(folder: Folder, box: Box, recorded: str, topology: Topology = NO_TOPOLOGY) -> list[str]:

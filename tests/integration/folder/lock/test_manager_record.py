@@ -12,7 +12,7 @@ from support.world import MACHINE, OTHER, World
 from sotbus.errors import FilingFailed
 from sotbus.folder.folder import Folder as CommFolder
 from sotbus.folder.lock import gate
-from sotbus.folder.lock.gate import CREATED, CURRENT, ManagerRecord, establish
+from sotbus.folder.lock.gate import ManagerRecord, RecordOutcome, establish
 
 pytestmark = [
     pytest.mark.never_rerun,
@@ -60,8 +60,8 @@ def test_of_20_processes_exactly_one_creates_the_record(machines: int, folder: F
     got = [answers.get() for _ in processes]
     manager, writer = folder.path.read_text().splitlines()
     assert manager == f"local {writer}"
-    assert got.count((writer, CREATED)) == 1
-    assert got.count((writer, CURRENT)) == 20 // machines - 1
+    assert got.count((writer, RecordOutcome.CREATED)) == 1
+    assert got.count((writer, RecordOutcome.CURRENT)) == 20 // machines - 1
     for machine, answer in got:
         if machine != writer:
             assert answer == foreign(folder, manager, f"machine {writer}", f"local {machine}")

@@ -25,7 +25,7 @@ from sotbus.comm import Box, Folder
 from sotbus.core.wake.history import Wake, WakeHistory
 from sotbus.folder.mailbox import reader
 from sotbus.folder.mailbox.inbox import Inbox
-from sotbus.folder.mailbox.results import Result, ResultFolder
+from sotbus.folder.mailbox.results import ResultFolder, StoredResult
 from sotbus.folder.settings import Settings
 from sotbus.machine.processes import start_ticks
 from sotbus.state.filing import removal
@@ -156,7 +156,7 @@ def test_unread_mail_is_pruned_only_on_request_and_is_reported(past: Past) -> No
 def test_an_unsent_reply_of_a_service_counts_as_unread_mail(past: Past) -> None:
     past.ended(U)
     results = ResultFolder(past.folder, U)
-    results.write("1", Result("question", "asker", "u.vm", 0, "answer"))
+    results.write("1", StoredResult("question", "asker", "u.vm", 0, "answer"))
     assert past.prune() == ({}, [(U, 1, False, "")])
     assert past.prune(unread=True)[1] == [(U, 1, True, "")]
     assert not os.path.exists(results.path)

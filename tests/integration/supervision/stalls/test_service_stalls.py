@@ -15,7 +15,7 @@ from support.stall_night import HOUR, MINUTE, Night
 from sotbus.client.session import node_presence, service_stop
 from sotbus.folder.mailbox import reader, served
 from sotbus.folder.mailbox.cursor import cksum
-from sotbus.folder.mailbox.results import Result, ResultFolder
+from sotbus.folder.mailbox.results import ResultFolder, StoredResult
 from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers.dismissals import DismissalService
 from sotbus.state.messages.service_mailbox import ServiceMailbox
@@ -82,7 +82,7 @@ class Stage:
 
     def record(self, *states):
         steps = [
-            served.Step(state, number, number + 1, len(line) + 1, cksum(line))
+            served.ServedStep(state, number, number + 1, len(line) + 1, cksum(line))
             for number, (state, line) in enumerate(zip(states, self.lines, strict=False))
         ]
         served.RecordWriter(self.client.folder, "stage").write(steps)
@@ -94,7 +94,7 @@ class Stage:
 
     def store(self, *names, skew_s=0):
         for name in names:
-            self.results.write(name, Result(name, "web", "ann.desk", time.time(), "done"))
+            self.results.write(name, StoredResult(name, "web", "ann.desk", time.time(), "done"))
             os.utime(f"{self.results.path}/{name}", (time.time() + skew_s,) * 2)
 
     def finish_all(self):
@@ -194,7 +194,7 @@ async def test_events_that_were_streamed_are_no_stall(night, stage, mock_clock):
 
 async def test_a_service_that_is_down_is_not_reported_for_mail_that_needs_no_work(night, stage, mock_clock):
     stage.mail()
-    stage.record(served.DONE)
+    stage.record(served.StepState.DONE)
     stage.mail(re="01QUESTION")
     stage.mail(to="")
     stage.mail(exp=message.stamp(time.time() + 5 * MINUTE))
@@ -204,7 +204,7 @@ async def test_a_service_that_is_down_is_not_reported_for_mail_that_needs_no_wor
 
 async def test_the_ten_minutes_begin_when_the_service_goes_down(night, stage, mock_clock):
     stage.mail()
-    stage.record(served.RUNNING)
+    stage.record(served.StepState.RUNNING)
     assert await night.wait(2 * HOUR, step_s=50) == []
     stage.kill()
     assert await night.wait(9 * MINUTE) == []
@@ -236,7 +236,7 @@ async def test_a_burst_of_deaths_before_a_long_request_is_not_reported(night, st
     for _ in range(5):
         stage.start()
         await night.wait(MINUTE / 2)
-    stage.record(served.RUNNING)
+    stage.record(served.StepState.RUNNING)
     assert await night.wait(40 * MINUTE) == []
     stage.start()
     assert await night.wait(15 * MINUTE) == []
@@ -246,13 +246,13 @@ async def test_a_burst_of_deaths_before_a_long_request_is_not_reported(night, st
 async def test_a_request_behind_a_hung_one_is_reported_an_hour_after_the_last_progress(night, stage, mock_clock):
     for _ in range(3):
         stage.mail()
-    stage.record(served.RUNNING)
+    stage.record(served.StepState.RUNNING)
     assert await night.wait(40 * MINUTE) == []
-    stage.record(served.DONE, served.RUNNING)
+    stage.record(served.StepState.DONE, served.StepState.RUNNING)
     assert await night.wait(59 * MINUTE) == []
     assert await night.wait(3 * MINUTE) == [(NAME, "stuck")]
     assert "Waiting: 1 request." in night.reports()[0][0]
-    stage.record(served.DONE, served.DONE, served.RUNNING)
+    stage.record(served.StepState.DONE, served.StepState.DONE, served.StepState.RUNNING)
     await night.wait(MINUTE / 2)
     assert await needs(night) == []
 

@@ -177,7 +177,7 @@ def test_the_nodes_appends_need_no_read(disk):
 def test_a_request_that_a_service_has_finished_leaves_the_summary(disk, box):
     (line,) = box.read(print).lines
     assert disk.check().unread == 1
-    done = served.Step(served.DONE, 0, 1, len(line) + 1, cursor.cksum(line))
+    done = served.ServedStep(served.StepState.DONE, 0, 1, len(line) + 1, cursor.cksum(line))
     os.makedirs(box.client.folder.state, exist_ok=True)
     served.RecordWriter(box.client.folder, "a").write([done])
     assert disk.check().unread == 0
