@@ -85,7 +85,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager
 
-    from sotbus.client.fan_out import Response, TakeCopy
+    from sotbus.client.fan_out import CopyAnswer, TakeCopy
     from sotbus.client.session.client import Client
     from sotbus.wire.fan_out import CopyResult
     from sotbus.wire.results import SendResult
@@ -526,7 +526,7 @@ class Bus(Replier):
             with self._asks.sending(ask):
                 await self._send_copies(request, note)
 
-        async def take(response: Response) -> None:
+        async def take(response: CopyAnswer) -> None:
             reply = parse_message(response.line.encode(), "") if response.line else None
             if reply is not None:
                 await self._mark_returned(reply)

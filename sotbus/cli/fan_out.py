@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable
 
-    from sotbus.client.fan_out import Response
+    from sotbus.client.fan_out import CopyAnswer
     from sotbus.client.session.client import Client
     from sotbus.wire.fan_out import Copies, CopyResult
     from sotbus.wire.fields import Request
@@ -163,7 +163,7 @@ class Answers:
         if copy.sent is not None and copy.sent.outcome == SendOutcome.HELD:
             self._report.note(f"the copy for {copy.to} is held: {copy.sent.waits}")
 
-    async def add(self, response: Response) -> None:
+    async def add(self, response: CopyAnswer) -> None:
         """Print a reply, or the reason why none will come. Silence is printed by :meth:`finish`."""
         self._response_count += 1
         copy = response.copy

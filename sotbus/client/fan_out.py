@@ -111,7 +111,7 @@ def send_copies_blocking(call: Callable[[Request[Copies]], Copies], request: Sen
     run_blocking(send_copies(call_now, request, take))
 
 
-class Response(NamedTuple):
+class CopyAnswer(NamedTuple):
     """The end of the wait for one recipient: its reply as a stored line, an error, or neither if it was silent.
 
     ``fate`` says what became of a silent recipient's question; see :func:`describe_fate`. With ``has_turn_ended``, the
@@ -130,7 +130,7 @@ async def gather_replies(
     replies: ReplyWaits,
     request: SendManyRequest,
     wait_s: float,
-    take: Callable[[Response], Awaitable[object]],
+    take: Callable[[CopyAnswer], Awaitable[object]],
     on_sent: TakeCopy = lambda _: None,
     *,
     yields: bool = False,
@@ -159,22 +159,22 @@ async def gather_replies(
             raise result.refusal()
         return result.sent
 
-    async def wait_for_reply(copy: CopyResult) -> Response:
+    async def wait_for_reply(copy: CopyResult) -> CopyAnswer:
         if copy.sent is None:
-            return Response(copy, error=copy.refusal())
+            return CopyAnswer(copy, error=copy.refusal())
         left_s = question_s(max(LAST_LOOK_S, asked_at + wait_s - time.monotonic()))
         question = SentQuestion(replace(options, wait_s=left_s), copy.sent, asked_at, yields=yields, notify=notify)
         try:
             answer = await question.wait_for_answer(replies.first, partial(send_again, copy))
         except SotbusError as error:
-            return Response(CopyResult(to=copy.to, sent=question.sent), error=error)
+            return CopyAnswer(CopyResult(to=copy.to, sent=question.sent), error=error)
         latest = CopyResult(to=copy.to, sent=question.sent)
         if answer.line is not None:
-            return Response(latest, answer.line)
+            return CopyAnswer(latest, answer.line)
         fate = describe_fate(answer.receipt)
         if note := question.no_way_back:
-            return Response(latest, error=Refused(f"{note}. {fate}" if fate else note, NO_REPLY))
-        return Response(latest, fate=fate, has_turn_ended=has_turn_ended(answer.receipt))
+            return CopyAnswer(latest, error=Refused(f"{note}. {fate}" if fate else note, NO_REPLY))
+        return CopyAnswer(latest, fate=fate, has_turn_ended=has_turn_ended(answer.receipt))
 
     async def follow(copy: CopyResult) -> None:
         await take(await wait_for_reply(copy))
