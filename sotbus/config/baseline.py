@@ -10,10 +10,19 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Any
 
 from sotbus.config.syntax import lines
 from sotbus.config.syntax.patch import EMPTY, Keys, plain
+
+
+class EmptyFile(StrEnum):
+    """The way in which a settings file had no data."""
+
+    BLANK = "blank"
+    BRACES = "empty"
+    """It held only ``{}``."""
 
 
 @dataclass
@@ -22,11 +31,11 @@ class Baseline:
 
     :param empty: the original empty value (``{}``, ``[]`` or None) of each key that sotbus filled. It is indexed by the
         key's path, written as a JSON array.
-    :param file: ``"blank"`` if the file existed without data, ``"empty"`` if it held only ``{}``, otherwise ``""``.
+    :param file: how the file was empty, if it existed without data, and otherwise ``""``.
     """
 
     empty: dict[str, Any] = field(default_factory=dict)
-    file: str = ""
+    file: EmptyFile | str = ""
 
     @classmethod
     def restore(cls, saved: object) -> Baseline:
@@ -55,14 +64,14 @@ class Baseline:
 
     def note_file(self, text: str) -> None:
         """Record that the settings file already exists without data, so that undoing the edit does not delete it."""
-        self.file = "empty" if re.search(r"^\s*{", text, re.MULTILINE) else "blank"
+        self.file = EmptyFile.BRACES if re.search(r"^\s*{", text, re.MULTILINE) else EmptyFile.BLANK
 
     def restore_file(self, text: str) -> str | None:
         """Return the text to write after an undo has removed all data from a settings file.
 
         Return None if the file should be deleted, because it did not exist before sotbus edited it.
         """
-        if self.file == "blank" and (braces := re.search(r"^{}\s*\Z", text, re.MULTILINE)):
+        if self.file == EmptyFile.BLANK and (braces := re.search(r"^{}\s*\Z", text, re.MULTILINE)):
             return lines.delete(text, braces.start(), braces.start())
         return text if self.file or text.strip() not in ("", "{}") else None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
@@ -82,6 +83,7 @@ def with_handles(rows: list[Listed]) -> list[tuple[Listed, list[Listed]]]:
     return recipients
 
 
+@dataclass(eq=False, repr=False)
 class Filter:
     """A filter on a recipient's status and on part of its name, ID, label or project, in any case.
 
@@ -93,15 +95,21 @@ class Filter:
     *Errors*: BadRequest for an unknown status or an invalid topic.
     """
 
-    def __init__(self, status: str = "", name: str = "", *, down: bool = False, topic: str = "") -> None:
+    status: str = ""
+    name: str = ""
+    _: KW_ONLY
+    down: bool = False
+    topic: str = ""
+
+    def __post_init__(self) -> None:
         from sotbus.wire.topics import read_topic  # a send needs only the states of this module
 
-        if status and status not in STATUSES:
-            raise BadRequest(f"unknown status {quoted(status)}", hint=f"use one of: {', '.join(STATUSES)}")
-        self.topic = read_topic(topic) if topic else ""
-        self.status = "" if status == ListStatus.ALL else status
-        self.name = name
-        self.down = down
+        if self.status and self.status not in STATUSES:
+            raise BadRequest(f"unknown status {quoted(self.status)}", hint=f"use one of: {', '.join(STATUSES)}")
+        if self.status == ListStatus.ALL:
+            self.status = ""
+        if self.topic:
+            self.topic = read_topic(self.topic)
 
     @property
     def key(self) -> tuple[object, ...]:
