@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from sotbus.cli.parser import Parser
     from sotbus.client.node import NodeClient
-    from sotbus.wire.show import Question, SessionPlace, Shown
+    from sotbus.wire.show import SessionPlace, Shown, ShownQuestion
 
 POLL_S = 1.0
 """Seconds between two looks at the session during ``--wait``."""
@@ -154,7 +154,7 @@ def _with_tilde(folder: str) -> str:
     return f"~{folder.removeprefix(home)}" if f"{folder}/".startswith(f"{home}/") else folder
 
 
-def _describe_question(relation: str, question: Question) -> str:
+def _describe_question(relation: str, question: ShownQuestion) -> str:
     about = f"{relation} {question.peer} for {age(question.age_s)} ({question.id})"
     return f"{escaped(about)}: {shown_line(question.text)}"
 

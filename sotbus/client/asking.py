@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from sotbus.client.questions import is_paused
-from sotbus.client.waiting import Answer, Awaited, no_reply_note, reply_to, run_blocking
+from sotbus.client.waiting import Awaited, WaitResult, no_reply_note, reply_to, run_blocking
 from sotbus.errors import SotbusError
 from sotbus.machine.times import MAX_WHOLE_S
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Receipt
     from sotbus.wire.sending import SendRequest, SendResult
 
-    Wait = Callable[[Awaited, float], Awaitable[Answer]]
+    Wait = Callable[[Awaited, float], Awaitable[WaitResult]]
     Send = Callable[[SendRequest], Awaitable[SendResult]]
 
 SHORTEST_WAIT_S = 0.001
@@ -83,7 +83,7 @@ class SentQuestion:
             name = self._request.to or self.sent.to.address
             self._notify(f"{name} is paused by its user, and begins no request until it is resumed")
 
-    async def wait_for_answer(self, wait: Wait, send: Send) -> Answer:
+    async def wait_for_answer(self, wait: Wait, send: Send) -> WaitResult:
         """Wait for as long as the request says, and send it again if its key has found one that will not run.
 
         :param wait: waits for the reply to one message, as :meth:`ReplyWaits.first` does.
@@ -93,13 +93,13 @@ class SentQuestion:
         end = time.monotonic() + self._request.wait_s
         while True:
             if self.sent.reply:
-                return Answer(self.sent.reply)
+                return WaitResult(self.sent.reply)
             answer = await wait(self.awaited, 0 if self.no_way_back else self._request.wait_s)
             if not answer.will_not_run:
                 return answer
             if not self._is_renewable():
                 has_timed_out = time.monotonic() >= self._ends_at  # a slow send has used up the wait
-                return Answer(None, answer.receipt) if has_timed_out else answer
+                return WaitResult(None, answer.receipt) if has_timed_out else answer
             expires_s = self._request.expires_s
             if expires_s:
                 expires_s = int(self._expires_at - time.monotonic())
@@ -108,10 +108,10 @@ class SentQuestion:
             self._request = replace(self._request, wait_s=question_s(end - time.monotonic()), expires_s=expires_s)
             await self._send_again(send)
 
-    def block_for_answer(self, node: NodeClient, send: Callable[[SendRequest], SendResult]) -> Answer:
+    def block_for_answer(self, node: NodeClient, send: Callable[[SendRequest], SendResult]) -> WaitResult:
         """Run :meth:`wait_for_answer` with blocking calls."""
 
-        async def wait(awaited: Awaited, wait_s: float) -> Answer:
+        async def wait(awaited: Awaited, wait_s: float) -> WaitResult:
             return reply_to(node, awaited, wait_s)
 
         async def send_now(request: SendRequest) -> SendResult:

@@ -21,7 +21,7 @@ from sotbus.client.connection import (
     is_stopping,
     wait_for,
 )
-from sotbus.client.waiting import AfterSend, Answer, conclude, until_state
+from sotbus.client.waiting import AfterSend, WaitResult, conclude, until_state
 from sotbus.errors import Refused, SotbusError
 from sotbus.wire.operations import MUTUAL_ASK
 from sotbus.wire.receipts import ReceiptState
@@ -131,7 +131,7 @@ class ReplyWaits:
         self._spare: Multiplexer | None = None
         self._closed = False
 
-    async def first(self, awaited: Awaited, wait_s: float) -> Answer:
+    async def first(self, awaited: Awaited, wait_s: float) -> WaitResult:
         """Wait for the first reply to a question. This is the trio version of :func:`sotbus.client.waiting.reply_to`.
 
         *Cancellation*: withdraws the question, which takes at most 5 s.
@@ -143,14 +143,14 @@ class ReplyWaits:
                 await self._withdraw(awaited)
                 raise
 
-    async def _first(self, awaited: Awaited, wait_s: float) -> Answer:
+    async def _first(self, awaited: Awaited, wait_s: float) -> WaitResult:
         receipt = None
         with trio.move_on_after(wait_s):
             try:
                 poll = awaited.long_poll(wait_s)
                 found = await self._ask(poll, poll.wait_s + RESPONSE_WAIT_S)
                 if found.line:
-                    return Answer(found.line)
+                    return WaitResult(found.line)
             except SotbusError as error:  # a restarting node: poll the receipt instead
                 if error.code == MUTUAL_ASK:
                     raise
@@ -164,7 +164,7 @@ class ReplyWaits:
             receipt = await until_state(call, trio.sleep, awaited, ReceiptState.REPLIED, wait_s)
         is_early = receipt is not None
         receipt = receipt or await self._withdraw(awaited)
-        answer: Answer = await self._in_thread(partial(conclude, self._node, awaited, receipt, is_early=is_early))
+        answer: WaitResult = await self._in_thread(partial(conclude, self._node, awaited, receipt, is_early=is_early))
         return answer
 
     async def _withdraw(self, awaited: Awaited) -> Receipt | None:

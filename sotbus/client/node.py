@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Destination, Job, Listed, Overview, Recipients, Session, Thread
+    from sotbus.wire.results import Job, Listed, Overview, Recipients, ResolvedDestination, SessionRow, Thread
 
 SOCKET = "SOT_SOCKET"
 RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
@@ -293,7 +293,7 @@ class NodeClient:
         """
         from sotbus.wire.operations import OverviewRequest
 
-        sessions: list[Session] = []
+        sessions: list[SessionRow] = []
         try:
             while (page := self.call(OverviewRequest(len(sessions)))).more:
                 sessions += page.sessions
@@ -331,7 +331,7 @@ class NodeClient:
             jobs += page.jobs
         return jobs + page.jobs
 
-    def resolve(self, to: str) -> Destination:
+    def resolve(self, to: str) -> ResolvedDestination:
         """Return the recipient that ``to`` names. *Errors*: as :meth:`call`; Refused if it names none, or several."""
         from sotbus.wire.operations import ResolveRequest
 

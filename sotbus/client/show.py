@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
     from sotbus.client.own_boxes import Answer
     from sotbus.wire.oversight import OwnBox
-    from sotbus.wire.results import Overview, Session
+    from sotbus.wire.results import Overview, SessionRow
     from sotbus.wire.show import SessionWords, Shown
 
     OnMissing = Callable[[list[Answer[Shown]]], object]
@@ -110,12 +110,12 @@ def _list_answering(node: NodeClient, overview: Overview) -> list[OwnBox]:
     return [box for box in list_boxes(node, overview.node if is_alone else "") if box.node not in away]
 
 
-def _may_be_on(row: Session, box: OwnBox) -> bool:
+def _may_be_on(row: SessionRow, box: OwnBox) -> bool:
     """Check whether a row's session is on a box. On a shared comm folder, a handle's may be on any of the user's."""
     return row.address.partition("@")[2] == box.node or (row.kind == RecipientKind.HANDLE and row.local)
 
 
-def _add_words(row: Session, words: SessionWords) -> None:
+def _add_words(row: SessionRow, words: SessionWords) -> None:
     if words.last_words:
         row["last_words"] = words.last_words
     if words.request and row.state == "blocked":

@@ -91,7 +91,7 @@ class Awaited:
         return MessageRequest(self.id, self.sender, withdraw)
 
 
-class Answer(NamedTuple):
+class WaitResult(NamedTuple):
     """The end of an asker's wait.
 
     :param line: the first reply as it is stored; ``""`` if it was pruned, and None if there is none.
@@ -218,7 +218,7 @@ def run_blocking(work: Coroutine[Any, Any, T]) -> T:
     return result
 
 
-def reply_to(node: NodeClient, awaited: Awaited, wait_s: float) -> Answer:
+def reply_to(node: NodeClient, awaited: Awaited, wait_s: float) -> WaitResult:
     """Wait for the first reply to a question that was just sent, and withdraw the question after ``wait_s`` seconds.
 
     *Errors*: NeedsNode, Refused; see :class:`AfterSend`.
@@ -227,7 +227,7 @@ def reply_to(node: NodeClient, awaited: Awaited, wait_s: float) -> Answer:
     poll = awaited.long_poll(wait_s)
     try:
         if line := node.call(poll, poll.wait_s + RESPONSE_WAIT_S).line:
-            return Answer(line)
+            return WaitResult(line)
     except SotbusError as error:  # a restarting node: poll the receipt instead
         if error.code == MUTUAL_ASK:
             raise
@@ -246,21 +246,21 @@ def withdraw(node: NodeClient, awaited: Awaited) -> Receipt | None:
         return None
 
 
-def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_early: bool) -> Answer:
+def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_early: bool) -> WaitResult:
     """Turn a question's last receipt into the end of its wait. This blocks. *Errors*: NeedsNode, Refused.
 
     :param is_early: the asker would have waited longer.
     """
     if receipt is None:
-        return Answer(None)
+        return WaitResult(None)
     awaited.on_receipt(receipt)
     if receipt.state == ReceiptState.REPLIED:
-        return Answer(first_reply(node, receipt, awaited.sender))
+        return WaitResult(first_reply(node, receipt, awaited.sender))
     if receipt.state == ReceiptState.RETURNED:
         raise _describe_return(awaited.id, receipt.facts[0])
     if receipt.state == ReceiptState.WILL_NOT_RUN and is_early:
-        return Answer(build_not_run_reply(receipt), receipt, will_not_run=True)
-    return Answer(None, receipt)
+        return WaitResult(build_not_run_reply(receipt), receipt, will_not_run=True)
+    return WaitResult(None, receipt)
 
 
 def first_reply(node: NodeClient, receipt: Receipt, sender: str | None = None) -> str:

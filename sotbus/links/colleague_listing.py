@@ -18,7 +18,7 @@ from sotbus.links.links import LIST_S
 from sotbus.links.listing import (
     MAX_DETAIL,
     MAX_ROWS,
-    Listing,
+    NodeListing,
     checked_row,
     failed,
     timed_out,
@@ -92,7 +92,7 @@ async def _fetch_pages(links: Links, request: PeerAllRecipients, deadline: float
             return Recipients.joined(pages)
 
 
-def _split_by_node(whole: Recipients) -> list[Listing]:
+def _split_by_node(whole: Recipients) -> list[NodeListing]:
     """Sanitise a colleague's list. A row counts only if its node is named as having answered."""
     rows: dict[str, list[Listed]] = defaultdict(list)
     for listed in whole.recipients:
@@ -107,10 +107,10 @@ def _split_by_node(whole: Recipients) -> list[Listing]:
         if answer.status == QueryStatus.OK:
             answered = NodeAnswer(node=answer.node, status=QueryStatus.OK)
             answered.mark(roams=answer.roams)
-            listings.append(Listing(answered, rows[answer.node], omitted))
+            listings.append(NodeListing(answered, rows[answer.node], omitted))
             omitted = 0  # the number is for all nodes together
         else:
             missing = NodeAnswer(node=answer.node, status=QueryStatus.UNREACHABLE, detail=answer.detail[:MAX_DETAIL])
             missing.mark(roams=answer.roams)
-            listings.append(Listing(missing, []))
+            listings.append(NodeListing(missing, []))
     return listings

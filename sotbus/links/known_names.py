@@ -34,7 +34,7 @@ class _Node(Result):
     names: list[str]
 
 
-class _Record(Result):
+class _StoredNames(Result):
     nodes: list[_Node]
 
 
@@ -54,7 +54,7 @@ class KnownNames:
         """Read the stored names of these nodes. A damaged file is ignored, since they are listed again. This blocks."""
         self._path = os.path.join(folder, FILE)
         with suppress(OSError, TypeError, ValueError):
-            record = _Record.read(json.loads(read_whole(self._path, MAX_FILE_BYTES)))
+            record = _StoredNames.read(json.loads(read_whole(self._path, MAX_FILE_BYTES)))
             self._names = {entry.node: frozenset(entry.names) for entry in record.nodes if entry.node in nodes}
             self._saved = dict(self._names)
 
@@ -108,7 +108,7 @@ class KnownNames:
                 await trio.sleep(SAVE_EVERY_S)
 
     def _save(self, names: dict[str, frozenset[str]]) -> None:
-        record = _Record(nodes=[_Node(node=node, names=sorted(own)) for node, own in sorted(names.items())])
+        record = _StoredNames(nodes=[_Node(node=node, names=sorted(own)) for node, own in sorted(names.items())])
         replace_file(self._path, json.dumps(record).encode())
 
 

@@ -19,7 +19,7 @@ FILE = "spokes.json"
 """The file in the node's state folder."""
 
 
-class _Record(Result):
+class _StoredSpokes(Result):
     hub: str
     selectors: dict[str, str]
 
@@ -29,7 +29,7 @@ class KnownSpokes:
 
     def __init__(self) -> None:
         self._path = ""
-        self._record = _Record(hub="", selectors={})
+        self._record = _StoredSpokes(hub="", selectors={})
         self._saved = self._record
         self._thread = trio.CapacityLimiter(1)
 
@@ -37,7 +37,7 @@ class KnownSpokes:
         """Read the stored list. A damaged one is ignored, since the hub will send another. This blocks."""
         self._path = os.path.join(folder, FILE)
         with suppress(OSError, TypeError, ValueError):
-            self._record = _Record.read(json.loads(read_whole(self._path)))
+            self._record = _StoredSpokes.read(json.loads(read_whole(self._path)))
             self._saved = self._record
 
     def selectors(self, hub: str) -> dict[str, str]:
@@ -46,7 +46,7 @@ class KnownSpokes:
 
     async def replace(self, hub: str, selectors: dict[str, str], deadline: float) -> None:
         """Take a hub's new list, and store it if it has changed. If that fails, the next list is stored."""
-        self._record = _Record(hub=hub, selectors=selectors)
+        self._record = _StoredSpokes(hub=hub, selectors=selectors)
         if self._path and self._record != self._saved:
             with trio.move_on_at(deadline), suppress(OSError, SotbusError):
                 await run_in_thread(self._save, self._thread)

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from sotbus.links.links import Links
     from sotbus.wire.address import Recipient
 
-    TakeListings = Callable[[list["Listing"]], object]
+    TakeListings = Callable[[list["NodeListing"]], object]
 
 
 MAX_ROWS = 10_000
@@ -48,7 +48,7 @@ MAX_DETAIL = 200
 """Maximum length of a node's failure text, in characters. It is short because one error may quote many nodes."""
 
 
-class Listing(NamedTuple):
+class NodeListing(NamedTuple):
     """The recipients that one node listed. ``rows`` is empty unless the status is ``OK``.
 
     ``colleague`` names the node's hub, which may be the node itself, if it was listed over a link for all boxes.
@@ -95,11 +95,11 @@ async def list_nodes(
     nodes: Iterable[str],
     deadline: float,
     to: str = "",
-    is_enough: Callable[[dict[str, Listing]], object] = lambda _: False,
+    is_enough: Callable[[dict[str, NodeListing]], object] = lambda _: False,
     wanted: Filter = EVERYBODY,
     states: bool = False,
     named: bool = False,
-) -> dict[str, Listing]:
+) -> dict[str, NodeListing]:
     """Ask these nodes concurrently for their recipients, for at most ``LIST_S`` seconds.
 
     :param to: list only the recipients that answer to this name or ID.
@@ -107,7 +107,7 @@ async def list_nodes(
     :param states: ask for each row's details too; see :class:`PeerRecipients`.
     :param named: see :class:`PeerRecipients`.
     """
-    found: dict[str, Listing] = {}
+    found: dict[str, NodeListing] = {}
     deadline = min(deadline, trio.current_time() + LIST_S)
 
     async def ask(node: str) -> None:
@@ -130,7 +130,7 @@ async def list_node(
     states: bool = False,
     via: str = "",
     named: bool = False,
-) -> Listing:
+) -> NodeListing:
     """List one node's recipients, as :func:`list_nodes` does. With ``via``, ask that hub for them.
 
     :param named: see :class:`PeerRecipients`.
@@ -148,24 +148,26 @@ async def list_node(
                 raise Refused(f"it lists more than {most} recipients", "too_large")
             rows += filter(None, (checked_row(listed, node, states) for listed in page.recipients))
             if not page.more:
-                return Listing(NodeAnswer(node=node, status=QueryStatus.OK), rows, max(0, page.omitted))
+                return NodeListing(NodeAnswer(node=node, status=QueryStatus.OK), rows, max(0, page.omitted))
     except SotbusError as error:
         if trio.current_time() >= deadline:
             return timed_out(node)
         return failed(node, error, via)
 
 
-def timed_out(node: str) -> Listing:
+def timed_out(node: str) -> NodeListing:
     """Build the listing of a node that has not answered in time."""
-    return Listing(NodeAnswer(node=node, status=QueryStatus.TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
+    return NodeListing(
+        NodeAnswer(node=node, status=QueryStatus.TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), []
+    )
 
 
-def failed(node: str, error: SotbusError, via: str = "") -> Listing:
+def failed(node: str, error: SotbusError, via: str = "") -> NodeListing:
     """Build the listing of a node that could not be queried, directly or through the hub ``via``."""
     detail = str(error).removeprefix(f"{via}: ").removeprefix(f"{node}: ").removeprefix(f"{node} is ")
     detail = detail.removesuffix("; nothing was sent").removesuffix("; the outcome is unknown") or "no reason given"
     answer = NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=detail[:MAX_DETAIL])
-    return Listing(answer, [], is_denied=error.code == "op_denied", retry_after_s=error.retry_after_s)
+    return NodeListing(answer, [], is_denied=error.code == "op_denied", retry_after_s=error.retry_after_s)
 
 
 def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:

@@ -13,7 +13,7 @@ import trio
 from sotbus.errors import SotbusError
 from sotbus.links import rights
 from sotbus.links.links import LIST_S
-from sotbus.links.listing import MAX_DETAIL, Listing, checked_row, list_node, list_nodes
+from sotbus.links.listing import MAX_DETAIL, NodeListing, checked_row, list_node, list_nodes
 from sotbus.wire.address import Name
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.link_states import QueryStatus
@@ -89,10 +89,10 @@ class Lookup:
         return await self._find_id()
 
     async def _find_id(self) -> Decision:
-        def is_own(found: dict[str, Listing]) -> bool:
+        def is_own(found: dict[str, NodeListing]) -> bool:
             return decide_own(self._wanted, self._here, self._read(found)) is not None
 
-        def is_decided(found: dict[str, Listing]) -> bool:
+        def is_decided(found: dict[str, NodeListing]) -> bool:
             return self._own <= found.keys() and is_own(found)
 
         asked = self._own if is_own({}) else self._users  # do not reveal a local ID to other users' nodes
@@ -117,14 +117,14 @@ class Lookup:
                 return await self._decide(name, found | labelled)
         return decision
 
-    async def _ask(self, nodes: Iterable[str], *, named: bool = False) -> dict[str, Listing]:
+    async def _ask(self, nodes: Iterable[str], *, named: bool = False) -> dict[str, NodeListing]:
         found = await list_nodes(self._links, nodes, self._deadline, self._text, named=named)
         if not named:
             for listing in found.values():
                 _remember(self._links, self._text, listing)
         return found
 
-    async def _decide(self, name: Name, found: dict[str, Listing]) -> Decision:
+    async def _decide(self, name: Name, found: dict[str, NodeListing]) -> Decision:
         in_view = self._read(found)
         self.answers = in_view
         if not is_lacking(name, in_view):
@@ -133,11 +133,11 @@ class Lookup:
         self.answers = [*in_view, *beyond]
         return decide_beyond(name, self._here, in_view, beyond)
 
-    async def _ask_beyond(self, found: dict[str, Listing]) -> list[Listing]:
+    async def _ask_beyond(self, found: dict[str, NodeListing]) -> list[NodeListing]:
         """Ask the user's boxes outside the view. Return their listings as :func:`ask_own_boxes` does."""
         links, hub = self._links, self._hub
         outside = [name for name, peer in links.federated.items() if peer.same_user and not peer.in_view]
-        listings: list[Listing] = []
+        listings: list[NodeListing] = []
 
         async def ask_hub() -> None:
             listings.extend(await self._ask_spokes(hub))
@@ -149,10 +149,10 @@ class Lookup:
         listings = [listing for listing in _without_repeats(listings) if listing.rows or self._blocks(listing)]
         return sorted(listings, key=lambda listing: listing.answer.node)
 
-    def _blocks(self, listing: Listing) -> bool:
+    def _blocks(self, listing: NodeListing) -> bool:
         return listing.answer.status != QueryStatus.OK and self._had(listing.answer.node) is not False
 
-    async def _ask_spokes(self, hub: str) -> list[Listing]:
+    async def _ask_spokes(self, hub: str) -> list[NodeListing]:
         """Ask the hub for the matches on its other spokes, except those to which this node has a link."""
         try:
             page = await self._links.call(hub, PeerSpokeMatches(self._text), self._deadline - trio.current_time())
@@ -165,7 +165,7 @@ class Lookup:
                 continue
             if answer.status == QueryStatus.OK:
                 rows = filter(None, (checked_row(row, node, False) for row in page.recipients))
-                listings.append(Listing(NodeAnswer(node=node, status=QueryStatus.OK), list(rows)))
+                listings.append(NodeListing(NodeAnswer(node=node, status=QueryStatus.OK), list(rows)))
             else:
                 listings.append(_down(node, answer.detail[:MAX_DETAIL] or "no reason given"))
         return listings
@@ -173,7 +173,7 @@ class Lookup:
     def _had(self, node: str) -> bool | None:
         return self._links.known_names.had(node, self._text, handles=node != self._folder_hub)
 
-    def _read(self, found: dict[str, Listing]) -> list[Answer]:
+    def _read(self, found: dict[str, NodeListing]) -> list[Answer]:
         """Return this node's answer, and those of the view."""
         hub = found.get(self._folder_hub or "")
         handles = {claim.recipient for claim in self._claims if claim.kind == RecipientKind.HANDLE}
@@ -192,12 +192,12 @@ class Lookup:
         return answers
 
 
-async def ask_own_boxes(links: Links, nodes: Iterable[str], name: str, deadline: float) -> list[Listing]:
+async def ask_own_boxes(links: Links, nodes: Iterable[str], name: str, deadline: float) -> list[NodeListing]:
     """Ask these peers concurrently for their matches for a name that the asker's view lacks.
 
     A peer that cannot be asked is in the result only if it was last seen to have the name.
     """
-    found: dict[str, Listing] = {}
+    found: dict[str, NodeListing] = {}
 
     async def ask(node: str, *, had: bool) -> None:
         now = trio.current_time()
@@ -215,7 +215,9 @@ async def ask_own_boxes(links: Links, nodes: Iterable[str], name: str, deadline:
     return list((await _ask_guests(links, found, name, deadline)).values())
 
 
-async def _ask_guests(links: Links, found: dict[str, Listing], name: str, deadline: float) -> dict[str, Listing]:
+async def _ask_guests(
+    links: Links, found: dict[str, NodeListing], name: str, deadline: float
+) -> dict[str, NodeListing]:
     """Look for a handle on the guests of a comm folder whose owner, which lists their handles, may be off.
 
     Return ``found``, with the answer of the guest that runs the handle's session in place of the owner's.
@@ -236,7 +238,7 @@ async def _ask_guests(links: Links, found: dict[str, Listing], name: str, deadli
     return others | {homes[0]: named[homes[0]]}
 
 
-def _without_repeats(listings: list[Listing]) -> list[Listing]:
+def _without_repeats(listings: list[NodeListing]) -> list[NodeListing]:
     """Drop a guest's row for a handle that the owner of its comm folder has listed too."""
     on_guests = {row.instance for listing in listings for row in listing.rows if row.host and row.instance}
     return [
@@ -250,7 +252,7 @@ def _is_at_home(row: Listed) -> bool:
     return row.kind == RecipientKind.HANDLE and (row.live or row.parked) and not row.host
 
 
-def _remember(links: Links, name: str, listing: Listing) -> None:
+def _remember(links: Links, name: str, listing: NodeListing) -> None:
     node = listing.answer.node
     if listing.answer.status == QueryStatus.OK:
         links.known_names.note_one(node, name, listing.claims())
@@ -258,9 +260,9 @@ def _remember(links: Links, name: str, listing: Listing) -> None:
         links.known_names.forget(node)
 
 
-def _down(node: str, why: str = "not connected") -> Listing:
-    return Listing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=why), [])
+def _down(node: str, why: str = "not connected") -> NodeListing:
+    return NodeListing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=why), [])
 
 
-def _answer(listing: Listing, *, had: bool) -> Answer:
+def _answer(listing: NodeListing, *, had: bool) -> Answer:
     return Answer(listing.answer.node, OWN_USER, listing.claims(), listing.answer.detail, had)

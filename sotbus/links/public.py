@@ -41,7 +41,7 @@ FACTS_FOR_SENDER = (
 """The entries of a receipt whose ``by`` is written for the sender. The others name files and sessions."""
 
 
-class Fields:
+class PublicFields:
     """The public fields of a JSON object.
 
     :param plain: the names of those that leave as they are, separated by spaces.
@@ -50,7 +50,10 @@ class Fields:
     """
 
     def __init__(
-        self, plain: str = "", adjust: Callable[[Mapping[str, Any]], Mapping[str, Any]] | None = None, **nested: Fields
+        self,
+        plain: str = "",
+        adjust: Callable[[Mapping[str, Any]], Mapping[str, Any]] | None = None,
+        **nested: PublicFields,
     ) -> None:
         self._plain = frozenset(plain.split())
         self._adjust = adjust
@@ -98,62 +101,62 @@ def _hide_places(receipt: Mapping[str, Any]) -> Mapping[str, Any]:
     return {**receipt, "facts": facts}
 
 
-MESSAGE = Fields(
+MESSAGE = PublicFields(
     "id thread re exp until quiet error ask from_service held_s many topic same_user other_user",
-    origin=Fields("kind id node label handle proof attested"),
+    origin=PublicFields("kind id node label handle proof attested"),
     # Of a job whose owner has named the recipient with --to.
-    notice=Fields(
+    notice=PublicFields(
         "kind job own name source state outcome exit_status signal duration_s tracked_s log detail reason "
         "summary_follows succeeded failed cancelled unknown"
     ),
 )
 
 REQUESTS = {
-    "hello": Fields("role"),
-    "send": Fields("to text got once live_only describe first asker all_boxes", sotbus=MESSAGE),
-    "comm.file": Fields("from to text broadcast forwarded offer others", sotbus=MESSAGE),
-    "file_for_guest": Fields("name to text via", sotbus=MESSAGE),
-    "ack": Fields("got note asker", sotbus=MESSAGE),
-    "message": Fields("recipient withdraw", sotbus=MESSAGE),
-    "recipients": Fields("skip to status name states node named down topic"),
-    "all_recipients": Fields("hub node status name skip down topic"),
+    "hello": PublicFields("role"),
+    "send": PublicFields("to text got once live_only describe first asker all_boxes", sotbus=MESSAGE),
+    "comm.file": PublicFields("from to text broadcast forwarded offer others", sotbus=MESSAGE),
+    "file_for_guest": PublicFields("name to text via", sotbus=MESSAGE),
+    "ack": PublicFields("got note asker", sotbus=MESSAGE),
+    "message": PublicFields("recipient withdraw", sotbus=MESSAGE),
+    "recipients": PublicFields("skip to status name states node named down topic"),
+    "all_recipients": PublicFields("hub node status name skip down topic"),
     # A box whose entry lacks same_user may still be this user's, and its answer says what to correct.
-    "spokes": Fields(),
-    "box": Fields("work"),
-    "spoke_boxes": Fields("work wait_s"),
+    "spokes": PublicFields(),
+    "box": PublicFields("work"),
+    "spoke_boxes": PublicFields("work wait_s"),
 }
 """The requests that are sent to another user's node."""
 
-ROW = Fields(
+ROW = PublicFields(
     "kind address live to label parked since busy instance harness state topics host handle", _hide_address_by_label
 )
 
-LISTING = Fields("more omitted topic", recipients=ROW, nodes=Fields("node status detail roams"))
+LISTING = PublicFields("more omitted topic", recipients=ROW, nodes=PublicFields("node status detail roams"))
 
 RESULTS = {
-    "hello": Fields("role node caller version allow time all_boxes clock"),
-    "send": Fields(
+    "hello": PublicFields("role node caller version allow time all_boxes clock"),
+    "send": PublicFields(
         "outcome id waits",
-        to=Fields("kind address live"),
-        recipient=Fields("name state paused unwakeable wakes awaits", _hide_wake_error),
+        to=PublicFields("kind address live"),
+        recipient=PublicFields("name state paused unwakeable wakes awaits", _hide_wake_error),
     ),
-    "comm.file": Fields("no_reply"),
-    "ack": Fields("ids"),
-    "message": Fields(
+    "comm.file": PublicFields("no_reply"),
+    "ack": PublicFields("ids"),
+    "message": PublicFields(
         "id state address",
         _hide_places,
-        facts=Fields("state at by reason"),
-        recipient=Fields(
+        facts=PublicFields("state at by reason"),
+        recipient=PublicFields(
             "id handle state obstacle obstacle_s successor asking offered request expires", _hide_obstacle
         ),
     ),
     "recipients": LISTING,
     "all_recipients": LISTING,
-    "spokes": Fields(spokes=Fields()),
+    "spokes": PublicFields(spokes=PublicFields()),
 }
 """The results that another user's node gets. That of any other operation is empty."""
 
-ERROR = Fields("error code subcode raised_by outcome_unknown hint retry_after_s candidates")
+ERROR = PublicFields("error code subcode raised_by outcome_unknown hint retry_after_s candidates")
 
 VERDICTS = frozenset(
     {

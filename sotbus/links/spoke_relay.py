@@ -10,7 +10,7 @@ from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
 from sotbus.errors import Refused, SotbusError
 from sotbus.links import rights
 from sotbus.links.links import LIST_S
-from sotbus.links.listing import Listing, failed, list_node
+from sotbus.links.listing import NodeListing, failed, list_node
 from sotbus.links.lookup import ROAMING_S, ask_own_boxes
 from sotbus.machine.text import bounded, seconds
 from sotbus.wire.kinds import RecipientKind, Role
@@ -56,7 +56,9 @@ class SpokeRelay:
             spoke["roams"] = True
         return spoke
 
-    async def recipients(self, caller: Peer, node: str, deadline: float, wanted: Filter, *, states: bool) -> Listing:
+    async def recipients(
+        self, caller: Peer, node: str, deadline: float, wanted: Filter, *, states: bool
+    ) -> NodeListing:
         """Return the recipients of one spoke that ``caller`` may see and send to.
 
         *Errors*: UnknownNode; Unavailable if the spoke does not answer, or would refuse forwarded mail.
@@ -66,7 +68,9 @@ class SpokeRelay:
         if lacks := lacking_options(spoke):
             raise Unavailable(f"on its hub, run 'sotbus keys trust {node} {lacks}'")
         found = await list_spoke(self._links, spoke, deadline, wanted, states=states)
-        return found if caller.targets is None else Listing(found.answer, _within_targets(caller, spoke, found.rows))
+        return (
+            found if caller.targets is None else NodeListing(found.answer, _within_targets(caller, spoke, found.rows))
+        )
 
     async def matches(self, caller: Peer, name: str, deadline: float) -> Recipients:
         """Return the other spokes' matches for a name that ``caller`` may send to; see :class:`PeerSpokeMatches`."""
@@ -96,7 +100,7 @@ class SpokeRelay:
         return Recipients(recipients=[], nodes=[NodeAnswer(node=node, status=QueryStatus.OK) for node in shown])
 
 
-async def list_spoke(links: Links, spoke: Peer, deadline: float, wanted: Filter, *, states: bool) -> Listing:
+async def list_spoke(links: Links, spoke: Peer, deadline: float, wanted: Filter, *, states: bool) -> NodeListing:
     """List a spoke for another node. *Errors*: Unavailable if it does not answer, or would refuse forwarded mail."""
     await _check_takes_mail(links, spoke, deadline)
     found = await list_node(links, spoke.name, deadline, wanted=wanted, states=states)

@@ -15,7 +15,7 @@ from sotbus.errors import SotbusError
 from sotbus.links import rights
 from sotbus.links.colleague_listing import list_colleagues
 from sotbus.links.links import LIST_S
-from sotbus.links.listing import BoxQuery, Listing, failed, list_node, list_nodes
+from sotbus.links.listing import BoxQuery, NodeListing, failed, list_node, list_nodes
 from sotbus.links.spoke_relay import lacking_options
 from sotbus.machine.text import bounded
 from sotbus.wire.link_states import QueryStatus
@@ -167,7 +167,7 @@ class OtherSpokes:
         """Return the other spokes in the hub's last list, except those to which this node has a link."""
         return [node for node in sorted(self._known) if not self._select(node)]
 
-    def mark(self, listing: Listing) -> None:
+    def mark(self, listing: NodeListing) -> None:
         """Add to a node's answer whether it roams, and whether it is a colleague's."""
         node = listing.answer.node
         peer = self._links.peers.get(node)
@@ -178,12 +178,12 @@ class OtherSpokes:
         """Check whether a peer is another user's. A hub or a spoke with this user's name is not, even if unmarked."""
         return peer.is_colleague or not (peer.same_user or peer.user == self._user)
 
-    async def with_peers(self, peers: Sequence[str], deadline: float, wanted: Filter) -> dict[str, Listing]:
+    async def with_peers(self, peers: Sequence[str], deadline: float, wanted: Filter) -> dict[str, NodeListing]:
         """List these peers, the other spokes and colleagues' boxes concurrently, with details. The peers come first.
 
         If the other spokes cannot all be named, the ``detail`` of the hub's answer says so.
         """
-        found: dict[str, Listing] = {}
+        found: dict[str, NodeListing] = {}
 
         async def list_peers() -> None:
             found.update(await list_nodes(self._links, peers, deadline, wanted=wanted, states=True))
@@ -199,7 +199,7 @@ class OtherSpokes:
             merged[node] = _prefer_direct(merged[node], listing) if node in merged else listing
         return merged
 
-    async def selected(self, selector: str, deadline: float, wanted: Filter) -> dict[str, Listing]:
+    async def selected(self, selector: str, deadline: float, wanted: Filter) -> dict[str, NodeListing]:
         """List the nodes behind a hub that match a selector. *Errors*: UnknownNode if this node's hub names none."""
         found, problem = await self._collect(selector, deadline, wanted)
         if problem and not found:
@@ -211,9 +211,9 @@ class OtherSpokes:
         hint = f"the spokes of {self.hub} cannot be listed: {problem}"
         return UnknownNode(f"unknown node {bounded(selector)}", hint=hint)
 
-    async def _collect(self, selector: str, deadline: float, wanted: Filter) -> tuple[dict[str, Listing], str]:
+    async def _collect(self, selector: str, deadline: float, wanted: Filter) -> tuple[dict[str, NodeListing], str]:
         """Return the listing of each node behind a hub, own ones first, and the result of :meth:`ask`."""
-        listings: list[Listing] = []
+        listings: list[NodeListing] = []
         problem = await self.ask(BoxQuery(selector, deadline, wanted, listings.extend))
         listings.sort(key=lambda listing: (bool(listing.colleague), listing.answer.node))
         return {listing.answer.node: listing for listing in listings}, problem
@@ -238,7 +238,10 @@ class OtherSpokes:
         if problem:
             missing = f"its hub {hub} cannot list it: {problem}"
             query.take(
-                [Listing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=missing), []) for node in nodes]
+                [
+                    NodeListing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=missing), [])
+                    for node in nodes
+                ]
             )
             return problem
         room = trio.CapacityLimiter(AT_ONCE)
@@ -259,7 +262,7 @@ class OtherSpokes:
         if not query.colleagues or self.is_own(query.selector):
             return
 
-        def take(listings: list[Listing]) -> None:
+        def take(listings: list[NodeListing]) -> None:
             query.take([found for found in listings if self._select(found.answer.node) in ([], [found.answer.node])])
 
         await list_colleagues(self._links, self._list_colleagues_hubs(), query._replace(take=take))
@@ -305,7 +308,7 @@ def _read_selectors(listed: Spokes) -> dict[str, str]:
     }
 
 
-def _prefer_direct(direct: Listing, through_hub: Listing) -> Listing:
+def _prefer_direct(direct: NodeListing, through_hub: NodeListing) -> NodeListing:
     """Combine the two listings of a colleague's node that is a peer too. Mail for it takes the direct link."""
     is_hub = through_hub.colleague == direct.answer.node
     if is_hub and direct.answer.status == QueryStatus.OK and through_hub.answer.status != QueryStatus.OK:

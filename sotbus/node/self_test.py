@@ -79,7 +79,7 @@ class CheckFailed(Exception):
 
 
 @dataclass(frozen=True)
-class Report:
+class SelfTestReport:
     """The result of the self-test. ``results`` maps each check's name to the reason that it failed, or to ``""``."""
 
     results: dict[str, str]
@@ -98,7 +98,7 @@ class Report:
         ]
 
 
-def run(box: Box) -> Report:
+def run(box: Box) -> SelfTestReport:
     """Run every check. A check that raises an exception has failed."""
     with ExitStack() as stack:
         trial = _Trial(box, stack)
@@ -117,7 +117,7 @@ def run(box: Box) -> Report:
             "event loop": trial.event_loop,
             "locks and exit": trial.locks,  # last, because it ends the child
         }
-        return Report({name: _why_failed(check) for name, check in checks.items()})
+        return SelfTestReport({name: _why_failed(check) for name, check in checks.items()})
 
 
 def _why_failed(check: Callable[[], None]) -> str:

@@ -87,7 +87,7 @@ class Sessions:
 
 
 @dataclass(frozen=True)
-class Jobs:
+class JobParts:
     """The tracked jobs, and the parts that watch them."""
 
     table: JobTable
@@ -124,7 +124,7 @@ class State:
     moves: Moves
     notices: Notices
     expected: ExpectationTable
-    jobs: Jobs
+    jobs: JobParts
     pruner: Pruner
     ended_programs: EndedPrograms
     stalls: StallTable
@@ -272,14 +272,14 @@ def _open_inbox(setup: Setup, sessions: Sessions, client: Client, log: EventLog)
     return person
 
 
-def _load_jobs(setup: Setup, store: Store, recipients: LocalRecipients, notices: Notices, log: EventLog) -> Jobs:
+def _load_jobs(setup: Setup, store: Store, recipients: LocalRecipients, notices: Notices, log: EventLog) -> JobParts:
     folder = JobFolder(os.path.dirname(setup.store))
     table = JobTable(store, notices, folder, lambda: recipients.person.address)
     table.load()
     schedulers = [scheduler for _, scheduler in setup.plugins.schedulers()]
     scheduled = ScheduledJobs(table, schedulers, notices.look_now, log)
     local = LocalJobs(table, recipients.instances.processes, folder, SubmittedJobs(scheduled), notices.look_now)
-    return Jobs(table, local, scheduled, LateJobs(table, local, scheduled, notices.look_now))
+    return JobParts(table, local, scheduled, LateJobs(table, local, scheduled, notices.look_now))
 
 
 def _warn_of_lost_state(before: str, folder: str, store: Store, instances: Instances, log: EventLog) -> None:

@@ -126,7 +126,7 @@ class Waking:
 
 
 @dataclass(frozen=True)
-class Bus:
+class BusParts:
     """The parts that deliver mail and wake its recipients."""
 
     router: Router
@@ -168,7 +168,7 @@ class Parts:
     """The parts of a serving node. The caller must run the bus's ``writers``, and then the :meth:`tasks`."""
 
     state: State
-    bus: Bus
+    bus: BusParts
     supervision: Supervision
     handlers: Handlers
     notes: RecipientNotes
@@ -245,7 +245,7 @@ def build_parts(
 # The bus
 
 
-def _build_bus(state: State, router: Router, writers: Mapping[RecipientKind, FolderWriter], log: EventLog) -> Bus:
+def _build_bus(state: State, router: Router, writers: Mapping[RecipientKind, FolderWriter], log: EventLog) -> BusParts:
     """Build the send pipeline, and the parts that act on the mail that it files or holds."""
     counters = Counters(warn=log.warning)
     waiters = Waiters()
@@ -264,7 +264,7 @@ def _build_bus(state: State, router: Router, writers: Mapping[RecipientKind, Fol
     pipeline.subscribe(filed=waiters.filed, failed=waiters.failed)
     pipeline.subscribe(filed=waking.loop.schedule.filed, late=waking.loop.schedule.expect_backlog)
     pipeline.subscribe(filed=forwarder.filed)
-    return Bus(
+    return BusParts(
         router=router,
         writers=writers,
         pipeline=pipeline,
@@ -422,7 +422,7 @@ def _build_statuses(state: State, mail: SessionMail, wakers: Wakers, waits: Wait
 # Supervision
 
 
-def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str], log: EventLog) -> Supervision:
+def _build_supervision(state: State, bus: BusParts, folder_trouble: Callable[[], str], log: EventLog) -> Supervision:
     """Build the parts that watch the bus, and subscribe them to its events."""
     notifiers = _build_notifiers(state, bus.waking.plugin_wakers, log)
     notifications = Notifications(
@@ -474,7 +474,7 @@ def _build_notifiers(state: State, plugin_wakers: Sequence[tuple[str, GuardedWak
     return NotifierSwitch(setup=state.setup, wakers=notifying, fallback=fallback, log=log)
 
 
-def _build_disk_stalls(state: State, bus: Bus, folder_trouble: Callable[[], str]) -> DiskStalls:
+def _build_disk_stalls(state: State, bus: BusParts, folder_trouble: Callable[[], str]) -> DiskStalls:
     """Build the source of the stalls of full or failing disks."""
     return DiskStalls(
         store=state.store,
@@ -498,7 +498,7 @@ def _build_task_stalls(state: State, disk: DiskStalls, notifications: Notificati
 
 
 def _build_stall_watch(
-    state: State, bus: Bus, disk: DiskStalls, tasks: TaskStalls, notifications: Notifications
+    state: State, bus: BusParts, disk: DiskStalls, tasks: TaskStalls, notifications: Notifications
 ) -> StallWatch:
     """Build the watch that reports stuck work to the person, with a source for each kind of subject."""
     budget = state.setup.config.wake_budget
@@ -589,7 +589,7 @@ def _build_session_mailboxes(state: State, waking: Waking) -> SessionMailboxes:
     )
 
 
-def _build_recipient_states(state: State, bus: Bus, stalls: StallWatch, disk: DiskStalls) -> RecipientStates:
+def _build_recipient_states(state: State, bus: BusParts, stalls: StallWatch, disk: DiskStalls) -> RecipientStates:
     """Build the part that finds out what the recipient of an unanswered message is doing."""
     return RecipientStates(
         router=bus.router,
@@ -608,7 +608,7 @@ def _awaited_jobs(state: State, session: RegisteredSession) -> list[str]:
     return jobs.awaited_by(session, state.sessions.recipients.node)
 
 
-def _build_turn_ends(state: State, bus: Bus, questions: OpenQuestions) -> TurnEnds:
+def _build_turn_ends(state: State, bus: BusParts, questions: OpenQuestions) -> TurnEnds:
     """Build the watch that ends the waits for agents which have finished without replying."""
     current = state.sessions.successors.current
 
@@ -627,7 +627,7 @@ def _build_turn_ends(state: State, bus: Bus, questions: OpenQuestions) -> TurnEn
     )
 
 
-def _build_expectations(state: State, bus: Bus, recipient_states: RecipientStates, fates: Fates) -> Expectations:
+def _build_expectations(state: State, bus: BusParts, recipient_states: RecipientStates, fates: Fates) -> Expectations:
     """Build the watch over the messages that were sent with ``--expect``."""
     return Expectations(
         table=state.expected,
@@ -646,7 +646,7 @@ def _build_expectations(state: State, bus: Bus, recipient_states: RecipientState
 # The handlers
 
 
-def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: RecipientNotes) -> Handlers:
+def _build_handlers(state: State, bus: BusParts, supervision: Supervision, notes: RecipientNotes) -> Handlers:
     """Build the table of the operations that clients and peers can request."""
     router = bus.router
     clients = state.receipts.index.clients
@@ -721,7 +721,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
     )
 
 
-def _build_authenticator(state: State, bus: Bus) -> Authenticator:
+def _build_authenticator(state: State, bus: BusParts) -> Authenticator:
     sessions = state.sessions
     callers = Callers(
         processes=sessions.instances.processes,
@@ -732,7 +732,7 @@ def _build_authenticator(state: State, bus: Bus) -> Authenticator:
     return Authenticator(callers=callers, router=bus.router, mail=bus.waking.mail, successors=sessions.successors)
 
 
-def _build_session_list(state: State, bus: Bus) -> LocalSessions:
+def _build_session_list(state: State, bus: BusParts) -> LocalSessions:
     return LocalSessions(
         recipients=state.sessions.recipients,
         mail=bus.waking.mail,
@@ -745,7 +745,7 @@ def _build_session_list(state: State, bus: Bus) -> LocalSessions:
 
 
 def _build_overview(
-    state: State, bus: Bus, stalls: StallWatch, listed: LocalSessions
+    state: State, bus: BusParts, stalls: StallWatch, listed: LocalSessions
 ) -> tuple[OverviewService, BoxService]:
     """Build the services behind ``sotbus top``, and subscribe its list of events to the pipeline."""
     router = bus.router
@@ -769,7 +769,7 @@ def _build_overview(
 
 
 def _build_show_service(
-    state: State, bus: Bus, supervision: Supervision, auth: Authenticator, listed: LocalSessions, hints: NameHints
+    state: State, bus: BusParts, supervision: Supervision, auth: Authenticator, listed: LocalSessions, hints: NameHints
 ) -> ShowService:
     questions = SessionQuestions(
         owed=supervision.open_questions,
@@ -792,7 +792,7 @@ def _build_show_service(
     )
 
 
-def _build_session_service(state: State, bus: Bus, auth: Authenticator, notes: RecipientNotes) -> SessionService:
+def _build_session_service(state: State, bus: BusParts, auth: Authenticator, notes: RecipientNotes) -> SessionService:
     return SessionService(
         auth=auth,
         router=bus.router,
@@ -807,7 +807,7 @@ def _build_session_service(state: State, bus: Bus, auth: Authenticator, notes: R
     )
 
 
-def _build_job_service(state: State, bus: Bus, auth: Authenticator, stalls: StallWatch) -> JobService:
+def _build_job_service(state: State, bus: BusParts, auth: Authenticator, stalls: StallWatch) -> JobService:
     return JobService(
         auth=auth,
         pipeline=bus.pipeline,

@@ -16,7 +16,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine.text import seconds
 from sotbus.protocols import NotSentError, OutcomeUnknownError
 from sotbus.wire.frames import JSONError, parse_json
-from sotbus.wire.stream_frames import PREAMBLE, FrameKind, StreamDecoder, StreamFrame, encode
+from sotbus.wire.stream_frames import PREAMBLE, StreamDecoder, StreamFrame, StreamFrameKind, encode
 
 STREAM_ERRORS = (SotbusError, OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 """The exceptions with which opening or using a stream may fail."""
@@ -77,21 +77,21 @@ class StreamConnection:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        responses = [queued.data for queued in self._queue if queued.data[0] == FrameKind.RESPONSE]
+        responses = [queued.data for queued in self._queue if queued.data[0] == StreamFrameKind.RESPONSE]
         self._queue.clear()
         for request in self._requests.values():
             request.done.set()
         if not self._is_torn:
             with trio.move_on_after(GOODBYE_S, shield=True), suppress(*STREAM_ERRORS):
                 await self._write(
-                    b"".join([*responses, encode(FrameKind.GOODBYE, 0, self.why.encode(errors="replace"))])
+                    b"".join([*responses, encode(StreamFrameKind.GOODBYE, 0, self.why.encode(errors="replace"))])
                 )
         with trio.move_on_after(GOODBYE_S, shield=True):
             await self._stream.aclose()
 
     async def greet(self, greeting: Greeting) -> None:
         """Send this end's greeting. *Errors*: ``STREAM_ERRORS``."""
-        await self._write(encode(FrameKind.HELLO, 0, json.dumps(greeting._asdict()).encode()))
+        await self._write(encode(StreamFrameKind.HELLO, 0, json.dumps(greeting._asdict()).encode()))
 
     async def read_greeting(self) -> Greeting:
         """Wait for the other end's greeting. *Errors*: ``STREAM_ERRORS``."""
@@ -99,7 +99,7 @@ class StreamConnection:
         with suppress(JSONError):
             match parse_json(frame.payload):
                 case {"node": str(node), "to": str(to), "heartbeat_s": int() | float() as heartbeat_s}:
-                    if frame.kind == FrameKind.HELLO:
+                    if frame.kind == StreamFrameKind.HELLO:
                         return Greeting(node, to, max(heartbeat_s, MIN_HEARTBEAT_S))
         raise SotbusError("the other end sent an invalid greeting")
 
@@ -130,7 +130,7 @@ class StreamConnection:
     async def request(self, peer: str, payload: bytes, deadline_s: float) -> bytes:
         """Send a request and return its response. *Errors*: NotSentError, OutcomeUnknownError."""
         number = next(self._numbers)
-        request = self._requests[number] = self._put(encode(FrameKind.REQUEST, number, payload))
+        request = self._requests[number] = self._put(encode(StreamFrameKind.REQUEST, number, payload))
         try:
             with trio.move_on_after(deadline_s):
                 await request.done.wait()
@@ -150,7 +150,7 @@ class StreamConnection:
 
     def respond(self, number: int, payload: bytes) -> None:
         """Queue the response to a peer's request. It is dropped if the connection has ended."""
-        self._put(encode(FrameKind.RESPONSE, number, payload))
+        self._put(encode(StreamFrameKind.RESPONSE, number, payload))
 
     def _put(self, data: bytes) -> _Queued:
         self._queue.append(queued := _Queued(data))
@@ -158,12 +158,12 @@ class StreamConnection:
         return queued
 
     def _take(self, frame: StreamFrame, handle: Callable[[int, bytes], object]) -> None:
-        if frame.kind == FrameKind.REQUEST:
+        if frame.kind == StreamFrameKind.REQUEST:
             self._unanswered += 1
             if self._unanswered > MAX_UNANSWERED:
                 raise SotbusError("the other end sends requests without reading the responses")
             handle(frame.number, frame.payload)
-        elif frame.kind == FrameKind.RESPONSE and (request := self._requests.get(frame.number)) is not None:
+        elif frame.kind == StreamFrameKind.RESPONSE and (request := self._requests.get(frame.number)) is not None:
             request.response = frame.payload
             request.done.set()
 
@@ -179,7 +179,7 @@ class StreamConnection:
             raise SotbusError(f"no heartbeat for {seconds(dead_after_s)}") from None
         except ValueError as error:
             raise SotbusError(f"the stream is corrupt ({error}); does another program write to it?") from None
-        if frame.kind == FrameKind.GOODBYE:
+        if frame.kind == StreamFrameKind.GOODBYE:
             raise SotbusError(f"closed by the other end: {frame.payload.decode(errors='replace')[:MAX_REASON]}")
         return frame
 
@@ -195,8 +195,8 @@ class StreamConnection:
                 batch, self._queue = self._queue, deque()
                 for queued in batch:
                     queued.is_sent = True
-                    self._unanswered -= queued.data[0] == FrameKind.RESPONSE
-                await self._write(b"".join(queued.data for queued in batch) or encode(FrameKind.HEARTBEAT))
+                    self._unanswered -= queued.data[0] == StreamFrameKind.RESPONSE
+                await self._write(b"".join(queued.data for queued in batch) or encode(StreamFrameKind.HEARTBEAT))
 
     async def _write(self, data: bytes) -> None:
         data, self._preamble, self._is_torn = self._preamble + data, b"", True

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.supervision.jobs.job import describe
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.results import Session, SessionJob
+from sotbus.wire.results import SessionJob, SessionRow
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -44,12 +44,12 @@ class JobsBySession:
 
     def awaited_by(self, session: RegisteredSession, node: str) -> list[str]:
         """Return the numbers and names of the first jobs whose results a session will get."""
-        row = Session(kind=RecipientKind.INSTANCE, address=f"{session.instance}@{node}", box="", state="")
+        row = SessionRow(kind=RecipientKind.INSTANCE, address=f"{session.instance}@{node}", box="", state="")
         row.update(id=str(session.instance), handle=session.handle)
         self.add_to(row, node)
         return [f"#{job.id} {job.name}" for job in row.jobs if job.awaited]
 
-    def give_rest_to(self, name: str, rows: Iterable[Session], node: str) -> bool:
+    def give_rest_to(self, name: str, rows: Iterable[SessionRow], node: str) -> bool:
         """Count the jobs that none of these local rows has as started by ``name``. Return whether there are any."""
         names = {each for row in rows for each in _list_names(row, node)}
         shown: set[int] = set()
@@ -59,7 +59,7 @@ class JobsBySession:
         self._started[name].update(rest)
         return bool(rest)
 
-    def add_to(self, row: Session, node: str, most: int = LISTED) -> None:
+    def add_to(self, row: SessionRow, node: str, most: int = LISTED) -> None:
         """Add a local row's jobs to it: first those that it awaits, and otherwise the oldest first."""
         names = _list_names(row, node)
         awaited, started = (
@@ -72,7 +72,7 @@ class JobsBySession:
             row.update(job_count=len(jobs), awaited_count=len(awaited))
 
 
-def _list_names(row: Session, node: str) -> tuple[str, ...]:
+def _list_names(row: SessionRow, node: str) -> tuple[str, ...]:
     """Return the names under which a job may have a local row as its owner or recipient."""
     return (row.id, row.address, *((f"@{row.handle}", f"{row.handle}@{node}") if row.handle else ()))
 

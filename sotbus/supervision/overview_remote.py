@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.results import Session
+from sotbus.wire.results import SessionRow
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -17,7 +17,9 @@ WORK_FIELDS = ("unread", "oldest_s", "jobs", "job_count", "awaited_count")
 """The fields of a row that only the user's own boxes tell each other."""
 
 
-def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Callable[[str], str]) -> Iterator[Session]:
+def with_remote(
+    local: Iterable[SessionRow], listed: Iterable[Listed], box_of: Callable[[str], str]
+) -> Iterator[SessionRow]:
     """Yield the rows of ``sotbus top``: first this node's, then those that its peers listed.
 
     A handle and the session that holds it are merged into one row. If boxes share a comm folder, the handle and the
@@ -32,7 +34,9 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
             else {True: Activity.WORKING, False: Activity.IDLE, None: "live"}[remote.busy]
         )
         state = remote.state or by_status
-        row = Session(kind=remote.kind, address=remote.address, box=box_of(node), state=state, harness=remote.harness)
+        row = SessionRow(
+            kind=remote.kind, address=remote.address, box=box_of(node), state=state, harness=remote.harness
+        )
         if remote.status is not None:
             row["status"] = remote.status
         if remote.kind == RecipientKind.INSTANCE:
@@ -65,8 +69,8 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
 
 
 def with_work(
-    rows: Iterable[Session], reported: Mapping[str, Sequence[Session]], hint: Callable[[Session, str], str]
-) -> list[Session]:
+    rows: Iterable[SessionRow], reported: Mapping[str, Sequence[SessionRow]], hint: Callable[[SessionRow, str], str]
+) -> list[SessionRow]:
     """Add the unread mail, the jobs and the parked sessions of the user's other boxes to the rows.
 
     :param reported: by node, its rows that have any of these. Its other rows have no unread mail.

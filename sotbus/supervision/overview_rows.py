@@ -25,7 +25,7 @@ from sotbus.client.session.status import (
     judge,
     judge_service,
 )
-from sotbus.core.wake.backlog import Backlog
+from sotbus.core.wake.backlog import UnreadSummary
 from sotbus.core.wake.decision import NotWoken
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox.reader import UnlockedMailbox
@@ -46,7 +46,7 @@ from sotbus.wire.listing import MAX_SUMMARY, SERVICE_STATES, project_name
 from sotbus.wire.message import stamp, to_valid_unicode
 from sotbus.wire.resolve.directory import ServiceStatus
 from sotbus.wire.resolve.local import NEXT_RUN
-from sotbus.wire.results import Session
+from sotbus.wire.results import SessionRow
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ class UnreadCounts:
         self._lines_before = self._lines
         self._lines = {}
 
-    def of(self, box: Mailbox) -> Backlog | None:
+    def of(self, box: Mailbox) -> UnreadSummary | None:
         """Return a summary of a mailbox's unread mail, or None if the mailbox does not exist. *Errors*: SotbusError."""
         found = self.summaries.get(box)
         if box.owner is not None:
@@ -118,7 +118,7 @@ class UnreadCounts:
             self._lines[box.key] = lines
         return found
 
-    def of_service(self, box: Mailbox) -> Backlog | None:
+    def of_service(self, box: Mailbox) -> UnreadSummary | None:
         """Do as :meth:`of`, but leave out the questions that will never run, since nobody waits for them."""
         found = self.of(box)
         if found is None or not 0 < found.unread <= MAX_REQUESTS:
@@ -142,7 +142,7 @@ class Local(NamedTuple):
     ``boxes`` lists the mailboxes of that session or service that this node can read.
     """
 
-    row: Session
+    row: SessionRow
     boxes: Sequence[Mailbox]
 
 
@@ -416,10 +416,10 @@ class LocalSessions:
             boxes.append(Mailbox(self._mail.clients[RecipientKind.INSTANCE], entry.instance))
         return self._with_mail(row, boxes)
 
-    def _row(self, kind: RecipientKind, address: str, state: str) -> Session:
-        return Session(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)
+    def _row(self, kind: RecipientKind, address: str, state: str) -> SessionRow:
+        return SessionRow(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)
 
-    def _with_mail(self, row: Session, boxes: Sequence[Mailbox]) -> Local:
+    def _with_mail(self, row: SessionRow, boxes: Sequence[Mailbox]) -> Local:
         """Add the unread count and the age of the oldest unread message to a row of ``sotbus top``.
 
         If nothing is unread, remove the row's ``why`` field, which explains why mail has not been read.
@@ -440,7 +440,7 @@ class LocalSessions:
         return Local(row, boxes)
 
 
-def _add_pause(row: Session, status: Status) -> None:
+def _add_pause(row: SessionRow, status: Status) -> None:
     if status.pause:
         row["paused"] = status.pause
 

@@ -5,7 +5,7 @@ from enum import StrEnum
 
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.kinds import Role
-from sotbus.wire.results import Need, Session
+from sotbus.wire.results import Need, SessionRow
 
 
 class ContactOutcome(StrEnum):
@@ -42,7 +42,7 @@ class BoxWork(Result):
 
     needs: list[Need]
     jobs: int
-    rows: list[Session] | None = None
+    rows: list[SessionRow] | None = None
     has_inbox: bool = False
 
 

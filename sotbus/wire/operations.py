@@ -158,7 +158,7 @@ class RowRequest(Request[results.Row], op="sotbus.row", for_agents=False):
     start: int
 
 
-class StatusRequest(Request[results.Status], op="sotbus.status", for_agents=False):
+class StatusRequest(Request[results.DaemonStatus], op="sotbus.status", for_agents=False):
     """A request for the node's status, for ``sotbus node``."""
 
 
@@ -200,7 +200,7 @@ class OverviewRequest(Request[results.Overview], op="sotbus.overview", for_agent
         return True
 
 
-class HistoryRequest(Request[results.History], op="history"):
+class HistoryRequest(Request[results.HistoryPage], op="history"):
     """A request for the latest messages to and from a session on this machine. It marks nothing as read."""
 
     address: str
@@ -451,7 +451,7 @@ class PauseRequest(Request[results.Paused], op="pause"):
     after: str = ""
 
 
-class NodeRequest(Request[results.Node], op="node"):
+class NodeRequest(Request[results.NodeSummary], op="node"):
     """A request for the node's name, version, uptime, links and problems."""
 
 

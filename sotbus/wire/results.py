@@ -241,7 +241,7 @@ class NodeStatus(Result):
     stalls: list[OpenStall] = []
 
 
-class Status(Result):
+class DaemonStatus(Result):
     """A daemon's version and status. ``status`` is None if the daemon is not a sotbus node."""
 
     version: str = ""
@@ -340,7 +340,7 @@ class Bound(Result):
     address: str = ""
 
 
-class Service(Result):
+class ServiceEntry(Result):
     name: str
     up: bool
     paused: bool = False
@@ -349,7 +349,7 @@ class Service(Result):
 class Services(Result):
     address: str = ""
     token: str = ""
-    services: list[Service] = []
+    services: list[ServiceEntry] = []
 
 
 class Filed(Result):
@@ -487,12 +487,12 @@ class Pruned(Result):
     note: str = ""
 
 
-class Step(Result):
+class ResolutionStep(Result):
     step: str
     found: str
 
 
-class Destination(Addressed):
+class ResolvedDestination(Addressed):
     waits: str = ""
     agent_id: str = ""
     node: str = ""
@@ -501,8 +501,8 @@ class Destination(Addressed):
 class Resolution(Result):
     """The steps taken to resolve an address, and either its ``destination`` or an ``error`` code."""
 
-    steps: list[Step]
-    destination: Destination | None = None
+    steps: list[ResolutionStep]
+    destination: ResolvedDestination | None = None
     error: str = ""
     detail: str = ""
     hint: str = ""
@@ -568,7 +568,7 @@ class Acknowledged(Result):
     ids: list[str]
 
 
-class Message(Result):
+class MessageData(Result):
     from_: str
     at: str
     text: str
@@ -584,7 +584,7 @@ class Message(Result):
 
 
 class Replies(Result):
-    replies: list[Message]
+    replies: list[MessageData]
 
 
 class FirstReply(Result):
@@ -594,12 +594,12 @@ class FirstReply(Result):
 
 
 class Messages(Result):
-    messages: list[Message]
+    messages: list[MessageData]
     more: bool
     note: str = ""
 
 
-class InboxMessage(Message):
+class InboxMessage(MessageData):
     """A message in the person's inbox. Its ``number`` never changes. ``notice`` has a notice's structured fields.
 
     ``from_name`` is the sender as the feed shows it.
@@ -664,7 +664,7 @@ class Link(Result):
     why: str
 
 
-class Node(Result):
+class NodeSummary(Result):
     node: str
     version: str
     up_s: float
@@ -772,7 +772,7 @@ class SessionJob(Result):
     awaited: bool
 
 
-class Session(Result):
+class SessionRow(Result):
     """A session, service or handle as ``sotbus top`` lists it.
 
     ``kind`` is ``instance`` (a session), ``service`` or ``handle``. ``box`` is the display name of its machine.
@@ -865,7 +865,7 @@ class Overview(Result):
 
     node: str
     pid: int
-    sessions: list[Session]
+    sessions: list[SessionRow]
     more: bool
     links: list[LinkStatus]
     messages: int
@@ -874,7 +874,7 @@ class Overview(Result):
     boxes: int
 
 
-class PastMessage(Message):
+class PastMessage(MessageData):
     """A message in a session's history.
 
     ``to`` is the recipient if the session sent the message, and empty if it received it. ``sender`` is the sender's
@@ -896,5 +896,5 @@ class PastMessage(Message):
     state: str = ""
 
 
-class History(Result):
+class HistoryPage(Result):
     messages: list[PastMessage]

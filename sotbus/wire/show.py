@@ -4,10 +4,10 @@ Only the person gets their results. So they are no part of the overview, which a
 """
 
 from sotbus.wire.fields import Request, Result
-from sotbus.wire.results import Session
+from sotbus.wire.results import SessionRow
 
 
-class Question(Result):
+class ShownQuestion(Result):
     """An unanswered question. ``peer`` names its other party, and ``text`` is its start."""
 
     id: str
@@ -24,7 +24,7 @@ class SessionPlace(Result):
     tmux_pane: str = ""
 
 
-class Shown(Session):
+class Shown(SessionRow):
     """A row of ``sotbus top`` with its details. Times are Unix times on its box, whose clock was at ``at``; 0: unknown.
 
     ``since`` is when its state began, and ``said_at`` when it said its ``last_words``, which are whole here.
@@ -41,8 +41,8 @@ class Shown(Session):
     at_work: bool = False
     folder: str = ""
     places: list[SessionPlace] = []
-    owes: list[Question] = []
-    awaits: list[Question] = []
+    owes: list[ShownQuestion] = []
+    awaits: list[ShownQuestion] = []
 
 
 class ShowRequest(Request[Shown], op="sotbus.show"):

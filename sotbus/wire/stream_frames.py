@@ -21,7 +21,7 @@ The checksum detects a program that writes into the stream, such as a background
 """
 
 
-class FrameKind(IntEnum):
+class StreamFrameKind(IntEnum):
     HELLO = 1
     REQUEST = 2
     RESPONSE = 3
@@ -35,7 +35,7 @@ class StreamFrame(NamedTuple):
     payload: bytes
 
 
-def encode(kind: FrameKind, number: int = 0, payload: bytes = b"") -> bytes:
+def encode(kind: StreamFrameKind, number: int = 0, payload: bytes = b"") -> bytes:
     """Encode one frame."""
     return HEADER.pack(kind, number, len(payload), zlib.crc32(payload)) + payload
 
@@ -60,7 +60,7 @@ class StreamDecoder:
                 return None
             del buffer[: start + len(PREAMBLE)]
             self._has_begun = True
-        if buffer and not FrameKind.HELLO <= buffer[0] <= FrameKind.GOODBYE:
+        if buffer and not StreamFrameKind.HELLO <= buffer[0] <= StreamFrameKind.GOODBYE:
             raise ValueError(f"unexpected data: {bytes(buffer[:40])!r}")
         if len(buffer) < HEADER.size:
             return None

@@ -166,14 +166,14 @@ def json_schema(kind: Any) -> Schema:
         return {"type": "array", "items": json_schema(inner[0])} if get_origin(kind) is list else json_schema(inner[0])
     fields = {name: field for name, field in kind.fields.items() if (kind, name) not in _UNPUBLISHED}
     required = [name for name in fields if name not in kind.defaults]
-    if issubclass(kind, results.Message):
+    if issubclass(kind, results.MessageData):
         fields |= SHOWN_FIELDS
     details = _DETAILS | _OWN_DETAILS.get(kind, {})
     properties = {name: json_schema(field) | details.get(name, {}) for name, field in fields.items()}
     return {"type": "object", "properties": properties, "required": required}
 
 
-SENT, MESSAGE, MESSAGES = map(json_schema, (results.SendResult, results.Message, results.Messages))
+SENT, MESSAGE, MESSAGES = map(json_schema, (results.SendResult, results.MessageData, results.Messages))
 ACKNOWLEDGED = {"type": "object", "properties": {"acknowledged": json_schema(str)}, "required": ["acknowledged"]}
 
 ID = Argument("the message ID, as returned by inbox or send", longest=MAX_ID_BYTES)
@@ -344,7 +344,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             operations.NodeRequest.op,
             {},
             (),
-            json_schema(results.Node),
+            json_schema(results.NodeSummary),
             changes=False,
         ),
     )

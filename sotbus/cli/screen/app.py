@@ -29,7 +29,7 @@ from sotbus.wire.activity import Activity
 from sotbus.wire.boxes import is_plain_word
 from sotbus.wire.message import shown
 from sotbus.wire.needs import NeedKind
-from sotbus.wire.results import PastMessage, Session
+from sotbus.wire.results import PastMessage, SessionRow
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
@@ -126,7 +126,7 @@ class Top(App[int]):
         self._page = ScreenPage.SESSIONS
         self._wanted = ""
         self._left_at: Hashable = None  # the selection to return to
-        self._opened: Session | None = None  # the session whose threads are shown
+        self._opened: SessionRow | None = None  # the session whose threads are shown
         self._messages: list[PastMessage] | None = None
         self._feed: list[PastMessage] | None = None
         self._feed_version: object = None
@@ -226,10 +226,10 @@ class Top(App[int]):
             if self._page == ScreenPage.FEED:  # a failure of the feed need not disturb the list of sessions
                 self._status = error_lines(error)
 
-    def _is_me(self, session: Session) -> bool:
+    def _is_me(self, session: SessionRow) -> bool:
         return self._sender.owns(session)
 
-    def _me(self) -> Session | None:
+    def _me(self) -> SessionRow | None:
         return next(filter(self._is_me, self._overview.sessions), None) if self._overview else None
 
     # Drawing
@@ -400,21 +400,21 @@ class Top(App[int]):
             self.exit(0)
         elif key == "slash" and self._page == ScreenPage.SESSIONS:
             self._prompt = LineEditor("Filter by name, box, harness, state, summary or 'unread':", before=self._wanted)
-        elif key == "enter" and isinstance(selected, Session):
+        elif key == "enter" and isinstance(selected, SessionRow):
             self._open(selected)
         elif key == "enter" and self._page == ScreenPage.FEED and isinstance(selected, ListEntry) and selected.message:
             self._open_party(selected.message)
         elif key in PAUSE_KEYS and self._page == ScreenPage.SESSIONS:
             self._pause(PAUSE_KEYS[key], selected, everyone=key.isupper())
-        elif key == "d" and isinstance(selected, Session):
+        elif key == "d" and isinstance(selected, SessionRow):
             self._dismiss_session(selected)
         elif key == "d" and isinstance(selected, ListEntry) and selected.need:
             self._dismiss_need(selected.need)
         elif key in PAGE_KEYS:
             self._turn_to(PAGE_KEYS[key])
-        elif key == "s" and isinstance(to := self._opened or selected, Session) and self._is_me(to):
+        elif key == "s" and isinstance(to := self._opened or selected, SessionRow) and self._is_me(to):
             self._status = [StyledLine("This is your own mail. Press r to reply, or select another session.")]
-        elif key == "s" and isinstance(to := self._opened or selected, Session):
+        elif key == "s" and isinstance(to := self._opened or selected, SessionRow):
             self._items.move(0)
             self._write_to(to.address, tables.names_by_address([to])[to.address], "Send to")
         elif key == "r":
@@ -426,7 +426,7 @@ class Top(App[int]):
             self._items.move(0)
             self.call_after_refresh(self._reveal)
 
-    def _open(self, session: Session) -> None:
+    def _open(self, session: SessionRow) -> None:
         if session.local:
             self._items.move(0)
             self._turn_to(ScreenPage.THREADS, session)
@@ -446,7 +446,7 @@ class Top(App[int]):
                     return
         self._status = [StyledLine("Neither its sender nor its recipient is running on this box.")]
 
-    def _pause(self, action: PauseAction, selected: Session | None, *, everyone: bool) -> None:
+    def _pause(self, action: PauseAction, selected: SessionRow | None, *, everyone: bool) -> None:
         if everyone:
             self.run_worker(self._ask_to_pause(action, ""))
         elif selected is not None and selected.state == Activity.INBOX:
@@ -475,7 +475,7 @@ class Top(App[int]):
         self._draw()
         self._due.set()
 
-    def _dismiss_session(self, session: Session) -> None:
+    def _dismiss_session(self, session: SessionRow) -> None:
         if session.state != Activity.PARKED:
             self._status = [StyledLine(f"{display_name(session)} is not an ended agent. Press n to select an entry.")]
         elif session.local:
@@ -552,7 +552,7 @@ class Top(App[int]):
         self._draw()
         self._due.set()
 
-    def _turn_to(self, page: ScreenPage, opened: Session | None = None) -> None:
+    def _turn_to(self, page: ScreenPage, opened: SessionRow | None = None) -> None:
         if self._page == ScreenPage.SESSIONS:
             self._left_at = self._items.chosen
         self._page, self._opened, self._messages = page, opened, None

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from sotbus.cli.screen.client import TopClient
-    from sotbus.wire.results import SendResult, Session
+    from sotbus.wire.results import SendResult, SessionRow
 
 READ_KEPT = 2 * PAGE
 """Number of messages that stay on the screen, uncut, after they were marked as read, so that they can be answered."""
@@ -33,7 +33,7 @@ class InboxSender:
         self._in_order = asyncio.Lock()
         self._read: dict[str, PastMessage] = {}  # by ID, oldest first
 
-    def owns(self, session: Session) -> bool:
+    def owns(self, session: SessionRow) -> bool:
         """Check whether a row of the overview is the inbox."""
         return session.local and session.kind == RecipientKind.SERVICE and session.state == Activity.INBOX
 

@@ -15,7 +15,7 @@ from sotbus.wire.needs import NeedKind
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sotbus.wire.results import Dismissal, Message, Need, Overview
+    from sotbus.wire.results import Dismissal, MessageData, Need, Overview
 
 WIDTH = 80
 """The width to which texts are wrapped if the output is not a terminal."""
@@ -96,7 +96,7 @@ def summary(overview: Overview, room: int) -> list[StyledLine]:
     return [heading, *(line for entry in fitting for line in entry)]
 
 
-def pasteable_text(message: Message, inbox: str) -> str:
+def pasteable_text(message: MessageData, inbox: str) -> str:
     """Return the text of a message in the inbox at this address, for the person's terminal.
 
     A notice's commands are pointed at the box that sent it. Here, ``jobs cancel 7`` would end another job.

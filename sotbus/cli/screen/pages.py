@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 
     from sotbus.errors import SotbusError
-    from sotbus.wire.results import Event, Need, Overview, PastMessage, Session
+    from sotbus.wire.results import Event, Need, Overview, PastMessage, SessionRow
 
 EVENT_LINES = 4
 """Number of lines for recent failures below the list of sessions. The separate failures page shows all failures."""
@@ -51,7 +51,7 @@ def error_lines(error: SotbusError, prefix: str = "") -> list[StyledLine]:
     return [StyledLine(shown(f"{prefix}{error}"), "bold red"), *hint]
 
 
-def details(session: Session, width: int) -> list[StyledLine]:
+def details(session: SessionRow, width: int) -> list[StyledLine]:
     """Return the details of the selected session that do not fit in its row."""
     lines = [
         StyledLine(shown(f"address: {session.address}  {session.label if session.label != session.handle else ''}"))
@@ -64,7 +64,7 @@ def details(session: Session, width: int) -> list[StyledLine]:
     return lines
 
 
-def how_to_run(session: Session, words: str) -> str:
+def how_to_run(session: SessionRow, words: str) -> str:
     """Say how to run a command on the box of another node's session. Only the user's own boxes tell ``unread``."""
     if session.colleague:
         return "ask its owner"
@@ -110,7 +110,7 @@ def feed_entries(messages: Sequence[PastMessage]) -> list[ListEntry]:
     return list(_entries(messages, line))
 
 
-def addresses(session: Session, overview: Overview) -> list[str]:
+def addresses(session: SessionRow, overview: Overview) -> list[str]:
     """Return the forms in which a message of the feed can name a session as its sender or recipient."""
     node = session.address.partition("@")[2] or overview.node
     return [

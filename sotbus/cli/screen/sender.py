@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from sotbus.bus.values import Sent
     from sotbus.client.session.client import Client
-    from sotbus.wire.results import PastMessage, Session
+    from sotbus.wire.results import PastMessage, SessionRow
 
 MOST_NAMES = 20
 """Maximum number of handles (``NAME``, ``NAME-2``, ...) to try, since other ``sotbus top`` processes may hold some."""
@@ -59,7 +59,7 @@ class UserSender:
                     await self._join(handle)
                     return
 
-    def owns(self, session: Session) -> bool:
+    def owns(self, session: SessionRow) -> bool:
         """Check whether a row of the overview is this sender's."""
         return session.local and bool(session.handle) and session.handle == self.handle
 

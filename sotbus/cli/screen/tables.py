@@ -23,7 +23,7 @@ from sotbus.wire.needs import NeedKind
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from sotbus.wire.results import Event, LinkStatus, Overview, PastMessage, Session
+    from sotbus.wire.results import Event, LinkStatus, Overview, PastMessage, SessionRow
 
 BARS = "▁▂▃▄▅▆▇█"
 
@@ -65,7 +65,7 @@ def age(seconds: float) -> str:
     )
 
 
-def display_name(session: Session) -> str:
+def display_name(session: SessionRow) -> str:
     if session.id and is_reserved(session.label):  # another box lists the label as it is
         return shown(qualify(session.label, session.handle, session.id))
     if session.label not in ("", session.handle):
@@ -75,21 +75,21 @@ def display_name(session: Session) -> str:
     return shown(f"@{session.handle}" if session.handle else session.label or session.id[:SHORT_ID])
 
 
-def program_name(session: Session) -> str:
+def program_name(session: SessionRow) -> str:
     return shown(session.harness or ("service" if _is_service(session) else "-"))
 
 
-def _is_service(session: Session) -> bool:
+def _is_service(session: SessionRow) -> bool:
     return session.state in SERVICE_STATES
 
 
-def _is_paused(session: Session) -> bool:
+def _is_paused(session: SessionRow) -> bool:
     """Check whether a session is paused. The row of another box's service has that only as its obstacle."""
     obstacle = session.status.obstacle if session.status is not None else ""
     return bool(session.paused) or "paused" in (session.state, obstacle)
 
 
-def jobs_line(session: Session) -> str:
+def jobs_line(session: SessionRow) -> str:
     """Describe a session's unfinished jobs in one line, or return ``""`` if it has none."""
     if not session.jobs:
         return ""
@@ -102,7 +102,7 @@ def jobs_line(session: Session) -> str:
     return shown(f"{'waiting for ' * is_waiting}{counted(count, 'job')}: {', '.join(texts)}{more}{others}")
 
 
-def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
+def in_order(sessions: Iterable[SessionRow], wanted: str = "") -> list[SessionRow]:
     """Filter and sort sessions for display: first blocked sessions, then paused ones and those with unread mail.
 
     The person's inbox precedes them all while it has unread mail, and colleagues come last. A session is kept if it
@@ -110,7 +110,7 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
     """
     words = wanted.casefold().split()
 
-    def matches(session: Session) -> bool:
+    def matches(session: SessionRow) -> bool:
         texts = (
             f"@{session.handle}" * bool(session.handle),
             session.label,
@@ -138,14 +138,14 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
     )
 
 
-def summary(session: Session) -> str:
+def summary(session: SessionRow) -> str:
     """Return a session's own summary, or else the first line of its last words, marked as such."""
     if session.summary or not session.last_words:
         return session.summary
     return f"said: {session.last_words}"
 
 
-def reason(session: Session) -> str:
+def reason(session: SessionRow) -> str:
     """Return the reason why a session has not read its mail, or why it would not; ``""`` if there is none."""
     is_held_up_otherwise = session.state != Activity.BLOCKED and session.status is not None
     if session.request and not is_held_up_otherwise:
@@ -155,7 +155,7 @@ def reason(session: Session) -> str:
     return session.why
 
 
-def remedy(session: Session) -> str:
+def remedy(session: SessionRow) -> str:
     return for_caller(session.hint or (session.status.remedy if session.status is not None else ""))
 
 
@@ -177,7 +177,7 @@ def headline(overview: Overview) -> str:
 class Table:
     """The column layout of a table of sessions. ``width`` is the screen width, or None to leave all names unclipped."""
 
-    def __init__(self, sessions: Sequence[Session], width: int | None = None) -> None:
+    def __init__(self, sessions: Sequence[SessionRow], width: int | None = None) -> None:
         self._width = width
         columns = [{"NAME", *map(display_name, sessions)}, {"BOX", *(shown(session.box) for session in sessions)}]
         columns += ({"HARNESS", *map(program_name, sessions)},)
@@ -187,7 +187,7 @@ class Table:
         self._widths = widths
         self.heading = StyledLine(self._row(("NAME", "BOX", "HARNESS"), "STATE", "UNREAD", "OLDEST", "SUMMARY"), "bold")
 
-    def lines(self, session: Session) -> list[StyledLine]:
+    def lines(self, session: SessionRow) -> list[StyledLine]:
         """Return a session's row, a line with the reason why its mail is unread, and a line with its jobs, if any."""
         unread = str(session.unread) if session.local or "unread" in session else "?"
         oldest = "" if session.oldest_s is None else age(session.oldest_s)
@@ -201,7 +201,7 @@ class Table:
         return [row, *(StyledLine(f"  └ {text}", style) for text, style in notes if text)]
 
     @staticmethod
-    def height(session: Session) -> int:
+    def height(session: SessionRow) -> int:
         """Return the length of :meth:`lines` without formatting them."""
         return 1 + bool(reason(session)) + bool(session.jobs)
 
@@ -260,7 +260,7 @@ def in_threads(messages: Iterable[PastMessage]) -> list[PastMessage]:
     return [message for thread in threads.values() for message in thread]
 
 
-def names_by_address(sessions: Iterable[Session]) -> dict[str, str]:
+def names_by_address(sessions: Iterable[SessionRow]) -> dict[str, str]:
     """Return each session's display name (``NAME on BOX``), by address."""
     return {session.address: f"{display_name(session)} on {shown(session.box)}" for session in sessions}
 

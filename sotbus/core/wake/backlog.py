@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sotbus.folder.mailbox.reader import Snapshot
 
 
-class Backlog(NamedTuple):
+class UnreadSummary(NamedTuple):
     """A summary of the unread part of a mailbox, from the reader's saved position (``read_to``) to the end.
 
     :param total: the number of lines in the mailbox.
@@ -55,11 +55,11 @@ class Backlog(NamedTuple):
         return any(number > after and until > now for number, until in self.asking)
 
 
-NO_MAILBOX = Backlog(Cursor.parse(""))
+NO_MAILBOX = UnreadSummary(Cursor.parse(""))
 """The summary of a mailbox that does not exist."""
 
 
-def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backlog:
+def read_backlog(box: Mailbox, before: UnreadSummary | None, pause: str = "") -> UnreadSummary:
     """Summarize a mailbox's unread mail, without locking the mailbox.
 
     If the previous summary ``before`` is still valid, read only the lines that were appended or passed since.
@@ -78,14 +78,14 @@ def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backl
             return updated
         unread = mailbox.unread()
 
-    empty = Backlog(read_to=read_to, total=unread.offset, settled=[_first_lines(unread.offset, end=unread.start)])
+    empty = UnreadSummary(read_to=read_to, total=unread.offset, settled=[_first_lines(unread.offset, end=unread.start)])
     backlog = extend_backlog(empty, unread, box.key, pause)
     if _is_exact(read_to, unread.offset):
         return backlog
     return backlog._replace(last=None)  # later lines can move the reader's position, so the next call starts afresh
 
 
-def _add_appended(before: Backlog | None, mailbox: UnlockedMailbox, key: str, pause: str) -> Backlog | None:
+def _add_appended(before: UnreadSummary | None, mailbox: UnlockedMailbox, key: str, pause: str) -> UnreadSummary | None:
     """Add the lines that were appended since to a summary. Return None if anything else has changed."""
     if before is None or before.last is None or before.read_to != mailbox.read_to:
         return None
@@ -102,7 +102,7 @@ def _count_shown(marks: Sequence[LineSpan], last: int) -> int:
     return sum(min(span.last, last) - span.before for span in marks if span.before < last)
 
 
-def _is_long(backlog: Backlog) -> bool:
+def _is_long(backlog: UnreadSummary) -> bool:
     """Check whether a summary covers so much unread mail that it is worth correcting, instead of making a new one."""
     if backlog.last is None:
         return False
@@ -111,7 +111,7 @@ def _is_long(backlog: Backlog) -> bool:
     return unread_bytes > blocks.short_block_bytes()
 
 
-def _subtract_read(before: Backlog, mailbox: UnlockedMailbox, box: Mailbox, pause: str) -> Backlog | None:
+def _subtract_read(before: UnreadSummary, mailbox: UnlockedMailbox, box: Mailbox, pause: str) -> UnreadSummary | None:
     """Take the lines that were read or marked since out of a summary. Return None if it must be made anew."""
     assert before.last is not None
     with suppress(FileNotFoundError), open(shared_files.open(box.path), "rb", buffering=0) as file:
@@ -146,7 +146,9 @@ def _subtract_read(before: Backlog, mailbox: UnlockedMailbox, box: Mailbox, paus
     return None
 
 
-def _can_subtract(before: Backlog, *, settled: Sequence[LineSpan], left: Sequence[LineSpan], whole: LineSpan) -> bool:
+def _can_subtract(
+    before: UnreadSummary, *, settled: Sequence[LineSpan], left: Sequence[LineSpan], whole: LineSpan
+) -> bool:
     """Check whether a summary stays valid without the lines that were read since.
 
     :param settled: the lines that are now read or marked.
@@ -188,7 +190,7 @@ def _each_line(fd: int, spans: Sequence[LineSpan]) -> Iterator[bytes]:
         yield from blocks.lines_between(fd, span.start, span.end)
 
 
-def extend_backlog(before: Backlog, seen: Snapshot, key: str, pause: str) -> Backlog:
+def extend_backlog(before: UnreadSummary, seen: Snapshot, key: str, pause: str) -> UnreadSummary:
     """Return a summary of the lines that ``before`` covers together with the later lines in ``seen``.
 
     :param key: the mailbox's key, which decides whether a line is mail for its reader.
@@ -221,7 +223,7 @@ def extend_backlog(before: Backlog, seen: Snapshot, key: str, pause: str) -> Bac
         outlasting = [(number, until) for number, until in asking if until > latest_expiry]
         asking = (*outlasting, *new_asking)
 
-    return Backlog(
+    return UnreadSummary(
         read_to=before.read_to,
         last=seen.hint if seen.has_lines else before.last,
         total=seen.total,

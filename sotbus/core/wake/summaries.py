@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.client.session.mail import Mailbox
-    from sotbus.core.wake.backlog import Backlog
+    from sotbus.core.wake.backlog import UnreadSummary
     from sotbus.folder.mailbox.inbox import Appended
 
 SECOND_NS = 10**9
@@ -59,7 +59,7 @@ class Files(NamedTuple):
 class _Summary(NamedTuple):
     """A summary, and the files for which it stands. Without those, it only saves reading the same lines again."""
 
-    backlog: Backlog
+    backlog: UnreadSummary
     files: Files | None
 
 
@@ -85,7 +85,7 @@ class Summaries:
         self._turn_at = time.monotonic() + KEPT_S
         self._is_coherent: dict[int, bool] = {}  # by device
 
-    def get(self, box: Mailbox, pause: str = "") -> Backlog | None:
+    def get(self, box: Mailbox, pause: str = "") -> UnreadSummary | None:
         """Return the summary of a mailbox, or None if that does not exist. This blocks, but takes no lock.
 
         :param pause: the reason for which its reader is paused, or ``""``.
@@ -117,7 +117,7 @@ class Summaries:
             extended = extend_backlog(backlog, lines, known.key, pause)
             known.summaries[pause] = _Summary(extended, files._replace(mailbox=after))
 
-    def _update(self, box: Mailbox, pause: str) -> Backlog | None:
+    def _update(self, box: Mailbox, pause: str) -> UnreadSummary | None:
         now_ns = self._clock_ns()
         files = _examine(box)
         if files is None:
@@ -179,7 +179,7 @@ def _find_version(path: str) -> Version | None:
         return None
 
 
-def _has_plain_cursor(backlog: Backlog, files: Files) -> bool:
+def _has_plain_cursor(backlog: UnreadSummary, files: Files) -> bool:
     """Check that the cursor is empty or a count of lines. One that could not be read this time is neither."""
     is_empty = files.cursor is None or not files.cursor.size
     return is_empty or backlog.read_to.count is not None

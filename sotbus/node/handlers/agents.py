@@ -376,7 +376,7 @@ class AgentService:
         work = partial(self._messages.thread, sender, await self._canonical(request.id, bound_s), request.skip)
         return await in_thread(work, bound_s, self._searching)
 
-    async def history(self, request: ops.HistoryRequest, caller: Caller, bound_s: float) -> results.History:
+    async def history(self, request: ops.HistoryRequest, caller: Caller, bound_s: float) -> results.HistoryPage:
         """Return the latest mail of the session at ``request.address``.
 
         The caller need not be that session. Any local process whose entry in ``/proc`` the node can read may ask, since
@@ -455,7 +455,7 @@ def _resolution(found: ResolveResult) -> results.Resolution:
 
     The response lists the steps taken, and then the destination or the error. Empty optional fields are omitted.
     """
-    steps, outcome = [results.Step(step=step, found=what) for step, what in found.steps], found.outcome
+    steps, outcome = [results.ResolutionStep(step=step, found=what) for step, what in found.steps], found.outcome
     if not isinstance(outcome, ResolvedTarget):
         more = _given(hint=outcome.hint, **{name: list(getattr(outcome, name, ())) for name in ("candidates", "nodes")})
         return results.Resolution(steps=steps, error=outcome.code, detail=str(outcome), **more)
@@ -472,7 +472,9 @@ def _resolution(found: ResolveResult) -> results.Resolution:
         if claim is not None:
             outcome = replace(outcome, kind=claim.kind, waits="" if is_live else "the conversation is parked")
     more = _given(agent_id=outcome.child and outcome.child.agent_id, node=outcome.node)
-    to = results.Destination(kind=outcome.kind, address=str(outcome.address), live=is_live, waits=outcome.waits, **more)
+    to = results.ResolvedDestination(
+        kind=outcome.kind, address=str(outcome.address), live=is_live, waits=outcome.waits, **more
+    )
     return results.Resolution(steps=steps, destination=to)
 
 

@@ -12,7 +12,7 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.links import public, rights
 from sotbus.links.colleague_listing import fetch_page
 from sotbus.links.colleagues import is_open_to, missing_grant, open_spokes
-from sotbus.links.listing import Listing
+from sotbus.links.listing import NodeListing
 from sotbus.links.spoke_relay import list_spoke
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.recipients import confirm_topic, fitted_page
@@ -41,7 +41,7 @@ class AllRecipients:
         self._links = links
         self._roster = roster
         self._user = user
-        self._paging: Paging[list[Listing]] = Paging()
+        self._paging: Paging[list[NodeListing]] = Paging()
 
     async def answer(self, request: PeerAllRecipients, peer: Peer, bound_s: float) -> Recipients:
         """Return one page. *Errors*: Refused with ``op_denied``; those of the colleague's hub."""
@@ -75,11 +75,11 @@ class AllRecipients:
         self._paging.note_page(key, boxes, has_more=page.more)
         return confirm_topic(page, wanted)
 
-    async def _list_boxes(self, colleague: Peer, only: str, wanted: Filter, deadline: float) -> list[Listing]:
+    async def _list_boxes(self, colleague: Peer, only: str, wanted: Filter, deadline: float) -> list[NodeListing]:
         here = self._links.here
         spokes = {spoke.name: spoke for spoke in open_spokes(self._links, self._user, colleague)}
         nodes = [node for node in (here, *spokes) if only.lower() in ("", node.lower())]
-        found: dict[str, Listing] = {}
+        found: dict[str, NodeListing] = {}
 
         async def ask(node: str) -> None:
             try:
@@ -88,7 +88,7 @@ class AllRecipients:
                 else:
                     found[node] = await self._list_spoke(colleague, spokes[node], deadline, wanted)
             except SotbusError:
-                found[node] = Listing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=NO_LIST), [])
+                found[node] = NodeListing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=NO_LIST), [])
 
         async with trio.open_nursery() as nursery:
             for node in nodes:
@@ -97,18 +97,18 @@ class AllRecipients:
             listing.answer.mark(roams=node in spokes and spokes[node].roams)
         return [found[node] for node in nodes]
 
-    async def _list_spoke(self, colleague: Peer, spoke: Peer, deadline: float, wanted: Filter) -> Listing:
+    async def _list_spoke(self, colleague: Peer, spoke: Peer, deadline: float, wanted: Filter) -> NodeListing:
         is_limited = colleague.targets is not None  # it must not learn even the number of hidden recipients
         fetched = EVERYBODY if is_limited else public.widen_filter(wanted)
         whole = await list_spoke(self._links, spoke, deadline, fetched, states=True)
         visible = [row for row in whole.rows if is_open_to(colleague, spoke, row.address.partition("@")[0])]
         rows, omitted = wanted.apply(public.filter_rows(visible))
-        return Listing(whole.answer, rows, whole.omitted + omitted)
+        return NodeListing(whole.answer, rows, whole.omitted + omitted)
 
-    async def _list_hub(self, colleague: Peer, deadline: float, wanted: Filter) -> Listing:
+    async def _list_hub(self, colleague: Peer, deadline: float, wanted: Filter) -> NodeListing:
         page = await self._roster.for_peer(colleague, 0, deadline, wanted, states=True)
         rows = list(page.recipients)
         while page.more:
             page = await self._roster.for_peer(colleague, len(rows), deadline, wanted, states=True)
             rows += page.recipients
-        return Listing(NodeAnswer(node=self._links.here, status=QueryStatus.OK), rows, page.omitted)
+        return NodeListing(NodeAnswer(node=self._links.here, status=QueryStatus.OK), rows, page.omitted)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.links.listing import BoxQuery, Listing, failed, list_node
+from sotbus.links.listing import BoxQuery, NodeListing, failed, list_node
 from sotbus.links.spokes import describe_missing_spokes
 from sotbus.machine.text import seconds
 from sotbus.wire.kinds import RecipientKind, Role
@@ -145,7 +145,7 @@ class Audience:
         is_guest = snapshot is not None and snapshot.guest
         return peer.role == Role.GUEST or (is_guest and peer.name == self._links.hub)
 
-    def _take(self, listings: list[Listing]) -> None:
+    def _take(self, listings: list[NodeListing]) -> None:
         """Choose the recipients in listings that have just arrived, and those that were waiting for them."""
         for listing in listings:
             self._spokes.mark(listing)
@@ -165,7 +165,7 @@ class Audience:
             elif not addressee.home or self._answers[addressee.home].status != QueryStatus.OK:
                 self._add(addressee)
 
-    def _read(self, listing: Listing) -> Iterator[Addressee]:
+    def _read(self, listing: NodeListing) -> Iterator[Addressee]:
         """Yield the recipients in one box's listing. Handles come first, so that they stand for their sessions."""
         node = listing.answer.node
         owner = node.partition(".")[0] if listing.answer.colleague else ""
@@ -222,5 +222,5 @@ class Audience:
         return self._router.nodes.unknown(selector)
 
 
-def _unasked(node: str, why: str) -> Listing:
-    return Listing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=why), [])
+def _unasked(node: str, why: str) -> NodeListing:
+    return NodeListing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=why), [])

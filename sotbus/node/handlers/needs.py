@@ -27,7 +27,7 @@ from sotbus.wire.label import clean
 from sotbus.wire.link_states import LinkCause
 from sotbus.wire.needs import NeedKind
 from sotbus.wire.resolve.nodes import KnownNode, select
-from sotbus.wire.results import Need, Session, SessionJob
+from sotbus.wire.results import Need, SessionJob, SessionRow
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator
@@ -55,7 +55,7 @@ class OtherBoxes(NamedTuple):
     """
 
     summary: Needs
-    rows: dict[str, list[Session]]
+    rows: dict[str, list[SessionRow]]
 
 
 class NeedsService:
@@ -124,7 +124,7 @@ class NeedsService:
         known = [own, *(KnownNode(each.user, each.host, each.nickname or "") for each in alike)]
         return peer.nickname or (peer.host if peer.same_user and select(peer.host, known) == [node] else node)
 
-    def hint(self, row: Session, node: str) -> str:
+    def hint(self, row: SessionRow, node: str) -> str:
         """Return the remedy for the obstacle of a session on another of the user's boxes."""
         assert row.status is not None
         status = read_status(row.state, row.status)
@@ -220,11 +220,11 @@ class NeedsService:
             need["dismiss_by"] = found.dismiss_by
         return need
 
-    def _checked_row(self, found: Session, node: str) -> Session | None:
+    def _checked_row(self, found: SessionRow, node: str) -> SessionRow | None:
         """Copy the known fields of a peer's row, or return None unless it is for a recipient on that peer."""
         if not (address := address_on(node, found.address, found.kind)):
             return None
-        row = Session(kind=found.kind, address=address, box=self.box_name(node), state="")
+        row = SessionRow(kind=found.kind, address=address, box=self.box_name(node), state="")
         row.update({name: clean(getattr(found, name)) or "" for name in ("state", "handle", "label", "harness")})
         row.update(id=one_line(found.id, MAX_NAME), unread=_number(found.unread))
         numbers = (name for name in ("oldest_s", "job_count", "awaited_count") if found.get(name) is not None)

@@ -29,7 +29,7 @@ from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import Filter, ListStatus
 from sotbus.wire.peer_operations import NOT_LIVE
 from sotbus.wire.resolve.errors import NotFound, Unavailable, UnknownNode
-from sotbus.wire.results import Event, History, Overview, PastMessage
+from sotbus.wire.results import Event, HistoryPage, Overview, PastMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -37,14 +37,14 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Message
     from sotbus.client.session.mail import Mailbox
     from sotbus.errors import SotbusError
-    from sotbus.links.listing import Listing
+    from sotbus.links.listing import NodeListing
     from sotbus.links.routing import Router
     from sotbus.node.handlers.needs import NeedsService
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.values import Dispatch, Outgoing, Sender
     from sotbus.supervision.overview_rows import LocalSessions
     from sotbus.wire.fields import Result
-    from sotbus.wire.results import Listed, NodeStatus, Session
+    from sotbus.wire.results import Listed, NodeStatus, SessionRow
 
 
 KEPT = 20
@@ -250,7 +250,7 @@ class OverviewService:
         await self._sessions.ask_wakers()
         local, needs = await self._sessions.read(self._router, deadline), await self.needs.here(deadline)
         links, spokes = self._router.links, self._router.nodes.spokes
-        listed: dict[str, Listing] = {}
+        listed: dict[str, NodeListing] = {}
 
         async def list_peers() -> None:
             wanted = Filter(ListStatus.LIVE, down=True)
@@ -283,7 +283,7 @@ class OverviewService:
             boxes=1 + len(others.summary.boxes),
         )
 
-    async def history(self, address: str, deadline: float) -> History:
+    async def history(self, address: str, deadline: float) -> HistoryPage:
         """Return the recent mail of a local session or service.
 
         *Errors*: NotFound; SotbusError if it cannot be read.
@@ -294,10 +294,10 @@ class OverviewService:
         row, boxes = found
         sender = row.label if row.kind == RecipientKind.SERVICE else row.id
         work = partial(read_history, boxes, sender, self._receipts)
-        return History(messages=await in_thread(work, deadline - trio.current_time(), self._reading))
+        return HistoryPage(messages=await in_thread(work, deadline - trio.current_time(), self._reading))
 
 
-def _page(rows: list[Session], most_bytes: int) -> list[Session]:
+def _page(rows: list[SessionRow], most_bytes: int) -> list[SessionRow]:
     while len(rows) > 1 and len(json.dumps(rows)) > most_bytes:
         rows = rows[: len(rows) // 2]
     return rows
@@ -314,7 +314,7 @@ def escape_surrogates(*results: Result) -> None:
                 result[key] = value.encode("utf-8", "backslashreplace").decode()
 
 
-def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> Iterator[Event]:
+def _problems(status: NodeStatus, listed: Mapping[str, NodeListing], hub: str) -> Iterator[Event]:
     """Yield an event, without a timestamp, for each current problem with the shared mail folder or a link to a node."""
     if status.folder_trouble:
         yield Event(code="folder", subject="comm folder", detail=status.folder_trouble, hint=DOCTOR_HINT)

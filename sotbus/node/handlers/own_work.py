@@ -24,7 +24,7 @@ from sotbus.wire.boxes import BoxWork
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.needs import JobCause, NeedKind, StallCause
 from sotbus.wire.notices import NoticeState
-from sotbus.wire.results import Need, Session
+from sotbus.wire.results import Need, SessionRow
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -79,8 +79,8 @@ class OwnWork:
             work["rows"] = [self._shared(row) for row in rows if row.unread or row.jobs or row.state == Activity.PARKED]
         return work
 
-    def _shared(self, row: Session) -> Session:
-        shared = Session(**{name: row[name] for name in SHARED_FIELDS if name in row})
+    def _shared(self, row: SessionRow) -> SessionRow:
+        shared = SessionRow(**{name: row[name] for name in SHARED_FIELDS if name in row})
         if row.kind == RecipientKind.HANDLE:
             shared["address"] = f"{row.handle}@{self._router.recipients.node}"
         return shared

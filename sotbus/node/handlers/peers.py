@@ -36,7 +36,7 @@ from sotbus.wire.resolve.errors import Gone, NotFound
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
     from sotbus.core.send.pipeline import Pipeline
-    from sotbus.links.listing import Listing
+    from sotbus.links.listing import NodeListing
     from sotbus.links.name_hints import NameHints
     from sotbus.node.handlers.asked import AskedQuestions
     from sotbus.node.handlers.recipient_note import RecipientNotes
@@ -102,7 +102,7 @@ class PeerService:
         self._relay = SpokeRelay(self._links, lambda selector: self._router.nodes.select(selector, nicknames=False))
         self._all_recipients = AllRecipients(self._links, roster, self._router.recipients.own.user)
         self._threads = trio.CapacityLimiter(THREADS)
-        self._paging: Paging[Listing] = Paging()
+        self._paging: Paging[NodeListing] = Paging()
 
     async def recipients(self, request: PeerRecipients, caller: Caller, bound_s: float) -> results.Recipients:
         """List the recipients that the peer is allowed to see: this node's, or those of one of its spokes."""

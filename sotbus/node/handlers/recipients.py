@@ -16,7 +16,7 @@ from sotbus.client.session.mail import Mailbox
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links import public
-from sotbus.links.listing import Listing, list_nodes
+from sotbus.links.listing import NodeListing, list_nodes
 from sotbus.state.paging import Paging
 from sotbus.state.sessions.shortest import ShortestAddresses
 from sotbus.state.values import in_thread
@@ -183,14 +183,14 @@ class Roster:
             await self._sessions.ask_wakers()
         return _PeerList(rows, omitted + more_omitted, snapshot.agents, {})
 
-    async def list_here(self, deadline: float, wanted: Filter, *, states: bool) -> Listing:
+    async def list_here(self, deadline: float, wanted: Filter, *, states: bool) -> NodeListing:
         """List this node's own recipients, with all handles of its comm folder. *Errors*: SotbusError."""
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
         rows, omitted = await self._own(snapshot, deadline, wanted)
         if states:
             add_states = partial(self._sessions.with_states, rows, snapshot.agents, {})
             await in_thread(add_states, deadline - trio.current_time(), self._threads)
-        return Listing(NodeAnswer(node=self._recipients.node, status=QueryStatus.OK), rows, omitted)
+        return NodeListing(NodeAnswer(node=self._recipients.node, status=QueryStatus.OK), rows, omitted)
 
     async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float, *, named: bool = False) -> Recipients:
         """Return the local recipients that best match a name or an ID, limited to those that ``peer`` may send to.

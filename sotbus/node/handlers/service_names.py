@@ -77,5 +77,5 @@ class ServiceNames:
         snapshot = await self._router.snapshot(now + bound_s, since=now)
         listed = await in_thread(partial(self._recipients.list_services, snapshot.agents), bound_s, self._threads)
         return results.Services(
-            services=[results.Service(name=each.name, up=each.up, paused=each.is_paused) for each in listed]
+            services=[results.ServiceEntry(name=each.name, up=each.up, paused=each.is_paused) for each in listed]
         )

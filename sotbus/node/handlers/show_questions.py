@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.folder.registry.entry import age_s
-from sotbus.wire.show import Question
+from sotbus.wire.show import ShownQuestion
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class SessionQuestions:
         self._names = names
         self._successors = successors
 
-    def list_owed(self, session: RegisteredSession) -> list[Question]:
+    def list_owed(self, session: RegisteredSession) -> list[ShownQuestion]:
         """List the questions that a running session has read and not answered."""
         index = self._receipts.index
         found = []
@@ -57,7 +57,7 @@ class SessionQuestions:
             found.append(self._describe(question.id, question.sender, age, text))
         return found
 
-    def list_awaited(self, asker: str) -> list[Question]:
+    def list_awaited(self, asker: str) -> list[ShownQuestion]:
         """List the questions for which a session ID or service name has an expectation, or waits in ``ask``."""
         found = {}
         for sent in self._expected.pending():
@@ -69,7 +69,7 @@ class SessionQuestions:
                 found[message_id] = question
         return _oldest(found.values())
 
-    def _find_sent(self, message_id: str) -> Question | None:
+    def _find_sent(self, message_id: str) -> ShownQuestion | None:
         index, crossings = self._receipts.index, self._receipts.crossings
         if crossing := crossings.own(message_id):
             to = f"{crossing.name}@{crossing.node}" if crossing.name else crossing.address
@@ -78,14 +78,14 @@ class SessionQuestions:
             return self._describe(message_id, filed.mailbox, age_s(filed.ts) or 0, _read_text(index.line_of(filed)))
         return None
 
-    def _describe(self, message_id: str, peer: str, age: float, text: str) -> Question:
+    def _describe(self, message_id: str, peer: str, age: float, text: str) -> ShownQuestion:
         name = self._names.of(peer.removesuffix(f"@{self._receipts.node}"))
-        return Question(id=message_id, peer=name or peer, age_s=max(0, int(age)), text=text[:MAX_TEXT])
+        return ShownQuestion(id=message_id, peer=name or peer, age_s=max(0, int(age)), text=text[:MAX_TEXT])
 
 
 def _read_text(line: bytes | None) -> str:
     return StoredMessage.parse_or_empty(line).text
 
 
-def _oldest(questions: Iterable[Question]) -> list[Question]:
+def _oldest(questions: Iterable[ShownQuestion]) -> list[ShownQuestion]:
     return sorted(questions, key=lambda question: -question.age_s)[:MAX_QUESTIONS]

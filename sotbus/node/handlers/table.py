@@ -306,10 +306,10 @@ class NodeService:
         give = partial(self._rows.give, request.pid, request.start, caller.pid)
         return results.Row(workspace_id=await in_thread(give, bound_s, self._saving))
 
-    async def status(self, _: ops.StatusRequest, __: Caller, ___: float) -> results.Status:
+    async def status(self, _: ops.StatusRequest, __: Caller, ___: float) -> results.DaemonStatus:
         """Return the node's status, for ``sotbus node``."""
         await trio.lowlevel.checkpoint()
-        return results.Status(version=__version__, status=self.status_now())
+        return results.DaemonStatus(version=__version__, status=self.status_now())
 
     async def reload(self, _: ops.ReloadRequest, __: Caller, ___: float) -> None:
         """Apply the rights that a command has edited."""
@@ -351,13 +351,15 @@ class NodeService:
         """Perform an operation for the person on another of their boxes, or pass it on."""
         return await self.handlers.oversight.serve(request, caller, bound_s, self.perform)
 
-    async def node(self, _: ops.NodeRequest, __: Caller, ___: float) -> results.Node:
+    async def node(self, _: ops.NodeRequest, __: Caller, ___: float) -> results.NodeSummary:
         """Return this node's name, version, links and problems, for an agent's diagnostics."""
         await trio.lowlevel.checkpoint()
         status = self.status_now()
         links = [results.Link(node=link.node, role=link.role, up=link.up, why=link.why) for link in status.links]
         troubles = [status.folder_trouble] if status.folder_trouble else []
-        return results.Node(node=self.name, up_s=status.up_s, version=__version__, links=links, troubles=troubles)
+        return results.NodeSummary(
+            node=self.name, up_s=status.up_s, version=__version__, links=links, troubles=troubles
+        )
 
 
 def _own(

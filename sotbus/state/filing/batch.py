@@ -53,7 +53,7 @@ class WriteStage(StrEnum):
     DECIDED = "decided"
 
 
-class Wait:
+class WriteWait:
     """One task's wait for a result, with a deadline ``at`` on trio's clock."""
 
     __slots__ = ("_task", "at")
@@ -81,7 +81,7 @@ class Wait:
         return trio.lowlevel.Abort.SUCCEEDED
 
 
-class Deadlines:
+class WriteDeadlines:
     """The timeouts of all waiting messages, watched by one task. Start it with ``await nursery.start(deadlines.run)``.
 
     Nearly every wait ends long before its deadline, so deadlines are kept in a set and checked only when the earliest
@@ -90,7 +90,7 @@ class Deadlines:
     """
 
     def __init__(self) -> None:
-        self._watched: set[Wait] = set()
+        self._watched: set[WriteWait] = set()
         self._next = math.inf
         self._asleep: trio.CancelScope | None = None
 
@@ -109,7 +109,7 @@ class Deadlines:
         finally:
             self._asleep = None
 
-    def add(self, deadline: Wait) -> None:
+    def add(self, deadline: WriteWait) -> None:
         """Start watching a deadline."""
         self._watched.add(deadline)
         if deadline.at < self._next:
@@ -117,7 +117,7 @@ class Deadlines:
             if self._asleep is not None:
                 self._asleep.deadline = deadline.at
 
-    def discard(self, deadline: Wait) -> None:
+    def discard(self, deadline: WriteWait) -> None:
         """Stop watching a deadline, whether or not it has passed."""
         self._watched.discard(deadline)
 
@@ -172,7 +172,7 @@ class WaitingFiling:
         self.key = key
         self.asked_at = elapsed_s()
         self.deadline = deadline
-        self.waits: list[Wait] = []
+        self.waits: list[WriteWait] = []
         self.state = WriteStage.QUEUED
         self.error: SotbusError | None = None
         self.done = False

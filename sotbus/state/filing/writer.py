@@ -22,7 +22,15 @@ from sotbus.machine.text import seconds
 from sotbus.machine.threads import run_in_thread
 from sotbus.plugin.folder_delivery import DELIVERED
 from sotbus.protocols import Receipt
-from sotbus.state.filing.batch import STILL_OPEN, Deadlines, FilingQueue, GroupCommit, Wait, WaitingFiling, body_hash
+from sotbus.state.filing.batch import (
+    STILL_OPEN,
+    FilingQueue,
+    GroupCommit,
+    WaitingFiling,
+    WriteDeadlines,
+    WriteWait,
+    body_hash,
+)
 from sotbus.state.filing.settling import ids_on_disk
 from sotbus.state.filing.unread_limit import Quota
 from sotbus.state.standstill import elapsed_s
@@ -111,7 +119,7 @@ class Workers:
         self.threads = threads
         self.on_cut = on_cut
         self.on_fault = on_fault
-        self.deadlines = Deadlines()
+        self.deadlines = WriteDeadlines()
         self.writing = SharedThread(threads, self._is_disk_slow)
         self.lock_waiters = SharedThread(trio.CapacityLimiter(LOCK_WAITERS), do_jobs_wait=lambda: True)
         self._waited_s = deque([0.0], maxlen=RECENT_BATCHES)
@@ -193,7 +201,7 @@ class MailboxWriter:
             self._enter(waiting)
         withdrawn = False
         if not waiting.done:
-            wait = Wait(self._now() + deadline_s)
+            wait = WriteWait(self._now() + deadline_s)
             waiting.waits.append(wait)
             deadlines.add(wait)
             try:

@@ -1,6 +1,6 @@
 """The formatting of the node's log as JSON or readable lines, and the summarising of repeated events.
 
-The text of mail is never logged: a line has only the fields listed in :class:`Fields`, and none of those is for mail
+The text of mail is never logged: a line has only the fields listed in :class:`LogFields`, and none of those is for mail
 text.
 """
 
@@ -41,7 +41,7 @@ SUBJECTS = ("peer", "handle", "plugin", "task", "logger", "client", "uid", "key_
 """The fields that can identify an event's subject. The first one present is used."""
 
 
-class Fields(TypedDict, total=False):
+class LogFields(TypedDict, total=False):
     """The fields that a log event may have. Any other field is dropped, and its name is listed in ``not_logged``."""
 
     # who
@@ -103,7 +103,7 @@ class Fields(TypedDict, total=False):
     since: str
 
 
-NAMES = frozenset(Fields.__annotations__)
+NAMES = frozenset(LogFields.__annotations__)
 
 
 class EventFormatter(logging.Formatter):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 
 from sotbus.errors import FolderError, SotbusError
 from sotbus.machine.daemon_thread import no_thread
-from sotbus.state.log.formatter import NAMES, EventFormatter, Fields, RepeatLimiter
+from sotbus.state.log.formatter import NAMES, EventFormatter, LogFields, RepeatLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -178,19 +178,19 @@ class EventLog(QueueListener):
     def statistics(self) -> dict[str, int]:
         return {"written": self.written, "dropped": self.dropped, "failed": self.failed, "queued": self.queue.qsize()}
 
-    def debug(self, event: str, **fields: Unpack[Fields]) -> None:
+    def debug(self, event: str, **fields: Unpack[LogFields]) -> None:
         self.log("debug", event, fields)
 
-    def info(self, event: str, **fields: Unpack[Fields]) -> None:
+    def info(self, event: str, **fields: Unpack[LogFields]) -> None:
         self.log("info", event, fields)
 
-    def warning(self, event: str, **fields: Unpack[Fields]) -> None:
+    def warning(self, event: str, **fields: Unpack[LogFields]) -> None:
         self.log("warning", event, fields)
 
-    def error(self, event: str, **fields: Unpack[Fields]) -> None:
+    def error(self, event: str, **fields: Unpack[LogFields]) -> None:
         self.log("error", event, fields)
 
-    def exception(self, event: str, error: BaseException, /, **fields: Unpack[Fields]) -> None:
+    def exception(self, event: str, error: BaseException, /, **fields: Unpack[LogFields]) -> None:
         """Log an exception's type, location and message. For an exception group, log each member.
 
         The message is logged only for SotbusError and OSError, because other exceptions could quote mail.

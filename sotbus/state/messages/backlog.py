@@ -69,7 +69,7 @@ class Postponed:
         return False
 
 
-class Backlog:
+class IndexBacklog:
     """The postponed mailboxes, and the IDs for which they have been searched. It is kept in memory. Thread-safe.
 
     ``on_added`` is called, in any thread, after a mailbox was added.

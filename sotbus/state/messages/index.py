@@ -24,7 +24,7 @@ from sotbus.bus.feed.sieve import Clue, Sieve, choose_word
 from sotbus.errors import SotbusError
 from sotbus.folder.mailbox.blocks import end_of_last_line, newlines_between, whole_lines_between
 from sotbus.plugin.defaults import shared_files
-from sotbus.state.messages.backlog import Backlog, IndexProgress, Postponed
+from sotbus.state.messages.backlog import IndexBacklog, IndexProgress, Postponed
 from sotbus.state.messages.lines import MARK, Unlisted, giving_way, index_lines, number_lines
 from sotbus.state.messages.migrations import MIGRATIONS
 from sotbus.state.store.cleaners import mark_database
@@ -153,7 +153,7 @@ class MessageIndex:
         node: str = "",
     ) -> None:
         self.clients = clients
-        self.backlog = Backlog(node)
+        self.backlog = IndexBacklog(node)
         self._keep_s = keep_s
         self._clock = clock
         self._path = f"{state}/{FILE}"

@@ -23,13 +23,13 @@ from sotbus.wire.id_endings import choose_id, has_ending, may_be_ending
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.resolve.errors import NotFound
-from sotbus.wire.results import Fact, Message, Receipt, Thread
+from sotbus.wire.results import Fact, MessageData, Receipt, Thread
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from sotbus.bus.values import Message as Reply
+    from sotbus.bus.values import Message
     from sotbus.state.messages.crossings import Crossing
     from sotbus.state.messages.fates import Fates
     from sotbus.state.messages.receipts import Receipts
@@ -201,7 +201,7 @@ class MessageQueries:
             id=message_id, state=ReceiptState.FILED, address=f"{stored.to}@{self.receipts.node}", facts=[fact]
         )
 
-    def replies(self, sender: Sender, message_id: str, after: str, *, mark: bool = False) -> list[Message]:
+    def replies(self, sender: Sender, message_id: str, after: str, *, mark: bool = False) -> list[MessageData]:
         """Return the replies to one of this sender's messages, oldest first.
 
         :param after: the ID of the last reply that the caller has seen, or ``""``.
@@ -217,7 +217,7 @@ class MessageQueries:
             for reply in found:
                 self.receipts.mark_shown(reply.id)
         now = message.stamp(time.time())
-        return [Message(**as_data(reply, now)) for reply in found]
+        return [MessageData(**as_data(reply, now)) for reply in found]
 
     def first_reply(self, sender: Sender, message_id: str) -> str | None:
         """Return the first reply to a message, as a mailbox line.
@@ -298,7 +298,7 @@ def find_state(receipts: Receipts, crossing: Crossing) -> str:
     return ReceiptState.HELD if isinstance(record, HeldRecord) else ReceiptState.RETURNED
 
 
-def _parsed(lines: list[bytes]) -> list[tuple[Reply, bytes]]:
+def _parsed(lines: list[bytes]) -> list[tuple[Message, bytes]]:
     """Parse lines into pairs of message and line, oldest first. Invalid lines are skipped."""
     found = [(reply, line) for line in lines if (reply := parse_message(line, "")) is not None]
     return sorted(found, key=lambda entry: filed_at(entry[0].stored))

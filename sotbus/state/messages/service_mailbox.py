@@ -15,7 +15,7 @@ from sotbus.folder.mailbox.withdrawals import Withdrawals
 from sotbus.machine.text import quoted
 from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
-from sotbus.wire.results import Message, Messages
+from sotbus.wire.results import MessageData, Messages
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -66,7 +66,7 @@ class ServiceMailbox:
             self._record_streamed(_line_before(seen).hint)
         if is_registered_paused(folder, self._key):
             return Messages(messages=[], more=False)
-        found: list[Message] = []
+        found: list[MessageData] = []
         size, now = 0, message.stamp(self._client.clock())
         withdrawals = Withdrawals(folder, self._key)
         for part in self._read_on(seen):
@@ -78,7 +78,7 @@ class ServiceMailbox:
                 continue
             data = {"position": f"{part.seen.total}.{cksum(part.seen.last)}", **as_data(part.message, now)}
             origin = part.message.stored.origin
-            found.append(Message.read(data | {"origin": origin.raw if origin else None} | notice))
+            found.append(MessageData.read(data | {"origin": origin.raw if origin else None} | notice))
         return Messages(messages=found, more=False)
 
     def _read_on(self, seen: Snapshot) -> Iterator[Part]:

@@ -32,7 +32,7 @@ MAX_TEXT = 1000
 
 
 @dataclass(frozen=True)
-class Search:
+class JobSearch:
     """The state of the search for the batch jobs that an ended command submitted.
 
     :param unasked: the kinds of the schedulers that have yet to answer.
@@ -54,7 +54,7 @@ class Search:
         """Whether anything suggests a job that has not been found. Any command on a login node is searched for."""
         return bool(self.claimed) or self.is_suspected
 
-    def answered(self, kind: str, found: Iterable[JobStatus]) -> Search:
+    def answered(self, kind: str, found: Iterable[JobStatus]) -> JobSearch:
         """Return the search that is left after a scheduler has found these jobs."""
         found_ids = {status.id for status in found}
         sought_ids = self.claimed or self.submitter.ids
@@ -101,7 +101,7 @@ class TrackedJob:
     due: float = 0.0
     expect_s: int = 0
     parent: int = 0
-    search: Search | None = None
+    search: JobSearch | None = None
 
     @property
     def runs_here(self) -> bool:

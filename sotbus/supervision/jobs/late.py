@@ -12,7 +12,7 @@ from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import next_tick
 from sotbus.state import standstill
 from sotbus.state.tasks import CRASH_RETRY_S, Step
-from sotbus.supervision.jobs.local import Progress
+from sotbus.supervision.jobs.local import JobRemarks
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -93,7 +93,7 @@ class LateJobs:
                 if job.runs_here:
                     progress = await self._local.look_at(job)
                 else:
-                    progress = Progress(notes=await self._query(job))
+                    progress = JobRemarks(notes=await self._query(job))
                 if progress is not None:
                     add_notice = partial(self._table.tell_late, job, progress.notes, progress.output)
                     await run_in_thread(add_notice, self._thread)

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from sotbus.bus.jobs.folder import JobFolder
     from sotbus.machine.process_watch import Processes
     from sotbus.machine.processes import ProcessId
-    from sotbus.supervision.jobs.job import Search, TrackedJob
+    from sotbus.supervision.jobs.job import JobSearch, TrackedJob
     from sotbus.supervision.jobs.submitted import SubmittedJobs
     from sotbus.supervision.jobs.table import JobTable
 
@@ -88,16 +88,16 @@ class ProcessEnd(StrEnum):
     OUT_OF_SIGHT = "the node was restarted in another PID namespace"
 
 
-class Ending(NamedTuple):
+class CommandEnding(NamedTuple):
     """The end of a supervised command, before it is stored."""
 
     job_id: int
     status: JobStatus
     output: str
-    search: Search
+    search: JobSearch
 
 
-class Progress(NamedTuple):
+class JobRemarks(NamedTuple):
     """Remarks on an unfinished job and the end of its output, for the notice that it is late."""
 
     notes: list[str]
@@ -165,7 +165,7 @@ class LocalJobs:
                 return max(0, int(time.time() - os.stat(self.folder.log(job.id)).st_mtime))
         return None
 
-    async def look_at(self, job: TrackedJob) -> Progress | None:
+    async def look_at(self, job: TrackedJob) -> JobRemarks | None:
         """Return remarks on a running job and the end of its output, or None if it is over or cannot be checked."""
         asked_at = time.time()
         try:
@@ -173,7 +173,7 @@ class LocalJobs:
             if not is_running:
                 return None
             if job.kind == JobKind.PID:
-                return Progress(notes=[])
+                return JobRemarks(notes=[])
             output = await self._wait_for_output(job, asked_at)
         except OSError:
             return None
@@ -183,7 +183,7 @@ class LocalJobs:
         age_s = await run_in_thread(partial(self.log_age_s, job), self._thread)
         if age_s is not None:
             notes.append(f"Its log last grew {duration(age_s)} ago.")
-        return Progress(notes, output)
+        return JobRemarks(notes, output)
 
     def _probe(self, job: TrackedJob) -> bool:
         """Return whether a job still runs. If so, signal its supervisor to write out the latest output.
@@ -275,7 +275,7 @@ class LocalJobs:
         for ending in held:
             nursery.start_soon(self._search, ending)
 
-    def _record_ends(self, jobs: Collection[TrackedJob], *, has_rung: bool) -> tuple[bool, list[Ending]]:
+    def _record_ends(self, jobs: Collection[TrackedJob], *, has_rung: bool) -> tuple[bool, list[CommandEnding]]:
         """Record the end of each of these jobs that is over.
 
         Return whether any was over, and the ends that are not stored yet because they must wait for a scheduler.
@@ -301,7 +301,7 @@ class LocalJobs:
                 self._unwatched.discard(job.id)
         return any_ended, held
 
-    async def _search(self, ending: Ending) -> None:
+    async def _search(self, ending: CommandEnding) -> None:
         """Ask the schedulers for the jobs that a command submitted, then store its end, retrying until that works."""
         answers = None
         while True:
@@ -313,7 +313,7 @@ class LocalJobs:
             await trio.sleep(CHECK_S)
         self._on_end()
 
-    def _store_end(self, ending: Ending, answers: Mapping[str, Sequence[JobStatus]]) -> None:
+    def _store_end(self, ending: CommandEnding, answers: Mapping[str, Sequence[JobStatus]]) -> None:
         """Store a command's end with the schedulers' answers, and then remove its status file."""
         self._table.end_command(ending.job_id, ending.status, ending.output, ending.search, answers)
         remove_quietly(self.folder.status(ending.job_id))
@@ -347,7 +347,7 @@ class LocalJobs:
             status = replace(job.status, detail=str(why))
         self._table.update([(job.id, replace(status, outcome=JobOutcome.UNKNOWN))])
 
-    def _end_command(self, job: TrackedJob, why: ProcessEnd | None) -> Ending | None:
+    def _end_command(self, job: TrackedJob, why: ProcessEnd | None) -> CommandEnding | None:
         """Record the end of a supervised command, if it has one; but return it if schedulers must be asked first.
 
         :param why: the reason that the supervisor is over, or None. It must be determined before the status file is
@@ -363,7 +363,7 @@ class LocalJobs:
         output = _text(written["output"])
         search = self._submitted.plan(job, written, output)
         status = _ended(job.status, written, search)
-        ending = Ending(job.id, status, output, search)
+        ending = CommandEnding(job.id, status, output, search)
         if search.unasked:
             return ending
         self._store_end(ending, answers={})
@@ -433,7 +433,7 @@ def _text(written: str) -> str:
     return written.encode("latin-1").decode("utf-8", "backslashreplace")
 
 
-def _ended(before: JobStatus, written: dict[str, Any], search: Search) -> JobStatus:
+def _ended(before: JobStatus, written: dict[str, Any], search: JobSearch) -> JobStatus:
     """Convert the result in a supervisor's status file."""
     remarks = []
     if search.is_in_doubt:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.guards import GuardedScheduler
     from sotbus.protocols import JobStatus, Submitter
     from sotbus.state.log.log import EventLog
-    from sotbus.supervision.jobs.job import Search
+    from sotbus.supervision.jobs.job import JobSearch
     from sotbus.supervision.jobs.table import JobTable
 
 T = TypeVar("T")
@@ -44,7 +44,7 @@ ENABLE_HINT = "to enable a scheduler's plugin, run 'sotbus setup' in a shell tha
 
 
 @dataclass
-class Question:
+class EarlyCall:
     """A request for the next call of a scheduler to come early, and to look for the jobs of ``submitter``, if any.
 
     :param found: those jobs; None unless the scheduler has answered.
@@ -65,7 +65,7 @@ class Watch:
     """
 
     scheduler: GuardedScheduler
-    questions: list[Question] = field(default_factory=list)
+    questions: list[EarlyCall] = field(default_factory=list)
     asked: trio.Event = field(default_factory=trio.Event)
     failure: SotbusError | None = None
     failing_since: float = 0.0
@@ -82,7 +82,7 @@ class Watch:
             return True
         return trio.current_time() - self.lookups[0] >= self.interval_s
 
-    def take_questions(self) -> list[Question]:
+    def take_questions(self) -> list[EarlyCall]:
         """Remove and return the waiting questions, and reset ``asked``."""
         questions = self.questions
         self.questions = []
@@ -221,7 +221,7 @@ class ScheduledJobs:
         watch = self._watches.get(kind)
         if watch is None or (watch.failure and submitter):
             return None
-        question = Question(submitter)
+        question = EarlyCall(submitter)
         watch.questions.append(question)
         watch.asked.set()
         try:
@@ -269,7 +269,7 @@ class ScheduledJobs:
                 question.is_over.set()
 
     async def _survey(
-        self, kind: str, watch: Watch, questions: Sequence[Question], is_round: bool, thread: trio.CapacityLimiter
+        self, kind: str, watch: Watch, questions: Sequence[EarlyCall], is_round: bool, thread: trio.CapacityLimiter
     ) -> bool:
         """Call a scheduler once, and store its answers. Return False if there was nothing to ask.
 
@@ -342,7 +342,7 @@ class ScheduledJobs:
 
 
 def _final_answers(
-    searches: Mapping[int, Search], answers: Sequence[Sequence[JobStatus]], asked_before: Collection[int]
+    searches: Mapping[int, JobSearch], answers: Sequence[Sequence[JobStatus]], asked_before: Collection[int]
 ) -> dict[int, Sequence[JobStatus]]:
     """Pair each search's command ID with its answer, but leave out the searches that must be repeated.
 

@@ -18,7 +18,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine.ssh_command import SSH_FAILED
 from sotbus.plugin.manager import Plugins
 from sotbus.protocols import Submitter
-from sotbus.supervision.jobs.job import Search
+from sotbus.supervision.jobs.job import JobSearch
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -41,7 +41,7 @@ class SubmittedJobs:
     def __init__(self, scheduled: ScheduledJobs) -> None:
         self._scheduled = scheduled
 
-    def plan(self, job: TrackedJob, written: Mapping[str, Any], output: str) -> Search:
+    def plan(self, job: TrackedJob, written: Mapping[str, Any], output: str) -> JobSearch:
         """Decide which schedulers to ask about an ended command, and for what. This may block.
 
         :param written: its status file. A stored one may lack the session and the times, and most of the output.
@@ -74,7 +74,7 @@ class SubmittedJobs:
 
         ask_local = bool(claimed_ids or submitter.session)
         ask_clusters = bool(claimed_ids or (is_suspected and bare_ids))  # any other number is not worth a login
-        return Search(
+        return JobSearch(
             submitter,
             unasked=self._searchable_kinds(local=ask_local, clusters=ask_clusters),
             claimed=tuple(dict.fromkeys(claimed_ids)),
@@ -92,7 +92,7 @@ class SubmittedJobs:
                 kinds.append(kind)
         return tuple(kinds)
 
-    async def ask(self, search: Search) -> dict[str, Sequence[JobStatus]]:
+    async def ask(self, search: JobSearch) -> dict[str, Sequence[JobStatus]]:
         """Return the command's jobs by the kind of each scheduler that has answered in time.
 
         Clusters come last, since an ID that is confirmed on this machine needs no login.
@@ -125,7 +125,7 @@ class SubmittedJobs:
         await ask_together(remaining_clusters)
         return answers
 
-    def _hold_s(self, kind: str, search: Search) -> float:
+    def _hold_s(self, kind: str, search: JobSearch) -> float:
         """Return how long to wait for a scheduler.
 
         A long command may have waited for its own jobs, and should then get a single notice. So it waits for a

@@ -16,7 +16,7 @@ from sotbus.machine.processes import ProcessId
 from sotbus.protocols import JobOutcome, JobStatus, Submitter
 from sotbus.state.store.database import StoreError, read_only
 from sotbus.supervision.jobs import wording
-from sotbus.supervision.jobs.job import Search, TrackedJob
+from sotbus.supervision.jobs.job import JobSearch, TrackedJob
 from sotbus.wire.resolve.errors import NotFound
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ class JobTable:
         """Return the open jobs that have a time by which they should end. No I/O."""
         return [job for job in list(self._open.values()) if job.due and job.id not in self.unsaved]
 
-    def searches(self, kind: str = "") -> dict[int, Search]:
+    def searches(self, kind: str = "") -> dict[int, JobSearch]:
         """Return the searches that wait for this scheduler, or for any, by the ID of their command. No I/O."""
         waiting = {}
         for job in list(self._open.values()):
@@ -257,7 +257,7 @@ class JobTable:
             self._commit(changed)
 
     def end_command(
-        self, job_id: int, status: JobStatus, output: str, search: Search, found: Mapping[str, Sequence[JobStatus]]
+        self, job_id: int, status: JobStatus, output: str, search: JobSearch, found: Mapping[str, Sequence[JobStatus]]
     ) -> None:
         """Store the end of a supervised command, and track the batch jobs that it has left behind.
 
@@ -606,7 +606,7 @@ def _read_status(stored: str) -> JobStatus:
     return JobStatus(**fields)
 
 
-def _read_search(stored: str) -> Search | None:
+def _read_search(stored: str) -> JobSearch | None:
     """Parse the JSON of the ``search`` column, turning its lists back into tuples."""
     if not stored:
         return None
@@ -616,4 +616,4 @@ def _read_search(stored: str) -> Search | None:
     fields["submitter"] = Submitter(**submitter)
     fields["unasked"] = tuple(fields["unasked"])
     fields["claimed"] = tuple(fields["claimed"])
-    return Search(**fields)
+    return JobSearch(**fields)

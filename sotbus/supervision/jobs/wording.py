@@ -18,7 +18,7 @@ from sotbus.wire.notices import NoticeKind
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from sotbus.supervision.jobs.job import Search, TrackedJob
+    from sotbus.supervision.jobs.job import JobSearch, TrackedJob
 
 Notice = tuple[str, dict[str, object]]
 
@@ -84,7 +84,7 @@ def submitted(
     command: TrackedJob,
     jobs: Sequence[TrackedJob],
     unfollowed: Sequence[TrackedJob],
-    search: Search,
+    search: JobSearch,
     *,
     is_followed: bool,
 ) -> tuple[list[str], list[str]]:
@@ -124,7 +124,7 @@ def submitted(
     return details, notes
 
 
-def _submission_details(unfinished: Sequence[TrackedJob], failed: Sequence[TrackedJob], search: Search) -> list[str]:
+def _submission_details(unfinished: Sequence[TrackedJob], failed: Sequence[TrackedJob], search: JobSearch) -> list[str]:
     """Return a phrase each for a command's unfinished, failed and unconfirmed batch jobs, if it has any."""
     details = []
     if unfinished:
@@ -142,25 +142,25 @@ def _submission_details(unfinished: Sequence[TrackedJob], failed: Sequence[Track
     return details
 
 
-def _how_to_track_unconfirmed(search: Search) -> str:
+def _how_to_track_unconfirmed(search: JobSearch) -> str:
     """Suggest ``sotbus track`` for an unconfirmed job, on each scheduler that has not answered."""
     job_id = search.claimed[0] if search.claimed else "ID"
     choices = " or ".join(one_line(source.join(kind, job_id), MAX_NAME) for kind in search.unasked)
     return f"No notice follows for that; to get one: sotbus track {choices}"
 
 
-def _unasked(search: Search) -> str:
+def _unasked(search: JobSearch) -> str:
     return ", ".join(source.cluster_of(kind) or kind for kind in search.unasked)
 
 
-def _unconfirmed(search: Search) -> str:
+def _unconfirmed(search: JobSearch) -> str:
     if search.claimed:
         why = "no result is known: that went to a cluster that is not followed, or was already purged"
         return f"only submitted {_ids(search.claimed)}, if its output is right; {why}"
     return "may have submitted a batch job over ssh, but printed no ID that a cluster confirms; no job is followed"
 
 
-def summary(command: TrackedJob, jobs: Sequence[TrackedJob], search: Search) -> Notice:
+def summary(command: TrackedJob, jobs: Sequence[TrackedJob], search: JobSearch) -> Notice:
     """Build the notice that all the jobs that a command submitted have ended."""
     outcomes = Counter(job.status.outcome for job in jobs)
     lines = []

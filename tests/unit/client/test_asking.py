@@ -5,7 +5,7 @@ import time
 import pytest
 
 from sotbus.client.asking import SentQuestion
-from sotbus.client.waiting import Answer, run_blocking
+from sotbus.client.waiting import WaitResult, run_blocking
 from sotbus.errors import NeedsNode
 from sotbus.wire.sending import SendRequest, SendResult
 
@@ -14,7 +14,7 @@ def answer(resent, *, age_s=0, failure=None, **options):
     """Return the answer to a question whose first request, ``old``, will not run."""
 
     async def wait(awaited, _):
-        return Answer("not run", will_not_run=True) if awaited.id == "old" else Answer("done")
+        return WaitResult("not run", will_not_run=True) if awaited.id == "old" else WaitResult("done")
 
     async def send(request):
         if failure:

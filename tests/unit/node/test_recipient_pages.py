@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from sotbus.config.peers import Peer
-from sotbus.links.listing import Listing
+from sotbus.links.listing import NodeListing
 from sotbus.node.handlers import recipients
 from sotbus.node.handlers.all_recipients import AllRecipients
 from sotbus.node.handlers.peers import PeerService
@@ -54,7 +54,7 @@ async def test_a_peer_that_has_lost_its_rights_gets_no_further_page(router):
 
 
 async def test_the_recipients_of_a_spoke(router, monkeypatch):
-    relayed = AsyncMock(return_value=Listing(NodeAnswer(node="u.gpu", status=QueryStatus.OK), ROWS))
+    relayed = AsyncMock(return_value=NodeListing(NodeAnswer(node="u.gpu", status=QueryStatus.OK), ROWS))
     monkeypatch.setattr("sotbus.links.spoke_relay.SpokeRelay.recipients", relayed)
     service, caller = PeerService(Mock(router=router), *[Mock()] * 9), Mock()
     caller.name = SPOKE.name

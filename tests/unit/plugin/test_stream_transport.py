@@ -12,7 +12,7 @@ from sotbus.api import BoxFacts, DialError, NotSentError, OutcomeUnknownError, P
 from sotbus.plugin.stream_connection import Greeting, StreamConnection
 from sotbus.testing import Ends, FakeInbound, TransportContract
 from sotbus.wire import stream_frames
-from sotbus.wire.stream_frames import PREAMBLE, FrameKind, StreamDecoder
+from sotbus.wire.stream_frames import PREAMBLE, StreamDecoder, StreamFrameKind
 
 NEAR = BoxFacts("near", "ann", None, "", peers=(Peer("ann", "far", address="memory:far"),))
 FAR = BoxFacts("far", "ann", None, "", peers=(Peer("ann", "near", via="memory"),))
@@ -139,7 +139,7 @@ async def test_output_in_the_middle_ends_the_connection_and_it_is_dialled_again(
 
 @pytest.mark.parametrize("damage", ["payload", "length", "no preamble"])
 def test_a_corrupt_stream_is_rejected(damage):
-    frame, decoder = stream_frames.encode(FrameKind.REQUEST, 1, b"send 100"), StreamDecoder()
+    frame, decoder = stream_frames.encode(StreamFrameKind.REQUEST, 1, b"send 100"), StreamDecoder()
     damaged = {
         "payload": PREAMBLE + frame.replace(b"100", b"900"),
         "length": PREAMBLE + frame[:9] + b"\xff" + frame[10:],
@@ -152,10 +152,10 @@ def test_a_corrupt_stream_is_rejected(damage):
 
 def test_frames_may_arrive_byte_by_byte():
     decoder, found = StreamDecoder(), []
-    for byte in b"motd" + PREAMBLE + stream_frames.encode(FrameKind.RESPONSE, 7, PREAMBLE) * 2:
+    for byte in b"motd" + PREAMBLE + stream_frames.encode(StreamFrameKind.RESPONSE, 7, PREAMBLE) * 2:
         decoder.feed(bytes([byte]))
         found += filter(None, [decoder.next()])
-    assert found == [(FrameKind.RESPONSE, 7, PREAMBLE)] * 2
+    assert found == [(StreamFrameKind.RESPONSE, 7, PREAMBLE)] * 2
 
 
 async def test_an_idle_link_stays_up_even_if_one_end_wants_faster_heartbeats(autojump_clock):

@@ -21,7 +21,7 @@ from sotbus.protocols import JobStatus
 from sotbus.supervision.jobs.job import TrackedJob
 from sotbus.supervision.overview_jobs import JobsBySession
 from sotbus.wire.message import stamp
-from sotbus.wire.results import Job, Session
+from sotbus.wire.results import Job, SessionRow
 
 MONTH_S = 30 * 86_400
 
@@ -80,7 +80,7 @@ def test_a_row_names_three_of_a_thousand_jobs(state, line):
     jobs = [
         TrackedJob(n, "fake", "b", "old", "", "old" if n > 1 else "", None, status, started) for n in range(1, 1001)
     ]
-    session = Session(kind="instance", address="new@vm", box="vm", state=state, id="new")
+    session = SessionRow(kind="instance", address="new@vm", box="vm", state=state, id="new")
     JobsBySession(jobs, lambda name: asked.append(name) or "new").add_to(session, "vm")
     lines = tables.Table([session], 80).lines(session)
     assert lines[1].text.startswith(f"  └ {line}")

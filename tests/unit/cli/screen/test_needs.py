@@ -10,7 +10,7 @@ from sotbus.client.session.status import OBSTACLES
 from sotbus.supervision.jobs.wording import left_running
 from sotbus.supervision.remedies import dismissal, job_remedy
 from sotbus.wire.needs import JobCause
-from sotbus.wire.results import Message, Need, Overview
+from sotbus.wire.results import MessageData, Need, Overview
 
 TEXT = "run '{0} spawn --resume train', or cancel: {0} jobs cancel 7. sotbus jobs are tracked"
 
@@ -27,12 +27,12 @@ TEXT = "run '{0} spawn --resume train', or cancel: {0} jobs cancel 7. sotbus job
 )
 def test_commands_run_on_the_box_that_sent_the_notice(monkeypatch, sender, called_as, prefix):
     monkeypatch.setattr(caller, "called_as", called_as)
-    message = Message({"from": sender, "text": TEXT.format("sotbus")})
+    message = MessageData({"from": sender, "text": TEXT.format("sotbus")})
     assert pasteable_text(message, "human@ann.vm") == TEXT.format(prefix)
 
 
 def from_peer(text):
-    return pasteable_text(Message({"from": "sotbus@ann.gpu", "text": text}), "human@ann.vm")
+    return pasteable_text(MessageData({"from": "sotbus@ann.gpu", "text": text}), "human@ann.vm")
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from sotbus.cli.screen.tables import (
 )
 from sotbus.cli.screen.widgets import wrapped
 from sotbus.supervision.overview_remote import with_remote
-from sotbus.wire.results import Listed, Overview, PastMessage, Session
+from sotbus.wire.results import Listed, Overview, PastMessage, SessionRow
 
 TEXTS = st.text("ab 日é", max_size=60)
 
@@ -58,7 +58,7 @@ def listed(kind, address, **more):
 
 
 def test_on_a_shared_folder_a_session_has_one_row_with_its_state_and_its_mail():
-    entry = Session(kind="handle", address="@api", box="g", state="idle", local=True, handle="api", id="X", unread=2)
+    entry = SessionRow(kind="handle", address="@api", box="g", state="idle", local=True, handle="api", id="X", unread=2)
     peers = [listed("instance", "X@u.guest", state="working"), listed("handle", "api@u.hub", instance="X")]
     (row,) = with_remote([entry], peers, str)
     assert (row.handle, row.state, row.unread) == ("api", "working", 2)
@@ -88,8 +88,8 @@ def test_editing_keys(keys, expected):
 
 
 def test_a_colleagues_session_comes_last_and_is_not_counted_as_ones_own():
-    theirs = Session(kind="instance", box="bob.gpu", state="blocked", handle="train", colleague=True)
-    own = Session(kind="instance", box="gpu", state="idle", handle="train")
+    theirs = SessionRow(kind="instance", box="bob.gpu", state="blocked", handle="train", colleague=True)
+    own = SessionRow(kind="instance", box="gpu", state="idle", handle="train")
     assert [display_name(session) for session in in_order([theirs, own])] == ["@train", "train"]
     expected = "1 session: 0 working, 0 blocked, 0 with unread mail; colleagues have 1 more"
     assert headline(Overview(sessions=[theirs, own], needs=[])) == expected
