@@ -15,6 +15,7 @@ from sotbus.client.session import join
 from sotbus.client.session import record as records
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.sessions.registry_view import RECENT_S
 from sotbus.wire.activity import Activity
 from sotbus.wire.frame_lines import PROTOCOLS
@@ -98,7 +99,9 @@ def crowd(
             record.process = processes.named(int(pid), int(start_ticks(pid) or 0))
             record.handle = record.handles[root] = handle
             records.write(
-                records.Records(client.folder, client.box).path(f"{harness}-{pid}-{record.process.start}"), record
+                shared_files,
+                records.Records(client.folder, client.box).path(f"{harness}-{pid}-{record.process.start}"),
+                record,
             )
             own = {
                 "pid": record.process.pid,

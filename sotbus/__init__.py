@@ -9,7 +9,6 @@ Every command imports this file, so each name is imported on first use.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-import sotbus.package
 from sotbus.package import __version__ as __version__
 
 if TYPE_CHECKING:
@@ -29,15 +28,6 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Recipient as Recipient
     from sotbus.bus.values import Sent as Sent
     from sotbus.errors import SotbusError as SotbusError
-
-
-def _default_plugins() -> object:
-    from sotbus.plugin.catalog import default_plugins
-
-    return default_plugins()
-
-
-sotbus.package.default_plugins = _default_plugins
 
 _MODULES = ("aio", "api", "errors", "sync")
 

@@ -106,7 +106,7 @@ def _hides_agent(client: Client, conversations: set[str]) -> bool:
     session = client.session
     if session.ancestry.layers():
         return False
-    records = map(record.read, record.paths_in(record.Records(client.folder, client.box).current))
+    records = record.Records(client.folder, client.box).read_current()
     return any(
         found.conversation in conversations and found.turn.activity and found.process.pidns not in ("", session.pidns)
         for found in records

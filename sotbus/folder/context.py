@@ -41,7 +41,6 @@ class Context:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.folder = folder
-        self.files = folder.files
         self.box = box
         self.environ = environ
         self.settings = settings

@@ -10,16 +10,14 @@ import os
 import stat
 from typing import TYPE_CHECKING
 
-from sotbus import package
 from sotbus.errors import FolderError
-from sotbus.machine import files, mounts, system
+from sotbus.machine import files, system
 from sotbus.machine.box import DefaultPlugins
 from sotbus.machine.file_systems import FileSystemTable
 from sotbus.machine.files import error_reason, user_name
-from sotbus.machine.text import quoted
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator
 
     from sotbus.folder.protocols import LockManager
 
@@ -107,9 +105,8 @@ class Folder:
         trusted: str | int | None = None,
         *,
         is_named: bool = False,
-        plugins: DefaultPlugins | None = None,
+        plugins: DefaultPlugins,
     ) -> None:
-        plugins = plugins or package.default_plugins()
         self.plugins = plugins
         self.files = SharedFiles(plugins.file_systems)
         self.is_named = is_named
@@ -128,29 +125,6 @@ class Folder:
 
         Such a folder needs no ``inbox-lock-manager`` file to make its writers agree on a way of locking.
         """
-
-    @classmethod
-    def of(cls, environ: Mapping[str, str], configured: str | None = None, trusted: str | int | None = None) -> Folder:
-        """Locate the comm folder: ``$SOT_COMM_HOME``, or else the configured folder, or else ``~/.sot-comm``.
-
-        *Errors*: :class:`FolderError` if none of these is available, or the variable holds a relative path.
-        """
-        named = environ.get("SOT_COMM_HOME")
-        if named and not os.path.isabs(named):
-            raise FolderError(
-                f"FAILED: SOT_COMM_HOME is {quoted(named)}, which is not an absolute path, so nothing was written",
-                hint=f"use an absolute path, such as SOT_COMM_HOME={os.path.abspath(os.path.expanduser(named))}",
-            )
-        named = named or configured
-        if named:
-            return cls(named, trusted, is_named=True)
-        usual = os.path.expanduser("~/.sot-comm")
-        if not os.path.isabs(usual) or environ.get("HOME") == "":
-            raise FolderError(
-                "FAILED: cannot locate the comm folder without a home folder, so nothing was written",
-                hint="set HOME, or set SOT_COMM_HOME to the comm folder",
-            )
-        return cls(usual, trusted)
 
     def inbox(self, handle: str) -> str:
         return f"{self.root}/inbox/{handle}.jsonl"
@@ -282,16 +256,6 @@ def create_file(path: str, flags: int = os.O_WRONLY, opener: Callable[[str, int,
     return files.open_regular(path, flags | os.O_CREAT | os.O_EXCL, PRIVATE_FILE, opener=opener)
 
 
-def open_regular(path: str, flags: int = os.O_RDONLY, mode: int = PRIVATE_FILE, *, follow: bool = False) -> int:
-    """Open a regular file with the ``open`` method of its file system's plugin, and return the descriptor.
-
-    See :func:`sotbus.machine.files.open_regular`.
-
-    *Errors*: OSError.
-    """
-    return files.open_regular(path, flags, mode, follow=follow, opener=mounts.open_file)
-
-
 def touch_folder(path: str) -> None:
     """Open and close a folder, so that an NFS client drops its cached listing and asks the server again.
 
@@ -337,54 +301,6 @@ def write_whole(fd: int, data: bytes) -> None:
     view = memoryview(data)[written:]
     while view:
         view = view[os.write(fd, view) :]
-
-
-def read_file(path: str, *, follow: bool = False) -> bytes:
-    """Return a regular file's contents. The file is opened with the ``open`` method of its file system's plugin.
-
-    See :func:`sotbus.machine.files.read_regular`.
-
-    *Errors*: OSError.
-    """
-    return files.read_regular(path, follow=follow, opener=mounts.open_file)
-
-
-def read_start(path: str, *, follow: bool = False) -> bytes:
-    """Read the first 64 KiB of a small file. Retry once if another box replaced it during the read.
-
-    *Errors*: OSError.
-    """
-    try:
-        return _read_start(path, follow)
-    except OSError as error:
-        if error.errno != errno.ESTALE:
-            raise
-    refresh_folder(os.path.dirname(path))
-    return _read_start(path, follow)
-
-
-def _read_start(path: str, follow: bool) -> bytes:
-    fd = open_regular(path, follow=follow)
-    try:
-        return os.read(fd, 1 << 16)
-    finally:
-        os.close(fd)
-
-
-def fresh_stat(path: str) -> os.stat_result | None:
-    """Return a file's current status, or None on any error.
-
-    The file is opened because that makes an NFS client ask its server, whereas stat(2) may use cached data.
-    """
-    refresh_folder(os.path.dirname(path))
-    try:
-        fd = open_regular(path)
-        try:
-            return os.fstat(fd)
-        finally:
-            os.close(fd)
-    except OSError:  # ESTALE too, if another box has just replaced the file
-        return None
 
 
 def write_synced(path: str, data: bytes) -> None:

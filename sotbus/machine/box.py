@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Protocol
 
-from sotbus import package
 from sotbus.machine import system
 from sotbus.machine.file_systems import FileSystemTable
 from sotbus.machine.harnesses import HarnessTable
@@ -86,7 +85,7 @@ class Box:
         mountinfo_path: str = "/proc/self/mountinfo",
         proc: str = "/proc",
         *,
-        plugins: DefaultPlugins | None = None,
+        plugins: DefaultPlugins,
     ) -> None:
         self.declared_host = declared_host
         self.raw_host = raw_host
@@ -94,7 +93,6 @@ class Box:
         self.boot_id = boot_id
         self.mountinfo_path = mountinfo_path
         self.proc = proc
-        plugins = plugins or package.default_plugins()
         self.plugins = plugins
         self.file_systems = plugins.file_systems
         self.harnesses = plugins.harnesses
@@ -103,17 +101,6 @@ class Box:
 
     def __repr__(self) -> str:
         return f"<Box {self.declared_host} machine={self.machine_id or UNKNOWN}>"
-
-    @classmethod
-    def here(cls, environ: Mapping[str, str], configured_machine_id: str | None = None) -> Box:
-        """Read this machine's identity. A value that cannot be read is None; nothing is raised.
-
-        ``configured_machine_id`` is used only if the system has no machine ID (``/etc/machine-id``). ``$SOT_SELF_HOST``
-        overrides ``declared_host``. ``$SOT_COMM_TEST_HOST``, which other programs' tests set, replaces the system's
-        host name. On macOS that is the one that setup has kept, if any.
-        """
-        declared, raw = read_host_names(environ)
-        return cls(declared, raw, system.machine_id() or configured_machine_id, system.boot_id())
 
     def mountinfo(self) -> str | None:
         """Return the current content of mountinfo, or None if it is unreadable. A remount changes it."""

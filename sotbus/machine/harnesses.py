@@ -8,9 +8,8 @@ change identity. The table is filled from a cache, so most commands import no pl
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
-import sotbus.package as package
 from sotbus.machine.output_limits import OutputLimits
 
 if TYPE_CHECKING:
@@ -199,33 +198,6 @@ class HarnessTable:
         """
         kinds, program = (*self.defaults(), *self._added.values()), Program(argv)
         return next((kind.name for kind in kinds if program.is_one_of(kind.programs, kind.packages)), "")
-
-
-def _bridge() -> Any:
-    return package.default_plugins().harnesses
-
-
-def output_limits(name: str) -> OutputLimits:
-    return cast("OutputLimits", _bridge().output_limits(name))
-
-
-def __getattr__(name: str) -> Any:
-    if name in (
-        "defaults",
-        "register",
-        "known",
-        "named",
-        "output_limits",
-        "is_shared",
-        "is_server",
-        "is_launcher",
-        "shared_variables",
-        "parkable",
-        "recognise_harness",
-        "harness_name",
-    ):
-        return lambda *a, **k: getattr(_bridge(), name)(*a, **k)
-    raise AttributeError(name)
 
 
 def runs_program(argv: Sequence[str], programs: Sequence[str], packages: Sequence[str] = ()) -> bool:

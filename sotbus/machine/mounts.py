@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING
 
-import sotbus.package as package
 from sotbus.machine import system
 
 if TYPE_CHECKING:
@@ -203,37 +202,3 @@ UNKNOWN = FileSystem()
 DECLARED = DeclaredFileSystem()
 
 _last_found: tuple[tuple[str, str], Mount | None] = ("", ""), None
-
-
-def _bridge() -> Any:
-    return package.default_plugins().file_systems
-
-
-def of_mount(mount: Mount | None) -> FileSystem:
-    return cast("FileSystem", _bridge().of_mount(mount))
-
-
-def of_type(fstype: str) -> FileSystem:
-    return cast("FileSystem", _bridge().of_type(fstype))
-
-
-def open_file(path: str, flags: int, mode: int = 0o777) -> int:
-    return int(_bridge().open_file(path, flags, mode))
-
-
-def __getattr__(name: str) -> Any:
-    if name in (
-        "register",
-        "declare",
-        "defaults",
-        "known",
-        "of_type",
-        "of_mount",
-        "of_lock",
-        "for_sharing",
-        "stale_option",
-        "stale_read_reason",
-        "open_file",
-    ):
-        return lambda *a, **k: getattr(_bridge(), name)(*a, **k)
-    raise AttributeError(name)

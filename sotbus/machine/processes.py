@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.machine import harnesses as harness_module
 from sotbus.machine import system
 from sotbus.machine.harnesses import HarnessTable, is_interpreter
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
-
-BRIDGE: Any = harness_module
 
 DEAD_STATES = ("Z", "X")
 """The states of a process that has exited: zombie and dead (proc_pid_stat(5), field 3)."""
@@ -120,7 +117,7 @@ def environ_at_start(pid: int, proc: str = "/proc") -> dict[str, str]:
 
 
 def find_subagent(
-    harness: str, environ: Mapping[str, str], shell_pid: int, proc: str = "/proc", *, harnesses: HarnessTable = BRIDGE
+    harness: str, environ: Mapping[str, str], shell_pid: int, proc: str = "/proc", *, harnesses: HarnessTable
 ) -> str:
     """Return the ID of the subagent that runs a command, from its variables or its shell's comment, or ``""``.
 
@@ -209,7 +206,7 @@ def is_stopped(pid: int, proc: str = "/proc") -> bool:
         return False
 
 
-def read_process(pid: int, proc: str = "/proc", *, harnesses: HarnessTable = BRIDGE) -> Process | None:
+def read_process(pid: int, proc: str = "/proc", *, harnesses: HarnessTable) -> Process | None:
     """Read a process's current state. Return None if it has exited.
 
     :raises OSError: the process exists but cannot be read.
@@ -289,7 +286,7 @@ class Ancestry(NamedTuple):
         return above if above is not None and above.launcher and above.harness == agent.harness else None
 
 
-def ancestry(pid: int, proc: str = "/proc", *, harnesses: HarnessTable = BRIDGE) -> Ancestry:
+def ancestry(pid: int, proc: str = "/proc", *, harnesses: HarnessTable) -> Ancestry:
     """Collect a process's ancestors, from its parent to the root of the process tree or of its job. Never raises."""
     for _ in range(ANCESTRY_ATTEMPTS):
         found = _all_ancestors(pid, proc, harnesses)

@@ -220,7 +220,3 @@ def _catalog_defaults(index: Index) -> Catalog:
 
 DEFAULTS = ProcessPlugins()
 """This process's default plugins. Lower packages get them as an argument; see :mod:`sotbus.plugin.defaults`."""
-
-
-def default_plugins() -> ProcessPlugins:
-    return DEFAULTS

@@ -23,7 +23,6 @@ from sotbus.folder.registry import handles
 from sotbus.folder.settings import NO_TOPOLOGY, Settings, Topology
 from sotbus.machine.text import seconds
 from sotbus.plugin.defaults import DefaultBox, DefaultFolder
-from sotbus.plugin.guards import has_plain_deliver as has_plain_deliver
 from sotbus.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt
 from sotbus.wire import message
 

@@ -11,7 +11,7 @@ from compat.releases import FIRST
 from support.http_client import HttpClient
 from support.world import until
 
-from sotbus.folder.folder import Folder
+from sotbus.comm import Folder
 from sotbus.state.messages import index
 from sotbus.state.sessions.moves import Moves
 from sotbus.state.store.store import Store

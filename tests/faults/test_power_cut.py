@@ -12,6 +12,7 @@ from support.paths import TESTS
 from support.world import WAIT_S
 
 from sotbus.client.session import record as records
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.activity import Activity
 
 pytestmark = [pytest.mark.faults, pytest.mark.never_rerun]
@@ -122,10 +123,10 @@ def test_a_record_still_tells_that_its_agent_was_in_a_turn(loop_disk):
     path = str(loop_disk.mount / "record.json")
     record = records.Record()
     record.harness = "claude"
-    records.write(path, record)
+    records.write(shared_files, path, record)
     loop_disk.sync()
     record.turn.activity = Activity.WORKING
-    records.write(path, record)
+    records.write(shared_files, path, record)
     loop_disk.commit_journal()
     loop_disk.cut_power()
-    assert records.read(path).flatten() == record.flatten()
+    assert records.read(shared_files, path).flatten() == record.flatten()

@@ -261,7 +261,7 @@ def test_a_type_checker_sees_its_types(installed: Installed) -> None:
         timeout=300,
     )
     said = [line.partition(": ")[2] for line in done.stdout.splitlines()]
-    assert 'note: Revealed type is "sotbus.folder.lock.managers.FlockManager | None"' in said, done.stdout
+    assert 'note: Revealed type is "sotbus.plugin.default_locks.FlockManager | None"' in said, done.stdout
     assert 'note: Revealed type is "str"' in [line.replace("builtins.", "") for line in said]
     errors = [line for line in said if line.startswith("error: ")]
     assert errors == [

@@ -20,6 +20,7 @@ from sotbus.machine.processes import start_ticks
 from sotbus.node.handlers.table import NodeService
 from sotbus.node.state import build_sessions, load_state
 from sotbus.node.wiring import build_parts
+from sotbus.plugin.defaults import shared_files
 from sotbus.protocols import JobStatus
 from sotbus.state import config, standstill
 from sotbus.state.filing.writer import Workers
@@ -151,7 +152,7 @@ class Agent:
         update_record(
             self.record, **fields | {"activity": activity or self.record.turn.activity, "active_at": time.time()}
         )
-        records.write(self._path, self.record)
+        records.write(shared_files, self._path, self.record)
         self.night.parts.state.reconciler.sync(self._path.rpartition("/")[2].removesuffix(".json"))
 
     def kill(self):

@@ -19,6 +19,7 @@ from sotbus.client.session import record as records
 from sotbus.client.session import register, work_state
 from sotbus.client.session.session import Project
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin.defaults import shared_files
 
 if TYPE_CHECKING:
     from sotbus.agents.hook.call import HookCall
@@ -48,7 +49,7 @@ def find_original(call: HookCall, client: Client, record: Record) -> Record | No
     paths = [*records.paths_in(stored.current), stored.path_of_id(replaced)]  # the former goes with its process
     wanted = (client.session.harness, client.session.pidns, replaced)
     runs = [
-        run for run in map(records.read, paths) if run and (run.harness, run.process.pidns, run.conversation) == wanted
+        run for run in stored.read_each(paths) if run and (run.harness, run.process.pidns, run.conversation) == wanted
     ]
     still_running = {session.pid for session in call.harness.sessions(call.environ)}
     stopped = (run for run in runs if run.process.pid not in still_running)
@@ -80,17 +81,17 @@ def _close(client: Client, original: Record) -> None:
     """Mark a conversation as closed in its record, and tell the node. Its process may stay, and run no ``end`` hook."""
     stored = records.Records(client.folder, client.box)
     for path in records.paths_in(stored.current):
-        if path == records.own_record_path(client) or not _is_same_run(records.read(path), original):
+        if path == records.own_record_path(client) or not _is_same_run(records.read(shared_files, path), original):
             continue
         with records.lock(path, client.settings.lock_wait_s):
-            run = records.read(path)
+            run = records.read(shared_files, path)
             if run is None or not _is_same_run(run, original):
                 continue
             run.moving |= not run.ended
             run.ended = run.closed = True
             run.hooks.tick = int(start_ticks(os.getpid(), client.box.proc) or 0)  # its hooks that still run are late
             run.since = float(client.clock())
-            records.write(path, run)
+            records.write(shared_files, path, run)
             stored.keep(run)
         register.sync(client, os.path.basename(path).removesuffix(".json"))
 

@@ -10,7 +10,7 @@ import os
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.record import Records, paths_in, read
+from sotbus.client.session.record import Records, paths_in
 from sotbus.folder.mailbox import reader
 from sotbus.folder.mailbox.reader import Position, Snapshot, UnlockedMailbox
 
@@ -36,7 +36,7 @@ def _resumes_last_reader(client: Client, record: Record) -> bool:
     stored = Records(client.folder, client.box)
     if not os.path.exists(stored.path_of_id(record.instance)):
         return False
-    runs = filter(None, map(read, paths_in(stored.by_id)))
+    runs = filter(None, stored.read_each(paths_in(stored.by_id)))
     readers = [run for run in runs if record.handle in run.handles.values() and not run.leaves_mail]
     return bool(readers) and max(readers, key=lambda run: run.since).instance == record.instance
 

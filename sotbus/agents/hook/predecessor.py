@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.client.session.record import Records, paths_in, read
+from sotbus.client.session.record import Records
 from sotbus.machine import system
 from sotbus.machine.processes import start_ticks
 
@@ -79,7 +79,7 @@ def _has_new_terminal(client: Client, ended: Record, opened_at: float) -> bool:
 
 def _list_candidates(call: HookCall, client: Client) -> list[Record]:
     """List the conversations of the caller's process that it could replace."""
-    found = filter(None, map(read, paths_in(Records(client.folder, client.box).current)))
+    found = filter(None, Records(client.folder, client.box).read_current())
     others = [other for other in found if other.instance and other.process.matches(client.session.running_in)]
     if named := call.text("forked_from").lower():
         return [other for other in others if other.conversation == named]

@@ -17,7 +17,7 @@ from sotbus.errors import BadHandle, NotHere, NotJoined, Refused, RegistryUnread
 from sotbus.folder.registry.handles import is_handle
 from sotbus.machine.text import bounded
 from sotbus.plugin.catalog import DEFAULTS
-from sotbus.plugin.defaults import harnesses
+from sotbus.plugin.defaults import harnesses, shared_files
 from sotbus.wire.boxes import command_on
 from sotbus.wire.history import Bearers, BearersRequest
 from sotbus.wire.kinds import RecipientKind
@@ -158,10 +158,10 @@ def list_followed_mailboxes(client: Client, instances: set[str]) -> list[Mailbox
     own, state = records.own_record_path(client), _find_state(client)
     boxes = []
     for path in records.paths_in(os.path.dirname(own)) if state else ():
-        record = records.read(path) or records.Record()
+        record = records.read(shared_files, path) or records.Record()
         if _is_file_name(record.instance) and (path == own or instances.intersection(record.lineage.follows)):
             instances.add(record.instance)
-            is_ours = partial(_has_id, records.RecordReader(path), record.instance)
+            is_ours = partial(_has_id, records.RecordReader(shared_files, path), record.instance)
             boxes.append(
                 Mailbox(
                     client.with_folder(StateMail(DEFAULTS, state, RecipientKind.INSTANCE)), record.instance, is_ours
@@ -225,7 +225,7 @@ def _find_record(client: Client, instance: str) -> tuple[records.Record, bool]:
     for record in stored.live():
         if record.instance == instance:
             return record, True
-    record = records.read(stored.path_of_id(instance)) or records.Record()
+    record = records.read(shared_files, stored.path_of_id(instance)) or records.Record()
     record.instance = instance
     return record, False
 

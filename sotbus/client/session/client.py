@@ -173,7 +173,9 @@ class Client(Context):
             return session.conversation.lower() in ("", found.conversation)
 
         records = record.Records(self.folder, self.box)
-        return not is_agent(record.read(records.path(session.key))) and any(map(is_agent, records.live()))
+        return not is_agent(record.read(self.folder.files, records.path(session.key))) and any(
+            map(is_agent, records.live())
+        )
 
     def _is_fork(self, session: Session) -> bool:
         """Check whether the caller is a fork: a second process that runs the same conversation as another.

@@ -53,5 +53,5 @@ def _ask_node(client: RecordOwner, process: ProcessId) -> bool | None:
 
 def _is_resumed(client: RecordOwner, session: Session, process: ProcessId) -> bool:
     instance = harness_instance(client, session)
-    before = read(Records(client.folder, client.box).path_of_id(instance)) if instance else None
+    before = read(client.folder.files, Records(client.folder, client.box).path_of_id(instance)) if instance else None
     return before is not None and before.process.matches(process)

@@ -49,7 +49,7 @@ class Foreground:
         self._began = client.clock()
         self.is_below_agent = bool(client.session.harness) and not client.bus_name
         self._is_service = bool(client.environ.get(SERVICE_VARIABLE))
-        self._file = RecordReader(own_record_path(client)) if self.is_below_agent else None
+        self._file = RecordReader(client.folder.files, own_record_path(client)) if self.is_below_agent else None
         self._first = self._load_record()
 
     def guard(self, boxes: Iterable[Mailbox]) -> None:

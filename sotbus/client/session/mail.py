@@ -356,7 +356,7 @@ def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
 
     If the session's ID changes later, the mailbox warns once and returns no more mail.
     """
-    record = RecordReader(own_record_path(client))
+    record = RecordReader(client.folder.files, own_record_path(client))
     was_ours = True
 
     def is_ours() -> bool:

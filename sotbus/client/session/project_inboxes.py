@@ -39,7 +39,9 @@ class ProjectInboxes:
     def __init__(self, context: Context, root: str, agents: dict[str, Any], resumed: str = "") -> None:
         self._context = context
         self._agents = agents
-        last_run = read(Records(context.folder, context.box).path_of_id(resumed)) if resumed else None
+        last_run = (
+            read(context.folder.files, Records(context.folder, context.box).path_of_id(resumed)) if resumed else None
+        )
         self._resumed = last_run.handles if last_run is not None else {}
         self._own = InboxOwner(root, context.box.declared_host, is_contained=is_contained(context), inode=_inode(root))
         self._owners: dict[str, InboxOwner | None] = {}

@@ -188,10 +188,14 @@ def _record(client: Client, entry: Entry) -> records.Record | None:
         agent_key(entry.harness, process.pid, str(process.start), entry.conversation, mark) for mark in marks if process
     ]
     for key in (*keys, entry.slot):
-        record = records.read(stored.path(key)) if key and "/" not in f"{key}{entry.host}" else None
+        record = (
+            records.read(client.folder.files, stored.path(key)) if key and "/" not in f"{key}{entry.host}" else None
+        )
         if record is not None and record.instance == entry.instance:
             return record
     if process is None or not entry.instance or "/" in f"{entry.instance}{entry.host}":
         return None
-    record = records.read(stored.path_of_id(entry.instance))  # another session's start removes a dead one's file
+    record = records.read(
+        client.folder.files, stored.path_of_id(entry.instance)
+    )  # another session's start removes a dead one's file
     return record if record and record.process.matches(process) and entry.is_alive(client.session) is False else None

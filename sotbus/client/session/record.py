@@ -34,14 +34,14 @@ from sotbus.client.session.record_parts import (
 from sotbus.client.session.states import FailureKind, OwnRetry, PauseReason, Restricted
 from sotbus.client.state_folder import Located, find_state_folder
 from sotbus.errors import RegistryUnreadable
-from sotbus.folder.folder import make_folders, open_regular, read_file, remove_quietly, replace_file
+from sotbus.folder.folder import SharedFiles, make_folders, remove_quietly, replace_file
 from sotbus.folder.lock import flock
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.processes import ProcessId, is_alive, pid_namespace
 from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from sotbus.client.session.session import Project, Session
     from sotbus.folder.folder import Folder
@@ -446,6 +446,7 @@ class Records:
         self.root = folder.records(host or box.declared_host)
         self.current = f"{self.root}/current"
         self.by_id = f"{self.root}/by-id"
+        self._files = folder.files
         self._box = box
         self._pidns: str | None = None
 
@@ -461,9 +462,17 @@ class Records:
         """Return the path of the copy of a session's record that is named after its ID, and outlives its process."""
         return f"{self.by_id}/{instance}.json"
 
+    def read_each(self, paths: Iterable[str]) -> Iterator[Record | None]:
+        """Read the records at these paths, as :func:`read` does."""
+        return (read(self._files, path) for path in paths)
+
+    def read_current(self) -> Iterator[Record | None]:
+        """Read every file in ``current``."""
+        return self.read_each(paths_in(self.current))
+
     def live(self) -> Iterator[Record]:
         """Iterate over the records of the running sessions that are visible from this PID namespace."""
-        found = map(read, paths_in(self.current))
+        found = self.read_current()
         return (record for record in found if record is not None and not record.ended and self.runs(record))
 
     def last(self, instance: str, process: ProcessId, path: str = "") -> Record | None:
@@ -471,7 +480,7 @@ class Records:
 
         :param path: the record's file in ``current``, if it is known.
         """
-        found = map(read, (*([path] if path else paths_in(self.current)), self.path_of_id(instance)))
+        found = self.read_each((*([path] if path else paths_in(self.current)), self.path_of_id(instance)))
         return next(
             (record for record in found if record and (record.instance, record.process) == (instance, process)), None
         )
@@ -481,11 +490,11 @@ class Records:
 
         The copy then shows how the session ended. One that a later run has written, or a prune has removed, stays so.
         """
-        kept = read(path := self.path_of_id(record.instance))
+        kept = read(self._files, path := self.path_of_id(record.instance))
         if kept is not None and kept.since <= record.since and kept.flatten() != record.flatten():
             try:
                 times = os.stat(path)
-                write(path, record)
+                write(self._files, path, record)
                 os.utime(path, ns=(times.st_atime_ns, times.st_mtime_ns))  # a prune goes by its age
             except OSError:
                 return
@@ -499,13 +508,13 @@ class Records:
         :param taker: the :attr:`Session.key` of the new holder, whose record is left unchanged.
         """
         for path in paths_in(self.current):
-            if path == self.path(taker) or handle not in (read(path) or Record()).handles.values():
+            if path == self.path(taker) or handle not in (read(self._files, path) or Record()).handles.values():
                 continue
             try:
                 with lock(path, wait_s):
-                    if record := read(path):
+                    if record := read(self._files, path):
                         record.left |= {root: name for root, name in record.handles.items() if name == handle}
-                        write(path, record)
+                        write(self._files, path, record)
             except OSError:
                 continue
 
@@ -520,7 +529,7 @@ class Records:
         removed only if its process has exited and it was last written before ``before_s`` (seconds since the epoch).
         """
         for path in paths_in(self.current) + (paths_in(self.by_id) if before_s else []):
-            record = read(path) or Record()
+            record = read(self._files, path) or Record()
             runs = self.runs(record)
             is_obsolete = runs is not None and f"-{record.process.pid}-{record.process.start}" in os.path.basename(path)
             try:
@@ -554,22 +563,23 @@ def paths_in(folder: str) -> list[str]:
         return []
 
 
-def read(path: str) -> Record | None:
+def read(files: SharedFiles, path: str) -> Record | None:
     """Read a session's record file. Return None if it is missing or damaged."""
-    return RecordReader(path).read()
+    return RecordReader(files, path).read()
 
 
 class RecordReader:
     """A reader of one record file. It reads the file each time, but parses it only if its bytes have changed."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, files: SharedFiles, path: str) -> None:
+        self._files = files
         self._path = path
         self._last: tuple[bytes, Record | None] = b"", None
 
     def read(self) -> Record | None:
         """Return the record, or None if it is missing or damaged. Later calls may return the same object."""
         try:
-            data = read_file(self._path)
+            data = self._files.read(self._path)
         except (OSError, ValueError):
             return None
         parsed, record = self._last  # once, since another thread may replace it
@@ -579,7 +589,7 @@ class RecordReader:
         return record
 
 
-def write(path: str, record: Record, *, sweeps: bool = True) -> None:
+def write(files: SharedFiles, path: str, record: Record, *, sweeps: bool = True) -> None:
     """Write a session's record file atomically. See :func:`replace_file` for ``sweeps``.
 
     On a full disk the file is overwritten in place instead, which needs no new block. *Errors*: OSError.
@@ -593,7 +603,7 @@ def write(path: str, record: Record, *, sweeps: bool = True) -> None:
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not os.path.exists(path):
             raise
-        with open(open_regular(path, os.O_WRONLY), "wb") as file:
+        with open(files.open(path, os.O_WRONLY), "wb") as file:
             file.write(data.ljust(os.fstat(file.fileno()).st_size))
 
 
@@ -622,7 +632,7 @@ def own_record_path(client: RecordOwner) -> str:
 
 def load_own_record(client: RecordOwner) -> Record:
     """Return the calling session's stored state. It is blank if the session has never joined or registered."""
-    return client.edited or _completed(client, read(own_record_path(client)))
+    return client.edited or _completed(client, read(client.folder.files, own_record_path(client)))
 
 
 def _completed(client: RecordOwner, stored: Record | None) -> Record:
@@ -649,7 +659,7 @@ class OwnRecordEditor:
         if client.edited is None:
             self._path = own_record_path(client)
             self._lock = lock(self._path, client.settings.lock_wait_s)
-            stored = read(self._path)
+            stored = read(self._client.folder.files, self._path)
             self._before = (_encode(stored), stored.copy()) if stored else (b"", None)
             client.edited = _completed(client, stored)
         return client.edited
@@ -666,9 +676,9 @@ class OwnRecordEditor:
                 before.closed |= before.process.matches(record.process)
                 Records(client.folder, client.box).keep(before)
             if _encode(record) != encoded:
-                write(self._path, record)
+                write(self._client.folder.files, self._path, record)
             if record.since != since and record.harness and record.instance:
-                write(Records(client.folder, client.box).path_of_id(record.instance), record)
+                write(self._client.folder.files, Records(client.folder, client.box).path_of_id(record.instance), record)
 
 
 def _rebuild(client: RecordOwner) -> Record:
@@ -753,7 +763,7 @@ def previous_handle(client: RecordOwner) -> str:
     named = harness_instance(client)
     if not named or is_current(client, load_own_record(client)):
         return ""
-    before = read(Records(client.folder, client.box).path_of_id(named))
+    before = read(client.folder.files, Records(client.folder, client.box).path_of_id(named))
     return before.handles.get(before.root_for(client.project.root), "") if before else ""
 
 
@@ -766,7 +776,7 @@ def choose_id(client: RecordOwner, agents: dict[str, Any]) -> str:
     :param agents: the registry's entries.
     """
     session, named = client.session, harness_instance(client)
-    record = client.edited or read(own_record_path(client))
+    record = client.edited or read(client.folder.files, own_record_path(client))
     if record is not None and is_current(client, record):
         return record.instance
     entries, process = [entry for _, entry in Entry.items(agents)], session.running_in

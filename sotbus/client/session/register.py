@@ -29,7 +29,6 @@ from sotbus.client.session.record import (
     load_own_record,
     own_conversation,
     own_record_path,
-    paths_in,
     read,
 )
 from sotbus.errors import GateRefused, NeedsNode, NotJoined, RegistryUnreadable, SotbusError
@@ -291,7 +290,7 @@ def last_topics(client: Client) -> list[str]:
 
 def _read_last_run(client: Client, instance: str) -> Record:
     records = Records(client.folder, client.box)
-    kept = read(records.path_of_id(instance))
+    kept = read(client.folder.files, records.path_of_id(instance))
     return (kept and records.last(instance, kept.process)) or Record()  # a killed run has not updated the copy
 
 
@@ -312,7 +311,7 @@ def note_replaced(client: Client, record: Record, conversation: str) -> None:
 
     :param conversation: the agent program's ID of the replaced conversation; ``""`` for the one that was active last.
     """
-    found = map(read, paths_in(Records(client.folder, client.box).current))
+    found = Records(client.folder, client.box).read_current()
     others = [
         other
         for other in found

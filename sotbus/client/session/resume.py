@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 from sotbus.client.session import restrictions
 from sotbus.client.session.ending import find_ending, resume_command
 from sotbus.client.session.provider import find_provider
-from sotbus.client.session.record import Record, Records, paths_in, read
+from sotbus.client.session.record import Record, Records, paths_in
 from sotbus.client.session.status import RESUME_BY_HAND, EndingKind
 from sotbus.errors import NotHere, SlotTaken, SotbusError
 from sotbus.folder.registry.entry import Entry
-from sotbus.machine import harnesses
+from sotbus.machine.harnesses import HarnessKind
 from sotbus.machine.text import quoted, suggest
 from sotbus.machine.times import local_minute
 from sotbus.wire.message import shown
@@ -75,7 +75,7 @@ class Resumable:
         repeated = [word for option in self.restrictions.options for word in option]
         self.command, self.prompt = resume_command(client.box.harnesses, record, [*repeated, *given], is_local=True)
 
-    def _load_restrictions(self, record: Record, kind: harnesses.HarnessKind, given: Sequence[str]) -> Restrictions:
+    def _load_restrictions(self, record: Record, kind: HarnessKind, given: Sequence[str]) -> Restrictions:
         """Return the restrictions to repeat, without the options that the user gives again, or refuse the resume."""
         harness = kind.harness
         hint = f"resume the conversation {self.id} in the agent itself, with the options that it needs"
@@ -94,7 +94,7 @@ class Resumable:
             stored.options = [*(option for option in stored.options if option[0] != mode[0]), mode]
         return stored
 
-    def _check_provider(self, kind: harnesses.HarnessKind, given: Sequence[str]) -> None:
+    def _check_provider(self, kind: HarnessKind, given: Sequence[str]) -> None:
         """Refuse the resume if the caller's environment would send the conversation to another server."""
         stored = self.restrictions
         if stored.provider is None:
@@ -110,7 +110,7 @@ class Resumable:
 
     def _newest_runs(self) -> list[Record]:
         """Return the last record of each agent session, the most recently active first."""
-        found = map(read, paths_in(self._records.by_id) + paths_in(self._records.current))
+        found = self._records.read_each(paths_in(self._records.by_id) + paths_in(self._records.current))
         agents = [record for record in found if record is not None and record.harness and record.instance]
         newest = {record.instance: record for record in sorted(agents, key=lambda record: record.since)}
         return sorted(newest.values(), key=_last_active, reverse=True)

@@ -71,7 +71,7 @@ class ProgramPause:
         self._client = client
         self._handle = handle
         self._registry = RegistryFile(client)
-        self._record = RecordReader(own_record_path(client))
+        self._record = RecordReader(client.folder.files, own_record_path(client))
         self._mutex = threading.Lock()
         self._is_paused = False
 

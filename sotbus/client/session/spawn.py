@@ -279,7 +279,7 @@ class Spawned:
         self._slot = str(found["slot"])
         self._self_file = str(found["self_file"])
         self._records = records.Records(client.folder, client.box)
-        self._own = records.read(self._records.path(self._slot)) or records.Record()
+        self._own = records.read(client.folder.files, self._records.path(self._slot)) or records.Record()
         self._moved = self._find_moved()
 
     def _find_moved(self) -> dict[str, records.Record]:
@@ -288,7 +288,7 @@ class Spawned:
             return {}
         moved = {}
         for path in records.paths_in(self._records.current):
-            other = records.read(path)
+            other = records.read(self._client.folder.files, path)
             if (
                 other
                 and other.process.pidns == self._client.session.pidns
@@ -320,9 +320,9 @@ class Spawned:
         """Note in the session's records, if it has any, that it is stopped on purpose. Best effort."""
         for path in filter(os.path.exists, (self._records.path(self._slot), *self._moved)):
             with suppress(OSError), records.lock(path, self._client.settings.lock_wait_s):
-                if record := records.read(path):
+                if record := records.read(self._client.folder.files, path):
                     record.closed = True
-                    records.write(path, record)
+                    records.write(self._client.folder.files, path, record)
                     self._records.keep(record)
 
     def forget(self) -> None:
@@ -349,7 +349,7 @@ def _is_of_earlier_boot(client: Client, entry: Entry) -> bool:
     """Check whether an entry's process ran before this box was restarted. Only the session's record names the boot."""
     if not (client.box.boot_id and entry.process and entry.is_on(client.session.host)):
         return False
-    record = records.read(records.Records(client.folder, client.box).path_of_id(entry.instance))
+    record = records.read(client.folder.files, records.Records(client.folder, client.box).path_of_id(entry.instance))
     if record is None or (record.process.pid, record.process.start) != (entry.process.pid, entry.process.start):
         return False
     return record.process.boot not in ("", client.box.boot_id)

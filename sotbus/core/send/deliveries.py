@@ -27,8 +27,8 @@ from sotbus.folder.folder import Folder
 from sotbus.links.hub_filing import file_by_hub
 from sotbus.links.remote import Remote
 from sotbus.machine.threads import run_in_thread
-from sotbus.plugin.folder_delivery import NODE_WRITER, has_plain_deliver
-from sotbus.plugin.guards import GuardedDelivery
+from sotbus.plugin.folder_delivery import NODE_WRITER
+from sotbus.plugin.guards import GuardedDelivery, has_plain_deliver
 from sotbus.protocols import Destination
 from sotbus.state.filing.unread_limit import Quota
 from sotbus.state.messages.receipts import MAX_KEPT

@@ -12,9 +12,8 @@ import os
 import sys
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-import sotbus.package as package
 from sotbus.folder.folder import SharedFiles
 from sotbus.folder.lock import flock
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError
@@ -30,8 +29,6 @@ if TYPE_CHECKING:
     from sotbus.machine.mounts import Mount
 
     Factory = Callable[[Mount | None, str | None], LockManager | None]
-
-BRIDGE: Any = mounts
 
 NONE = "none"
 """The fallback lock manager name on a machine that has no machine id.
@@ -211,7 +208,7 @@ def choose(
     machine_id: str | None,
     factories: Sequence[Factory] | None = None,
     *,
-    plugins: DefaultPlugins | None = None,
+    plugins: DefaultPlugins,
 ) -> LockManager:
     """Return the lock manager from the first factory that handles the mount.
 
@@ -219,7 +216,6 @@ def choose(
 
     :param factories: by default those of ``plugins``.
     """
-    plugins = plugins or package.default_plugins()
     if not system.SHARES_FOLDERS:
         factories = ()
     elif factories is None:
@@ -253,15 +249,6 @@ def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
     if box.shared_locks and is_fallback(manager.identity):
         return declared_manager(mount, box) or manager
     return manager
-
-
-def FlockManager(identity: str, **options: bool) -> FileLockManager:  # noqa: N802
-    return FileLockManager(identity, BRIDGE, **options)
-
-
-def identity_of(mount: Mount | None, machine_id: str | None) -> str:
-    """Return the name of the way in which files on a mount are locked, as the sot-comm specification spells it."""
-    return choose(mount, machine_id).identity
 
 
 def fresh_read_doubt(folder: str, box: Box) -> str | None:

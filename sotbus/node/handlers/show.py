@@ -23,7 +23,7 @@ from sotbus.links.routing import RunsElsewhere
 from sotbus.machine.text import bounded
 from sotbus.node.handlers.overview import escape_surrogates
 from sotbus.node.handlers.show_places import find_places
-from sotbus.plugin.defaults import harnesses
+from sotbus.plugin.defaults import harnesses, shared_files
 from sotbus.state.values import in_thread
 from sotbus.wire.activity import Activity
 from sotbus.wire.address import AtHandle, Instance, Name, parse, parse_target
@@ -204,7 +204,7 @@ class ShowService:
         """Return a session's record, or the copy that is kept once it has ended."""
         if facts.record is not None and facts.record.instance == instance:
             return facts.record
-        return records.read(self._reconciler.records.path_of_id(instance))
+        return records.read(shared_files, self._reconciler.records.path_of_id(instance))
 
     def _begin(self, local: Local) -> Shown:
         row = local.row

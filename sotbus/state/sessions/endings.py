@@ -14,7 +14,7 @@ from sotbus.client.session.ending import find_ending, resume_command
 from sotbus.client.session.record import Record
 from sotbus.client.session.status import NEVER, EndingKind, SessionEnding
 from sotbus.machine.processes import ProcessId
-from sotbus.plugin.defaults import harnesses
+from sotbus.plugin.defaults import harnesses, shared_files
 from sotbus.state.tasks import Step
 
 if TYPE_CHECKING:
@@ -181,7 +181,7 @@ class Endings:
         elif (name, run) in self._left_mail:
             return self._left_mail[name, run]
         else:
-            record = records.read(self._reconciler.records.path_of_id(name))
+            record = records.read(shared_files, self._reconciler.records.path_of_id(name))
         return record is not None and record.leaves_mail
 
     def _stopped(self, runs: dict[str, Run]) -> Iterator[tuple[str, Run, Record | None]]:
@@ -202,7 +202,7 @@ class Endings:
         recent = self._clock() - RECENT_S
         for session in self._instances:  # another session's start may have removed the record before it was read
             if session.harness and session.seen > recent and (name := str(session.instance)) not in runs:
-                kept = records.read(self._reconciler.records.path_of_id(name))
+                kept = records.read(shared_files, self._reconciler.records.path_of_id(name))
                 if kept is not None and kept.folder and kept.instance == name:
                     yield name, Run(kept.process), kept
 

@@ -75,7 +75,7 @@ class Moves:
 
     def _still_runs(self, name: str, process: object) -> bool:
         """Check that a run is not over. One that has just ended here may already run on another node."""
-        record = records.read(records.Records(self._client.folder, self._client.box).path_of_id(name))
+        record = records.read(shared_files, records.Records(self._client.folder, self._client.box).path_of_id(name))
         return self._successors.is_live(name) and not (record and record.ended and record.process == process)
 
     def _read(self) -> None:

@@ -19,7 +19,7 @@ from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.folder.registry.entry import Entry, age_s
 from sotbus.machine.files import file_version
 from sotbus.machine.processes import ProcessId
-from sotbus.plugin.defaults import harnesses, read_process
+from sotbus.plugin.defaults import harnesses, read_process, shared_files
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.tasks import Step
 from sotbus.wire.address import UUID
@@ -126,13 +126,13 @@ class Reconciler:
         if not (path := self.path(session)):
             return False
         with records.lock(path, EDIT_WAIT_S):
-            record = records.read(path)
+            record = records.read(shared_files, path)
             if record is None or record.instance != str(session.instance):
                 return False
             before = record.copy()
             change(record)
             if record.flatten() != before.flatten():
-                records.write(path, record, sweeps=False)  # the session's own writes do that
+                records.write(shared_files, path, record, sweeps=False)  # the session's own writes do that
         if (record.budget.paused, record.names.given_name) != (before.budget.paused, before.names.given_name):
             self._apply_file(path)
         return True
@@ -206,7 +206,7 @@ class Reconciler:
             self._recover_unrecorded(self._client.entries())
         known = {self.records.path_of_id(str(session.instance)) for session in self._instances}
         for path in set(records.paths_in(self.records.by_id)) - known:
-            record = records.read(path)
+            record = records.read(shared_files, path)
             if record is not None and record.since >= forget_before_s:
                 record.ended = True
                 self._apply(record)
@@ -224,7 +224,7 @@ class Reconciler:
 
     def _apply_file(self, path: str) -> Record | None:
         with self._mutex:
-            version, record = file_version(path), records.read(path)
+            version, record = file_version(path), records.read(shared_files, path)
             if record is not None:
                 key = record.instance, record.process
                 record = self._without_foreign_paths(record, key[1])
@@ -280,7 +280,7 @@ class Reconciler:
             is_current = (session.label, session.has_private_label) == (described.label, described.has_private_label)
             if is_current or not is_same_run:
                 continue
-            last = records.read(self.records.path_of_id(str(session.instance)))
+            last = records.read(shared_files, self.records.path_of_id(str(session.instance)))
             if session.process or last is None or last.process == described.process:
                 self._instances.relabel(session, described.label, is_private=described.has_private_label)
 

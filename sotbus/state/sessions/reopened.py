@@ -19,7 +19,7 @@ from sotbus.client.session.unprompted import runs_hooks
 from sotbus.errors import GateRefused, SotbusError
 from sotbus.machine import system
 from sotbus.machine.processes import environ_at_start, own_pids
-from sotbus.plugin.defaults import read_process
+from sotbus.plugin.defaults import read_process, shared_files
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.tasks import Step
 
@@ -114,7 +114,7 @@ class Reopenings:
 
     def _reopen(self, lock: Lock) -> None:
         """Register a conversation for the process that holds its lock, if any does. *Errors*: SotbusError, OSError."""
-        last = records.read(self._records.path_of_id(lock.conversation))
+        last = records.read(shared_files, self._records.path_of_id(lock.conversation))
         if last is None or not os.path.isdir(last.folder):
             return
         pid = self._find_holder(lock)

@@ -22,6 +22,7 @@ from sotbus.config.loader import cache_folder
 from sotbus.folder.mailbox.owner import owners_folder
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.processes import is_alive
+from sotbus.plugin.defaults import shared_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -74,7 +75,7 @@ class Leftovers:
         for _, entry in Entry.items(agents):
             self.in_use |= {entry.instance, entry.slot, entry.conversation}
         for path in records.paths_in(self.records.current):
-            record = records.read(path) or records.Record()
+            record = records.read(shared_files, path) or records.Record()
             if self.is_recent(path) or (not record.ended and self.records.runs(record) is not False):
                 self.in_use |= {
                     record.instance,

@@ -25,6 +25,7 @@ from sotbus.folder.mailbox import prune
 from sotbus.folder.registry.handles import is_handle
 from sotbus.folder.registry.registry import RegistryFile
 from sotbus.machine.files import error_reason
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.filing import removal
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.store.store import KEPT_S
@@ -289,7 +290,9 @@ class _Page:
 
         The session would get that handle and its mail back if it were resumed.
         """
-        record = None if self._request.unread else records.read(self._leftovers.records.path_of_id(instance))
+        record = (
+            None if self._request.unread else records.read(shared_files, self._leftovers.records.path_of_id(instance))
+        )
         if record is None:
             return False
         for handle in set(filter(is_handle, record.handles.values())):

@@ -190,8 +190,9 @@ def test_a_busy_command_may_run_past_the_timeout(tmp_path: Path) -> None:
 
 IN_LOCK_QUEUE = """\
 from sotbus.folder.lock.managers import LockTimeoutError as Expected, acquire
-held = acquire(fifo + ".lock", exclusive=True, bound_s=0, polling=False)
-wait = lambda: acquire(fifo + ".lock", exclusive=True, bound_s=2, polling=False)
+from sotbus.plugin.defaults import shared_files
+held = acquire(shared_files, fifo + ".lock", exclusive=True, bound_s=0, polling=False)
+wait = lambda: acquire(shared_files, fifo + ".lock", exclusive=True, bound_s=2, polling=False)
 """
 
 FOR_SILENT_NODE = """\

@@ -22,6 +22,7 @@ from support.world import until
 
 from sotbus.client.session import record as records
 from sotbus.machine.processes import pid_namespace, start_ticks
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.activity import Activity
 
 HOST = os.uname().nodename.partition(".")[0].lower()
@@ -101,7 +102,9 @@ class Host:
 
     def record(self, handle):
         paths = (self.comm / "state/sessions" / HOST / "current").glob("*.json")
-        return next((path, found) for path in paths if (found := records.read(str(path))).handle == handle)
+        return next(
+            (path, found) for path in paths if (found := records.read(shared_files, str(path))).handle == handle
+        )
 
     def close(self):
         for session in self.sessions:
@@ -266,7 +269,7 @@ def test_the_host_uses_nothing_that_a_container_names(bare):
     assert "Mail does not wake you" in codex.start()
     path, record = bare.record(f"api-{HOST}")
     record.hooks.gate, record.turn.activity, record.turn.active_at = str(victim), Activity.WORKING, 1e12
-    records.write(str(path), record)
+    records.write(shared_files, str(path), record)
     before = victim.stat().st_mtime_ns
 
     bare.sotbus("send", "--from", "cron", U, "to a busy agent")
@@ -296,7 +299,7 @@ def test_the_host_uses_nothing_that_a_container_names(bare):
     forged = record.copy()
     forged.instance, forged.handle, forged.handles = V.replace("0", "1"), "", {}
     update_record(forged, **me, pidns=pid_namespace(os.getpid()))
-    records.write(str(path := bare.record(f"api-{HOST}")[0].with_name("forged.json")), forged)
+    records.write(shared_files, str(path := bare.record(f"api-{HOST}")[0].with_name("forged.json")), forged)
     assert worker.ask_node("/run/sotbus/agent.sock", "sync", key="forged")["ok"]
     assert forged.instance not in bare.sotbus("recipients")
 

@@ -22,9 +22,10 @@ CONVERSATION = "019f0b7e-5f1c-7bb2-8000-0123456789ab"
 def test_a_program_that_ignores_sighup_is_watched_and_killed(home, platform):
     code = """if True:
         import sys
-        from sotbus.machine import box, process_watch, terminals
+        from sotbus.comm import Box
+        from sotbus.machine import process_watch, terminals
         pid, start = map(int, sys.argv[1:])
-        processes, terminals.END_S = process_watch.Processes(box.Box.here({})), 0.05
+        processes, terminals.END_S = process_watch.Processes(Box.here({})), 0.05
         process_watch.send_signal(pid, str(start + 1), 15)  # a former owner of the pid
         print(processes.runs(processes.named(pid, start)))
         terminals.end(pid, str(start))

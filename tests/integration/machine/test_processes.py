@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from sotbus.api import ancestry
 from sotbus.machine import processes
 
 pytestmark = pytest.mark.quick
@@ -30,7 +31,7 @@ def test_a_process_that_has_ended_and_was_not_reaped_is_not_alive() -> None:
 
 def test_the_ancestors_of_a_real_process_are_this_one_and_its_own() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
-        found = processes.ancestry(child.pid)
+        found = ancestry(child.pid)
         child.communicate(b"", timeout=30)
     assert found.chain[0].pid == os.getpid()
     assert found.chain[1].pid == os.getppid()

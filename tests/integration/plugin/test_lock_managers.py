@@ -25,11 +25,11 @@ READER = """
 from sotbus.api import Mount
 from sotbus.folder.lock.managers import choose
 from sotbus.comm import Box
-from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.catalog import DEFAULTS, Catalog
 from sotbus.plugin.index import read_index
 names = {names!r}
 factories = Catalog(names, read_index(names, {cache!r}, Box.here({{}}).declared_host), print).lock_managers()
-assert choose(Mount("/", {fstype!r}, "/dev/vda", (), ()), "abc", factories).identity == {identity!r}
+assert choose(Mount("/", {fstype!r}, "/dev/vda", (), ()), "abc", factories, plugins=DEFAULTS).identity == {identity!r}
 """
 
 LOCKS = """

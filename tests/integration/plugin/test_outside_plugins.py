@@ -14,6 +14,7 @@ from sotbus.errors import ConfigError
 from sotbus.folder.lock.managers import choose
 from sotbus.machine.mounts import find_mount
 from sotbus.plugin import unused_locks
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.manager import Plugins
 
 FUSE = "21 1 0:50 / / rw - fuse.sshfs me@filer:/ rw\n"
@@ -97,7 +98,7 @@ def run(world, *words):
 
 def identity(config):
     factories = resolve(config.plugins, pytest.fail, config=config)
-    return choose(find_mount("/", FUSE), MACHINE, factories).identity
+    return choose(find_mount("/", FUSE), MACHINE, factories, plugins=DEFAULTS).identity
 
 
 @pytest.mark.quick

@@ -8,6 +8,7 @@ from support.agent_world import conversation
 from support.world import until
 
 from sotbus.client.session import record
+from sotbus.plugin.defaults import shared_files
 
 U = conversation(1)
 
@@ -70,4 +71,4 @@ def test_all_agents_are_paused_although_their_records_take_longer_than_a_request
         for path in paths:  # the node waits two seconds for each
             stack.enter_context(record.lock(str(path), 5))
         assert command(desk, "pause", "--all") == (0, "".join(f"paused {name}\n" for name in names), "")
-    assert [record.read(str(path)).budget.paused for path in paths] == ["manual"] * 3
+    assert [record.read(shared_files, str(path)).budget.paused for path in paths] == ["manual"] * 3

@@ -12,6 +12,7 @@ from support.plugins.leases import Leases
 
 from sotbus.api import LOCAL_FILE_SYSTEMS, FlockManager, LockManager, LockTimeoutError, Mount
 from sotbus.folder.lock.managers import choose
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.guard import GuardedLockManager
 from sotbus.testing import FakeLockManager, Hold, LockManagerContract
 
@@ -45,7 +46,7 @@ class TestNfs(LockManagerContract):
 class TestNone(LockManagerContract):
     @pytest.fixture
     def manager(self) -> LockManager:
-        return choose(OVERLAY, MACHINE, ())
+        return choose(OVERLAY, MACHINE, (), plugins=DEFAULTS)
 
 
 class TestFake(LockManagerContract):

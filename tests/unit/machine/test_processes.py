@@ -21,12 +21,13 @@ from support.world import MACHINE, World, entries, files
 from sotbus.client.session import join
 from sotbus.client.session.client import Client
 from sotbus.client.session.session import Session, find_project
+from sotbus.comm import Box
 from sotbus.errors import GateRefused, NotJoined, SlotTaken
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.registry import Registry
 from sotbus.folder.settings import Settings
-from sotbus.machine import harnesses, processes
-from sotbus.machine.box import Box
+from sotbus.machine import processes
+from sotbus.plugin.defaults import harnesses
 
 FIRST_NAMESPACE = "pid:[4026531836]"
 OTHER_NAMESPACE = "pid:[4026532000]"
@@ -82,7 +83,7 @@ class Proc:
         (self.root / str(pid) / "stat").unlink()
 
     def ancestry(self) -> processes.Ancestry:
-        return processes.ancestry(os.getpid(), str(self.root))
+        return processes.ancestry(os.getpid(), str(self.root), harnesses=harnesses)
 
 
 @pytest.fixture
@@ -199,7 +200,7 @@ def test_inline_python_is_the_program_that_it_launches(code, harness):
 
 def test_the_fields_of_a_process_are_those_after_the_last_parenthesis_of_its_name(proc: Proc) -> None:
     proc.add(700, 42, "x", start=777, comm="a) S 9 (b")
-    process = processes.read_process(700, str(proc.root))
+    process = processes.read_process(700, str(proc.root), harnesses=harnesses)
     assert process is not None
     assert (process.parent, process.start) == (42, "777")
 

@@ -18,6 +18,7 @@ from sotbus.comm import Inbox, Outbox, join
 from sotbus.errors import PluginError
 from sotbus.folder.lock.managers import choose
 from sotbus.machine import system
+from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.defaults import file_systems
 from sotbus.plugin.manager import Plugins
 
@@ -124,7 +125,7 @@ def test_opening_a_file_on_sshfs_refreshes_its_size(tmp_path, monkeypatch):
 
 def test_omitting_a_bundled_plugin_removes_only_its_lock_manager():
     nfs = Mount("/", "nfs4", "filer:/", (), ("vers=4.2", "local_lock=none"))
-    assert choose(nfs, MACHINE, resolve(["filesystem"], pytest.fail)).identity == f"none@{MACHINE}"
+    assert choose(nfs, MACHINE, resolve(["filesystem"], pytest.fail), plugins=DEFAULTS).identity == f"none@{MACHINE}"
     assert file_systems.of_mount(nfs).network
     assert stale_read_reason(nfs) is None
 

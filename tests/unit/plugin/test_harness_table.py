@@ -11,9 +11,10 @@ from sotbus.api import BaseHarness, Installer, SotbusError
 from sotbus.client.session.conversation import conversation_uuid
 from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import PluginError
-from sotbus.machine import harnesses as table
+from sotbus.machine.harnesses import make_harness_kind
 from sotbus.plugin import harnesses
 from sotbus.plugin.catalog import Catalog
+from sotbus.plugin.defaults import harnesses as table
 from sotbus.plugin.harness_guard import GuardedHarness
 from sotbus.plugin.index import read_index
 
@@ -35,7 +36,7 @@ def test_a_third_partys_harness_takes_the_place_of_a_bundled_one():
             return table.harness_name(argv) == "pi"
 
     own = Own()
-    table.register([table.make_harness_kind(own)])
+    table.register([make_harness_kind(own)])
     assert table.recognise_harness(["pi"]) == "pi"
     assert harnesses.harness_named("pi") is own
     assert "pi" in table.parkable()

@@ -61,7 +61,7 @@ def fail(error: SotbusError) -> None:
 
 def chosen(case: dict[str, Any], factories: Sequence[Factory]) -> tuple[str, bool, bool]:
     """What a case's mount gets: identity, proves_fresh_read, fences_data."""
-    manager = choose(find_mount(case["path"], case["mountinfo"]), case["machine_id"], factories)
+    manager = choose(find_mount(case["path"], case["mountinfo"]), case["machine_id"], factories, plugins=DEFAULTS)
     return manager.identity, manager.proves_fresh_read, manager.fences_data
 
 
@@ -99,8 +99,8 @@ def test_an_nfs_client_that_recovers_lost_locks_does_not_fence(
         parameter.write_text(text)
     monkeypatch.setattr("sotbus_nfs.file_systems.RECOVER_LOST_LOCKS", str(parameter))
     nfs, disk = (Mount("/", fstype, "f:/x", ("rw",), ("vers=4.2", "local_lock=none")) for fstype in ("nfs4", "ext4"))
-    assert choose(nfs, "m").fences_data is not undone
-    assert choose(disk, "m").fences_data
+    assert choose(nfs, "m", plugins=DEFAULTS).fences_data is not undone
+    assert choose(disk, "m", plugins=DEFAULTS).fences_data
 
 
 @each_case
@@ -215,7 +215,7 @@ def test_a_command_imports_the_module_that_declares_a_lock_manager_and_no_other_
         f"    return FlockManager({STRANGER!r})\n",
     )
     monkeypatch.syspath_prepend(tmp_path)
-    manager = choose(SHARE, MACHINE, resolve(("filesystem", "beach"), fail))
+    manager = choose(SHARE, MACHINE, resolve(("filesystem", "beach"), fail), plugins=DEFAULTS)
     assert manager.identity == STRANGER
     with pytest.raises(PluginError, match="cannot be imported from beach_hooks"):  # the node wants all of it
         Plugins.load(["beach"], fail)
@@ -233,7 +233,7 @@ def test_a_declared_lock_manager_must_exist(tmp_path, monkeypatch):
 def test_commands_and_the_node_use_a_lock_manager_without_the_second_entry_point(spool, tmp_path):
     (tmp_path / "spool_lock-1.0.dist-info/entry_points.txt").write_text("[sotbus]\nspool = spool_lock_hooks\n")
     names = ["filesystem", spool]
-    assert choose(SHARE, MACHINE, resolve(names, fail)).identity == STRANGER
+    assert choose(SHARE, MACHINE, resolve(names, fail), plugins=DEFAULTS).identity == STRANGER
     assert Plugins.load(names, fail).lock_manager(SHARE, MACHINE, DEFAULTS).identity == STRANGER
 
 
@@ -242,7 +242,7 @@ def test_a_broken_plugin_that_declares_no_lock_manager_is_reported_once_and_skip
     monkeypatch.syspath_prepend(tmp_path)
     reported = []
     factories = resolve(["chime", "filesystem"], reported.append)
-    assert [choose(DISK, MACHINE, factories).identity for _ in range(2)] == [f"local {MACHINE}"] * 2
+    assert [choose(DISK, MACHINE, factories, plugins=DEFAULTS).identity for _ in range(2)] == [f"local {MACHINE}"] * 2
     assert [type(error) for error in reported] == [PluginError]
 
 

@@ -23,8 +23,9 @@ from support.plugins.harness_plugins import NEW, OLD, Home, state
 from sotbus import api
 from sotbus.api import Harness, HarnessSession, Screen
 from sotbus.config.loader import AGENT_PLUGINS
-from sotbus.machine import harnesses
+from sotbus.machine.harnesses import describe_harness
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin.defaults import harnesses
 from sotbus.plugin.harnesses import harness_named
 from sotbus.plugin.manager import Plugins
 from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
@@ -304,7 +305,7 @@ def test_the_table_has_what_each_bundled_plugins_hook_returns() -> None:
     plugins = Plugins.load(AGENT_PLUGINS, lambda error: pytest.fail(str(error)))
     assert [name for name, _ in plugins.harnesses()] == [kind.name for kind in harnesses.defaults()]
     for name, harness in plugins.harnesses():
-        assert harnesses.describe_harness(harness) == harnesses.describe_harness(harnesses.named(name).harness)
+        assert describe_harness(harness) == describe_harness(harnesses.named(name).harness)
 
 
 def test_three_harnesses_park() -> None:

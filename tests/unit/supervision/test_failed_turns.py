@@ -11,6 +11,7 @@ import trio
 from sotbus.client.session.record import Record
 from sotbus.client.session.states import FailureKind, PauseReason
 from sotbus.client.session.status import TurnFailure
+from sotbus.comm import Box
 from sotbus.core.wake import loop, recording
 from sotbus.core.wake.attempts import STAGGER_S, Attempts
 from sotbus.core.wake.history import WakeHistory
@@ -19,7 +20,6 @@ from sotbus.core.wake.reach import WakerReach
 from sotbus.core.wake.status import MailFacts, SessionFacts, Statuses
 from sotbus.core.wake.wakers import Wakers, wake_key
 from sotbus.machine import shared_thread
-from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import ProcessId
 from sotbus.protocols import WakeOutcome

@@ -29,10 +29,10 @@ from sotbus.admin.doctor.checks.box import loadable
 from sotbus.admin.doctor.place import Place
 from sotbus.admin.doctor.prove import peer, probe, round_trip
 from sotbus.cli.doctor import place_here
-from sotbus.comm import Box
+from sotbus.comm import Box, Folder
 from sotbus.config.loader import Config
 from sotbus.errors import ConfigError, PluginError, RegistryUnreadable
-from sotbus.folder.folder import Folder, SharedFiles
+from sotbus.folder.folder import SharedFiles
 from sotbus.folder.lock.holder import own_record
 from sotbus.folder.mailbox.cursor import cksum
 from sotbus.folder.registry.lock import RegistryLock
@@ -45,7 +45,7 @@ DOCS = ROOT / "docs" / "doctor.md"
 OTHER_MACHINE = "f" * 32
 HOLDS_AND_DIES = """
 import os, sys
-from sotbus.folder.folder import Folder
+from sotbus.comm import Folder
 from sotbus.folder.registry.lock import RegistryLock
 boot = open("/proc/sys/kernel/random/boot_id").read().strip()
 RegistryLock(Folder(sys.argv[1]), Box("vm", "vm", sys.argv[2], boot, sys.argv[3])).hold(5)

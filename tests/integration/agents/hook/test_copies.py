@@ -12,6 +12,7 @@ from support.world import until
 
 from sotbus.client.session import record as records
 from sotbus.client.session.states import PauseReason
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.message import stamp
 
 OLD, NEW = map(conversation, (1, 2))
@@ -170,9 +171,11 @@ def test_the_prompt_of_a_loop_does_not_end_the_pause_of_a_copy(desk):
     desk.nodes.command("pause", HANDLE)
     press_left(old).hook("prompt", prompt="check the build")
     paths = desk.nodes.base.rglob("sessions/*/current/*claude*.json")
-    assert [record.budget.paused for record in map(records.read, map(str, paths)) if record.instance == NEW] == [
-        PauseReason.MANUAL
-    ]
+    assert [
+        record.budget.paused
+        for record in (records.read(shared_files, str(path)) for path in paths)
+        if record.instance == NEW
+    ] == [PauseReason.MANUAL]
 
 
 @pytest.mark.parametrize("move", [press_left, branch, clear], ids=lambda move: move.__name__)
@@ -265,7 +268,7 @@ def start_spawned(desk):
     session.extra = {"SOT_COMM_SELF_FILE": str(desk.nodes.base / "spawn.txt")}
     session.start()
     (path,) = desk.nodes.base.rglob("sessions/*/current/spawn*.json")
-    record = records.read(str(path))
+    record = records.read(shared_files, str(path))
     spawned = {
         "host": "vm",
         "pid": record.process.pid,

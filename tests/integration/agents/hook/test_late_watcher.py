@@ -9,13 +9,14 @@ from support.scripts import SOTBUS_MAIN
 from support.world import until
 
 from sotbus.client.session import record as records
+from sotbus.plugin.defaults import shared_files
 
 OLD, NEW = map(conversation, (1, 2))
 
 
 def read_record(desk):
     (path,) = desk.nodes.base.rglob("sessions/*/current/*claude*.json")
-    return records.read(str(path))
+    return records.read(shared_files, str(path))
 
 
 def has_exited(ended):

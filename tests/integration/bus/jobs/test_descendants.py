@@ -17,6 +17,7 @@ from support.sshd import Sshd
 from support.tools import require_root, require_tool
 from support.world import until
 
+from sotbus.api import ancestry
 from sotbus.bus.jobs import descendants, supervisor
 from sotbus.machine import linux, macos, processes
 from sotbus.machine.process_watch import send_signal
@@ -184,7 +185,7 @@ def test_node_that_a_job_started_on_demand_is_neither_listed_nor_ended(start, tm
 def test_program_that_an_adopted_node_runs_is_not_part_of_the_job(start):
     job = start(f"(env -i sh -c '\"$@\"; :' sh {WORKER} waker serve --detached log &); env -i {WORKER} own")
     waker, own = job.pid("waker"), job.pid("own")
-    assert (processes.ancestry(waker).job, bool(processes.ancestry(own).job)) == ("", True)
+    assert (ancestry(waker).job, bool(ancestry(own).job)) == ("", True)
 
 
 @pytest.mark.slow

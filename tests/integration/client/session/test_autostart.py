@@ -89,7 +89,7 @@ def test_stop_also_stops_a_node_that_is_still_starting(home):
 @pytest.mark.never_rerun
 def test_a_restart_that_is_killed_halfway_is_no_stop(home):
     halfway = (
-        "import os; from sotbus.machine.box import Box; from sotbus.admin.setup.control import NodeControl;"
+        "import os; from sotbus.comm import Box; from sotbus.admin.setup.control import NodeControl;"
         "NodeControl(Box.here(os.environ)).stop(recorded=True, to_restart=True); print(flush=True); input()"
     )
     starts, pipe = counted(home, "true"), subprocess.PIPE

@@ -26,6 +26,7 @@ from sotbus.client.session.spawn import Spawn
 from sotbus.client.session.states import Restricted
 from sotbus.errors import SlotTaken, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin.defaults import shared_files
 
 ONE, TWO = conversation(1), conversation(2)
 RUNNING = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()))}
@@ -46,7 +47,7 @@ def ran(client, instance=ONE, **fields):
     record.harness, record.instance, record.conversation, record.turn.activity = "claude", instance, instance, "idle"
     record.handle, record.names.label, record.folder, record.since = "api", "tests", client.project.root, time.time()
     update_record(record, **fields)
-    records.write(records.Records(client.folder, client.box).path_of_id(instance), record)
+    records.write(shared_files, records.Records(client.folder, client.box).path_of_id(instance), record)
     return record
 
 

@@ -20,6 +20,7 @@ from support.world import until
 from sotbus.client.session import record as records
 from sotbus.client.session import status
 from sotbus.client.session.status import ObstacleKind
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
 
 pytestmark = pytest.mark.slow
@@ -54,13 +55,13 @@ ERRORS = {"limit": "rate_limit", "outage": "server_error", "login": "authenticat
 
 def find_record(desk, named):
     paths = map(str, Path(desk.nodes.folder.records("vm")).glob("current/*.json"))
-    return next((path, found) for path in paths if (found := records.read(path)).instance == named)
+    return next((path, found) for path in paths if (found := records.read(shared_files, path)).instance == named)
 
 
 def edit_record(desk, named, **fields):
     with records.lock(path := find_record(desk, named)[0], 5):
-        record = update_record(records.read(path), **fields)
-        records.write(path, record)
+        record = update_record(records.read(shared_files, path), **fields)
+        records.write(shared_files, path, record)
 
 
 class Lab(Desk):

@@ -16,15 +16,15 @@ from sotbus.admin.doctor.check import CheckStatus
 from sotbus.admin.doctor.checks import box as box_checks
 from sotbus.admin.doctor.checks import locks as lock_checks
 from sotbus.admin.doctor.place import Place
+from sotbus.api import ancestry
 from sotbus.client.session.former_hosts import other_names
 from sotbus.client.session.join import join
 from sotbus.client.session.outbox import Outbox
+from sotbus.comm import Box
 from sotbus.errors import FilingFailed, RegistryLockFailed, RegistryWriteFailed
 from sotbus.folder.lock.boots import ALIVE_S, Boots
 from sotbus.folder.registry.lock import RegistryLock
 from sotbus.folder.registry.registry import Registry
-from sotbus.machine.box import Box
-from sotbus.machine.processes import ancestry
 from sotbus.state.sessions.registry_view import FolderView
 from sotbus.wire.message import stamp
 

@@ -9,8 +9,8 @@ from support.comm.manager_record import Folder, foreign
 from support.system import running
 from support.world import MACHINE, OTHER, World
 
+from sotbus.comm import Folder as CommFolder
 from sotbus.errors import FilingFailed
-from sotbus.folder.folder import Folder as CommFolder
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.gate import ManagerRecord, RecordOutcome, establish
 

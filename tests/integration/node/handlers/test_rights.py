@@ -16,8 +16,8 @@ from support.agents import U
 from support.stall_night import Night
 
 from sotbus.config.peers import Peer
-from sotbus.machine.processes import read_process
 from sotbus.node.handlers.authentication import ProcessChain
+from sotbus.plugin.defaults import read_process
 from sotbus.state.sessions.registry_view import FolderView
 from sotbus.state.values import Caller, CallerKind
 from sotbus.wire.boxes import WorkScope

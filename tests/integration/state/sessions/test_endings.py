@@ -10,11 +10,11 @@ from sotbus.client.session import record as records
 from sotbus.client.session.client import Client
 from sotbus.client.session.spawn import Spawned
 from sotbus.client.session.status import EndingKind
-from sotbus.folder.folder import Folder
+from sotbus.comm import Box, Folder
 from sotbus.folder.settings import Settings
-from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.node.state import open_mailboxes
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.filing.unread_limit import UnreadLimit
 from sotbus.state.sessions.endings import Endings
 from sotbus.state.sessions.hand_over import HandOver
@@ -54,11 +54,11 @@ class Watch:
         self.key = f"{harness}-{record.process.pid}-{record.process.start}"
         started = {"instance": U, "conversation": U, "since": self.node.clock(), "activity": "idle", "folder": "/api"}
         self.write(harness=harness, **started | fields)
-        records.write(self.records.path_of_id(U), record)
+        records.write(shared_files, self.records.path_of_id(U), record)
 
     def write(self, **fields):
         update_record(self.record, **fields)
-        records.write(self.records.path(self.key), self.record)
+        records.write(shared_files, self.records.path(self.key), self.record)
 
     def kill(self):
         self.node.end(self.process)

@@ -9,6 +9,7 @@ from sotbus.client.session.client import Client
 from sotbus.comm import Box, Folder
 from sotbus.folder.settings import Settings
 from sotbus.node.state import open_mailboxes
+from sotbus.plugin.defaults import shared_files
 from sotbus.state.filing.unread_limit import UnreadLimit
 from sotbus.state.sessions.hand_over import HandOver
 from sotbus.state.sessions.reconciler import Reconciler
@@ -32,7 +33,7 @@ def test_the_mail_version_rises_only_when_mailboxes_or_partial_reads_change(inst
     def rises(**fields):
         before = reconciler.mail_version
         update_record(record, **fields)
-        records.write(reconciler.records.path("key"), record)
+        records.write(shared_files, reconciler.records.path("key"), record)
         reconciler.sync("key")
         return reconciler.mail_version > before
 

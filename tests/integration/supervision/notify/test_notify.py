@@ -18,6 +18,7 @@ from support.tools import require_module
 from support.world import until
 
 from sotbus.client.session import record as records
+from sotbus.plugin.defaults import shared_files
 
 COMMAND = """\
 #!/bin/sh -u
@@ -79,11 +80,11 @@ def claude(nodes):
 @contextmanager
 def edited_record(nodes: NodeWorld):
     """Change the record of the only session."""
-    [path] = [str(path) for path in nodes.base.rglob("current/*") if records.read(str(path))]
+    [path] = [str(path) for path in nodes.base.rglob("current/*") if records.read(shared_files, str(path))]
     with records.lock(path, 5):
-        record = records.read(path)
+        record = records.read(shared_files, path)
         yield record
-        records.write(path, record)
+        records.write(shared_files, path, record)
 
 
 def spend_budget(nodes: NodeWorld) -> None:

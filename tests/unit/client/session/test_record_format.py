@@ -8,6 +8,7 @@ from support.paths import VECTORS
 from sotbus.client.session import record as records
 from sotbus.client.session.record import Record
 from sotbus.client.session.states import FailureKind, PauseReason
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.activity import Activity
 
 BLANK = (VECTORS / "records/blank.json").read_bytes()
@@ -19,7 +20,7 @@ FULL = (VECTORS / "records/full.json").read_bytes()
 def read(tmp_path):
     def read(data):
         (tmp_path / "read.json").write_bytes(data if isinstance(data, bytes) else json.dumps(data).encode())
-        return records.read(str(tmp_path / "read.json"))
+        return records.read(shared_files, str(tmp_path / "read.json"))
 
     return read
 
@@ -27,7 +28,7 @@ def read(tmp_path):
 @pytest.fixture
 def written(tmp_path):
     def written(record):
-        records.write(str(tmp_path / "written.json"), record)
+        records.write(shared_files, str(tmp_path / "written.json"), record)
         return (tmp_path / "written.json").read_bytes()
 
     return written

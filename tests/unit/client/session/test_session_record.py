@@ -9,16 +9,16 @@ import pytest
 from support.records import update_record
 
 from sotbus.client.session import record as records
-from sotbus.folder.folder import Folder
-from sotbus.machine.box import Box
+from sotbus.comm import Box, Folder
 from sotbus.machine.processes import pid_namespace, start_ticks
+from sotbus.plugin.defaults import shared_files
 from sotbus.wire.activity import Activity
 
 
 def store(path, **fields):
     record = records.Record()
     update_record(record, **fields)
-    records.write(str(path), record)
+    records.write(shared_files, str(path), record)
     return Path(path)
 
 
@@ -31,7 +31,7 @@ def test_a_full_disk_allows_updates_but_no_new_record(tmp_path, monkeypatch, cod
     monkeypatch.setattr(records, "replace_file", fail)
     for activity in (Activity.IDLE, Activity.BLOCKED):
         store(path, activity=activity)
-        assert records.read(str(path)).turn.activity == activity
+        assert records.read(shared_files, str(path)).turn.activity == activity
     with pytest.raises(OSError, match=r"\] full"):
         store(tmp_path / "two.json")
 

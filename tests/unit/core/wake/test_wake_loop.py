@@ -19,6 +19,7 @@ from support.records import update_record
 
 from sotbus.client.session.record import Record
 from sotbus.client.session.states import PauseReason
+from sotbus.comm import Box
 from sotbus.core.wake import loop as wake_loop
 from sotbus.core.wake import recording, schedule
 from sotbus.core.wake.decision import AGAIN_S, NotWoken
@@ -30,7 +31,6 @@ from sotbus.core.wake.status import MailFacts, SessionFacts, Statuses, TurnFacts
 from sotbus.core.wake.wakers import Wakers, wake_key
 from sotbus.errors import PluginError, SotbusError
 from sotbus.machine import shared_thread
-from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import ProcessId
 from sotbus.protocols import HarnessSession, WakeOutcome

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sotbus.errors import SotbusError
-from sotbus.machine.harnesses import parkable
+from sotbus.plugin.defaults import harnesses
 from sotbus.wire.address import Instance, Name, Subagent, parse
 from sotbus.wire.resolve.directory import Child, Claim, Directory, RegisteredSession, ServiceStatus
 from sotbus.wire.resolve.errors import Ambiguous
@@ -49,7 +49,7 @@ def directory(
         {service.name.lower(): service for service in services},
         {str(handle.recipient): handle for handle in handles},
         by_parent,
-        parkable=parkable(),
+        parkable=harnesses.parkable(),
     )
 
 

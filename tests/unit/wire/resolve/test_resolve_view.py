@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sotbus.errors import SotbusError
-from sotbus.machine.harnesses import parkable
+from sotbus.plugin.defaults import harnesses
 from sotbus.wire.address import Instance, Name, Subagent, parse
 from sotbus.wire.resolve.directory import Claim, Directory, RegisteredSession, ServiceStatus
 from sotbus.wire.resolve.local import ResolvedTarget, claims_on, resolve
@@ -169,7 +169,7 @@ sessions = st.builds(
 def test_a_view_of_one_node_agrees_with_the_local_resolver(wanted, running, services, handles):
     by_uuid = {uuid: [one for one in running if one.instance.uuid == uuid] for uuid in (U, V)}
     labels = {"guard": [one for one in running if one.label]}
-    directory = Directory(HERE, running.get, by_uuid, labels, services, handles, parkable=parkable())
+    directory = Directory(HERE, running.get, by_uuid, labels, services, handles, parkable=harnesses.parkable())
     local = resolve(wanted, directory).outcome
     viewed = decide(wanted, HERE, [Answer(HERE, OWN_USER, claims_on(wanted, directory))]).outcome
     if isinstance(local, ResolvedTarget):
