@@ -25,7 +25,7 @@ from benchmarks.node_place import NodePlace
 from benchmarks.round_trip import Contender
 from sotbus.client.connection import encode
 from sotbus.client.inbox import PAGE
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.client.state_folder import StateMail
 from sotbus.core.wake.backlog import read_backlog
 from sotbus.folder.mailbox import reader
@@ -147,7 +147,7 @@ def human_page(stack: ExitStack, base: Path, size: int) -> Step:
 
 def summary(_stack: ExitStack, base: Path, size: int) -> Step:
     """The node's summary of a mailbox, after its reader has taken one message."""
-    box = Mailbox(NodePlace(base, "vm").client(NAME), NAME)
+    box = SessionMailbox(NodePlace(base, "vm").client(NAME), NAME)
     box.client.folder.ensure()
     unread = Unread(Path(box.path), NAME, size)
     backlog = read_backlog(box, None)

@@ -25,7 +25,7 @@ from sotbus.bus.mail import follow
 from sotbus.client.session import join
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.client import Client
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.client.session.outbox import Outbox
 from sotbus.machine.threads import DISK_S, Worker
 from sotbus.wire.operations import SendRequest
@@ -134,7 +134,7 @@ async def _waits(sender: Client, reader: Client, to: str) -> list[float]:
 
     async with trio.open_nursery() as nursery:
         arrived = trio.Event()
-        nursery.start_soon(partial(follow, [Mailbox(reader, to)], show, unread=True))
+        nursery.start_soon(partial(follow, [SessionMailbox(reader, to)], show, unread=True))
         for number in range(LINES):
             arrived = trio.Event()
             await trio.to_thread.run_sync(file, f"line {number}")

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox, Mailboxes
+    from sotbus.client.session.mail import Mailboxes, SessionMailbox
 
 
 def keep_live(client: Client, handle: str) -> None:
@@ -69,7 +69,7 @@ def open_mailboxes(client: Client, handle: str) -> Mailboxes:
     return boxes
 
 
-def warn_if_outranked(client: Client, handle: str, boxes: Iterable[Mailbox]) -> None:
+def warn_if_outranked(client: Client, handle: str, boxes: Iterable[SessionMailbox]) -> None:
     """Warn if mail to a handle's name goes to a registered service that this program does not hold."""
     if any(box.owner is None and box.key == handle.lower() for box in boxes):
         return
@@ -97,7 +97,7 @@ class MailboxReader:
     :param owner: if given, each read checks that this is still the session's handle.
     """
 
-    def __init__(self, mailbox: Mailbox, owner: str | None = None) -> None:
+    def __init__(self, mailbox: SessionMailbox, owner: str | None = None) -> None:
         self.client = mailbox.client
         self.key = mailbox.key
         self.owner = owner
@@ -243,7 +243,7 @@ def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]
         yield part(shown)
 
 
-def mark_shown(boxes: Iterable[Mailbox], reply: Message) -> Mailbox | None:
+def mark_shown(boxes: Iterable[SessionMailbox], reply: Message) -> SessionMailbox | None:
     """Record that ``ask`` has already shown a reply, so that the reply no longer counts as unread.
 
     Return the reply's mailbox. If that is not one of the mailboxes in ``boxes``, record nothing and return None.

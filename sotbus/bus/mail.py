@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from sotbus.bus.blocking import MailboxReader
     from sotbus.bus.values import Message
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
 
 T = TypeVar("T")
 R = TypeVar("R", bound="MailboxReader")
@@ -118,12 +118,12 @@ async def get_worker(client: Client) -> Worker:
 
 
 async def follow(
-    boxes: Sequence[Mailbox],
+    boxes: Sequence[SessionMailbox],
     show: Callable[[bytes], None],
     *,
     unread: bool = False,
     worker: Worker | None = None,
-    find_more: Callable[[], Awaitable[Sequence[Mailbox]]] | None = None,
+    find_more: Callable[[], Awaitable[Sequence[SessionMailbox]]] | None = None,
 ) -> None:
     """Call ``show`` with each line that arrives in these mailboxes, until cancelled. Nothing is marked as read.
 

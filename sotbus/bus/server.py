@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from sotbus.bus.service import Service
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
 
 QUIET_S = 5.0
 """Seconds that a server waits for an older one before it logs what it is waiting for."""
@@ -102,7 +102,7 @@ class Server:
     def __init__(
         self,
         client: Client,
-        boxes: Sequence[Mailbox],
+        boxes: Sequence[SessionMailbox],
         make_service: Callable[[], Service],
         announce: Callable[[], Awaitable[None]],
     ) -> None:

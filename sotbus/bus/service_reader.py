@@ -22,7 +22,7 @@ from sotbus.plugin.defaults import shared_files
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.folder.mailbox.cursor import Hint
     from sotbus.folder.mailbox.shown_replies import LineSpan
 
@@ -50,7 +50,7 @@ class ServiceReader(MailboxReader):
     *Errors* of its methods: NotJoined once this session has lost the mailbox; SotbusError; OSError.
     """
 
-    def __init__(self, mailbox: Mailbox, owner: str | None = None) -> None:
+    def __init__(self, mailbox: SessionMailbox, owner: str | None = None) -> None:
         super().__init__(mailbox, owner)
         self.client.keep_reading()
         self.has_more = False

@@ -24,7 +24,7 @@ from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.session import old_rows
 from sotbus.client.session.autostart import make_node_client
-from sotbus.client.session.mail import Mailbox, own_mailboxes
+from sotbus.client.session.mail import SessionMailbox, own_mailboxes
 from sotbus.client.session.subagent_mail import subagent_mailboxes
 from sotbus.client.state_folder import StateMail, find_state_folder, moved_id
 from sotbus.errors import (
@@ -185,7 +185,7 @@ def _prune_read_mail(client: Client, given: Namespace) -> int:
     return EX_FAILED if EX_FAILED in statuses else max(statuses)
 
 
-def _select_mailboxes(client: Client, given: Namespace) -> tuple[list[Mailbox], list[str]]:
+def _select_mailboxes(client: Client, given: Namespace) -> tuple[list[SessionMailbox], list[str]]:
     """Return the mailboxes that the options select, and the file names in their folders, if those were listed."""
     if given.all:
         files = _files(client)
@@ -199,7 +199,7 @@ def _select_mailboxes(client: Client, given: Namespace) -> tuple[list[Mailbox], 
 
 
 def _prune_mailbox(
-    client: Client, box: Mailbox, entries: dict[str, Any], progress: ProgressLine, *, yes: bool, sweep: bool
+    client: Client, box: SessionMailbox, entries: dict[str, Any], progress: ProgressLine, *, yes: bool, sweep: bool
 ) -> Plan:
     """Prune one mailbox if ``yes`` is true, and otherwise only survey it. Skip an inbox that another daemon reads.
 
@@ -223,18 +223,18 @@ def _prune_mailbox(
         progress.clear()
 
 
-def _mailboxes_among(client: Client, files: list[str]) -> list[Mailbox]:
+def _mailboxes_among(client: Client, files: list[str]) -> list[SessionMailbox]:
     keys = (file.removesuffix(".jsonl") for file in files if file.endswith(".jsonl"))
-    return [Mailbox(client, key) for key in sorted(keys)]
+    return [SessionMailbox(client, key) for key in sorted(keys)]
 
 
-def _address_mailboxes(client: Client) -> tuple[list[Mailbox], list[str]]:
+def _address_mailboxes(client: Client) -> tuple[list[SessionMailbox], list[str]]:
     """Return the mailboxes of session IDs and services, except the person's, and the file names in their folders."""
     state, is_published = find_state_folder(client)
     if not is_published:  # the default state folder may be another comm folder's
         return [], []
     persons = {HUMAN, client.settings.human_inbox.partition("@")[0].lower()}
-    boxes: list[Mailbox] = []
+    boxes: list[SessionMailbox] = []
     files: list[str] = []
     for kind in (RecipientKind.INSTANCE, RecipientKind.SERVICE):
         folder_client = client.with_folder(StateMail(DEFAULTS, state, kind))
@@ -480,7 +480,7 @@ def prune_message(
     return list(plans.values()), obstacle
 
 
-def _holds(box: Mailbox, message_id: str) -> bool:
+def _holds(box: SessionMailbox, message_id: str) -> bool:
     return bool(prune.survey(box.client, box.key, ids={message_id}).found)
 
 
@@ -511,7 +511,7 @@ def _both_ids(client: Client, children: Mailboxes, message_id: str) -> tuple[str
     return ()
 
 
-def _obstacle(message_id: str, plans: dict[Mailbox, Plan], known: dict[str, str] | None) -> SotbusError | None:
+def _obstacle(message_id: str, plans: dict[SessionMailbox, Plan], known: dict[str, str] | None) -> SotbusError | None:
     failed = f"FAILED: message {bounded(message_id)} was not removed"
     found = {copy for plan in plans.values() for copy in plan.found}
     for box, plan in plans.items():

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from sotbus.bus.feed.reader import MailReader
     from sotbus.bus.feed.selection import NameMatcher
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.wire.feed import FeedEvent, FeedQuery
     from sotbus.wire.fields import R, Request
     from sotbus.wire.history import Bearer
@@ -88,7 +88,7 @@ class MailView:
             return scope._replace(is_whole=not scopes.is_agent(self.client))
         return scope
 
-    def list_holders_mailboxes(self, handle: str) -> list[Mailbox]:
+    def list_holders_mailboxes(self, handle: str) -> list[SessionMailbox]:
         """Return the other mailboxes of the session that holds a handle now, if the caller may read them."""
         boxes = scopes.list_holders_mailboxes(self.client, handle)
         return boxes if context.is_script or scopes.may_read(self.client, boxes) else []

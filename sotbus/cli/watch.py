@@ -20,7 +20,7 @@ from sotbus.cli.orphan import exit_if_orphaned
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.session.client import Client
 from sotbus.client.session.foreground import Foreground
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.client.watch import MailWatch
 from sotbus.errors import GateRefused, NotJoined
 from sotbus.folder.mailbox.reader import Snapshot
@@ -73,7 +73,7 @@ def run_watch(given: Namespace) -> int:
     return 0
 
 
-async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace, foreground: Foreground) -> None:
+async def _print(view: MailView, boxes: Sequence[SessionMailbox], given: Namespace, foreground: Foreground) -> None:
     """Print messages as they arrive. *Errors*: those of :func:`follow`; OSError if printing fails."""
     from sotbus.bus.feed.scope import list_followed_mailboxes
 
@@ -99,7 +99,7 @@ async def _print(view: MailView, boxes: Sequence[Mailbox], given: Namespace, for
         output.out(messages.as_json(line) if given.json else view.format(stored, raw=given.raw))
         output.flush()
 
-    async def find_more() -> Sequence[Mailbox]:
+    async def find_more() -> Sequence[SessionMailbox]:
         """Look for the mailboxes of the caller's next conversation, or of the name's next holder."""
         if is_own:
             return await worker.run(find_followed)
@@ -129,7 +129,7 @@ async def report_silence(client: Client, worker: Worker) -> None:
             is_silent = True
 
 
-def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None:
+def first_mail(boxes: Sequence[SessionMailbox], wait_s: float) -> list[Snapshot] | None:
     """Wait until a new message arrives, and return a snapshot of each mailbox's new lines. Nothing is marked as read.
 
     The handle is kept live meanwhile, so that mail can reach it.
@@ -148,7 +148,7 @@ def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None
     return seen
 
 
-async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> list[Snapshot] | None:
+async def wait_for_mail(boxes: Sequence[SessionMailbox], wait_s: float = math.inf) -> list[Snapshot] | None:
     """Wait until a new message arrives. This is the asynchronous form of :func:`first_mail`.
 
     *Cancellation*: safe; the watch on the mailbox files is closed.

@@ -29,7 +29,7 @@ from sotbus.machine.inotify import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.machine.box import Box
     from sotbus.machine.threads import Worker
 
@@ -49,7 +49,7 @@ class MailWatch:
     :param worker: runs the checks, which may block.
     """
 
-    def __init__(self, boxes: Sequence[Mailbox], worker: Worker) -> None:
+    def __init__(self, boxes: Sequence[SessionMailbox], worker: Worker) -> None:
         self._boxes = boxes
         self._worker = worker
         self._fd = -1

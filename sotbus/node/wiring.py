@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.config.loader import config_folder
 from sotbus.config.pool import members
 from sotbus.core.send.admission import Admission, Rates
@@ -752,7 +752,7 @@ def _build_overview(
     person = state.sessions.recipients.person
     inbox = None
     if person.name:
-        inbox = Mailbox(bus.waking.mail.clients[RecipientKind.SERVICE], person.name.lower())
+        inbox = SessionMailbox(bus.waking.mail.clients[RecipientKind.SERVICE], person.name.lower())
     work = OwnWork(
         router=router, stalls=stalls, jobs=state.jobs.table, notices=state.notices, sessions=listed, inbox=inbox
     )

@@ -11,7 +11,7 @@ import trio
 
 from sotbus.client.session import service_mark
 from sotbus.client.session.budget import PAUSE_REASONS
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.client.session.starting import judge_spawn
 from sotbus.client.session.status import (
     BUSY,
@@ -108,7 +108,7 @@ class UnreadCounts:
         self._lines_before = self._lines
         self._lines = {}
 
-    def of(self, box: Mailbox) -> UnreadSummary | None:
+    def of(self, box: SessionMailbox) -> UnreadSummary | None:
         """Return a summary of a mailbox's unread mail, or None if the mailbox does not exist. *Errors*: SotbusError."""
         found = self.summaries.get(box)
         if box.owner is not None:
@@ -118,7 +118,7 @@ class UnreadCounts:
             self._lines[box.key] = lines
         return found
 
-    def of_service(self, box: Mailbox) -> UnreadSummary | None:
+    def of_service(self, box: SessionMailbox) -> UnreadSummary | None:
         """Do as :meth:`of`, but leave out the questions that will never run, since nobody waits for them."""
         found = self.of(box)
         if found is None or not 0 < found.unread <= MAX_REQUESTS:
@@ -143,7 +143,7 @@ class Local(NamedTuple):
     """
 
     row: SessionRow
-    boxes: Sequence[Mailbox]
+    boxes: Sequence[SessionMailbox]
 
 
 class LocalSessions:
@@ -382,7 +382,7 @@ class LocalSessions:
         row.update(label=service.name, why=_why_request_waits(status))
         if self._recipients.services.is_inbox(service.name):
             row.update(state=Activity.INBOX, why="this is your inbox; 'sotbus poll' shows its mail")
-        return self._with_mail(row, [Mailbox(self._mail.clients[RecipientKind.SERVICE], service.name.lower())])
+        return self._with_mail(row, [SessionMailbox(self._mail.clients[RecipientKind.SERVICE], service.name.lower())])
 
     def handle_status(self, name: str, entry: Entry) -> Status:
         """Return the status of a handle's holder for which this node has no running session."""
@@ -411,15 +411,15 @@ class LocalSessions:
             row["why"] = NEXT_RUN
         elif status.doing == Activity.STARTING:
             row.update(why=f"it {status.sentence()}", hint=status.remedy(name))
-        boxes = [Mailbox(self._mail.clients[RecipientKind.HANDLE], name)]
+        boxes = [SessionMailbox(self._mail.clients[RecipientKind.HANDLE], name)]
         if entry.is_service and self._instances.with_id(entry.instance):
-            boxes.append(Mailbox(self._mail.clients[RecipientKind.INSTANCE], entry.instance))
+            boxes.append(SessionMailbox(self._mail.clients[RecipientKind.INSTANCE], entry.instance))
         return self._with_mail(row, boxes)
 
     def _row(self, kind: RecipientKind, address: str, state: str) -> SessionRow:
         return SessionRow(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)
 
-    def _with_mail(self, row: SessionRow, boxes: Sequence[Mailbox]) -> Local:
+    def _with_mail(self, row: SessionRow, boxes: Sequence[SessionMailbox]) -> Local:
         """Add the unread count and the age of the oldest unread message to a row of ``sotbus top``.
 
         If nothing is unread, remove the row's ``why`` field, which explains why mail has not been read.

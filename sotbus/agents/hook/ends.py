@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from sotbus.agents.hook.presence import Tick
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.folder.mailbox.reader import Snapshot
 
 LONG_BYTES = 256 << 10
@@ -29,7 +29,7 @@ class AnnouncedEnds:
         saved = _parse(tick.read()) if told else {}
         self.after = {box: end for box, end in saved.items() if end.count == told.get(box)}
 
-    def save(self, boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot]) -> None:
+    def save(self, boxes: Sequence[SessionMailbox], snapshots: Sequence[Snapshot]) -> None:
         """Save the end of each long mailbox. Errors are ignored."""
         rows = []
         for box, seen in zip(boxes, snapshots, strict=True):

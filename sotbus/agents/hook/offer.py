@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.folder.mailbox.reader import Snapshot
 
 MAX_READ_BYTES = 64 << 10
@@ -57,7 +57,12 @@ class Offer(NamedTuple):
 
 
 def make_offer(
-    call: HookCall, client: Client, boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot], *, has_text: bool = True
+    call: HookCall,
+    client: Client,
+    boxes: Sequence[SessionMailbox],
+    snapshots: Sequence[Snapshot],
+    *,
+    has_text: bool = True,
 ) -> Offer:
     """Describe the unread mail, as far as the config and the agent program allow, and record any text that is offered.
 
@@ -138,7 +143,7 @@ def _is_shown(call: HookCall, token: str, wait_s: float) -> bool:
     return bool(transcript)
 
 
-def _advance(box: Mailbox, position: str) -> None:
+def _advance(box: SessionMailbox, position: str) -> None:
     """Move a mailbox's cursor to the last offered line, unless it is there already or that line has changed."""
     total, _, checksum = position.partition(" ")
     seen = box.read(box.client.notify, lazy=True)

@@ -16,7 +16,7 @@ from sotbus.folder.mailbox.reader import Position, Snapshot, UnlockedMailbox
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.client.session.record import Record
 
 
@@ -41,7 +41,7 @@ def _resumes_last_reader(client: Client, record: Record) -> bool:
     return bool(readers) and max(readers, key=lambda run: run.since).instance == record.instance
 
 
-def without_earlier_mail(record: Record, box: Mailbox, seen: Snapshot) -> Snapshot:
+def without_earlier_mail(record: Record, box: SessionMailbox, seen: Snapshot) -> Snapshot:
     """Return the lines that the run may be told of. That is ``seen`` itself, unless earlier mail is still unread.
 
     The result then has no cursor, and also lacks the lines that were announced before. *Errors*: SotbusError.

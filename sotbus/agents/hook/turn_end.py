@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from sotbus.agents.hook.call import HookCall
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox, Mailboxes
+    from sotbus.client.session.mail import Mailboxes, SessionMailbox
     from sotbus.client.session.record import Record
     from sotbus.folder.mailbox.cursor import Hint
     from sotbus.folder.mailbox.reader import Snapshot
@@ -120,7 +120,9 @@ class TurnEnd:
         except (SotbusError, OSError):
             return
 
-    def _read(self, box: Mailbox, handle: str | None, warn: Callable[[str], None], after: Hint | None) -> Snapshot:
+    def _read(
+        self, box: SessionMailbox, handle: str | None, warn: Callable[[str], None], after: Hint | None
+    ) -> Snapshot:
         """Read a mailbox's new lines.
 
         If a writer holds the mailbox's lock, first set ``stop_at`` in the registry, so that nothing wakes the session

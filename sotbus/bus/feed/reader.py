@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from sotbus.bus.feed.scope import Scope
     from sotbus.bus.feed.sorter import Sorter
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.folder.mailbox.reader import History
     from sotbus.wire.history import MailboxParts, StoredPage
 
@@ -119,14 +119,14 @@ class SessionReader(MailReader):
                     numbered.append((number, entry))
         return numbered
 
-    def _open(self, boxes: Iterable[Mailbox], opened: ExitStack, *, is_polled: bool) -> Iterator[_OpenHistory]:
+    def _open(self, boxes: Iterable[SessionMailbox], opened: ExitStack, *, is_polled: bool) -> Iterator[_OpenHistory]:
         open_mailbox = open_history if self._scope.is_whole else open_own_history
         for box in boxes:
             if (history := open_mailbox(box.client, box.key, self._warn)) is not None:
                 yield _OpenHistory(_find_kind(box), opened.enter_context(history), is_polled=is_polled)
 
 
-def _find_kind(box: Mailbox) -> RecipientKind:
+def _find_kind(box: SessionMailbox) -> RecipientKind:
     if box.owner is not None:
         return RecipientKind.HANDLE
     if box.is_service:

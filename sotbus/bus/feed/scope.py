@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.client.session import record as records
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.job_identity import list_agent_variables
-from sotbus.client.session.mail import PERSON_CLAIM, Mailbox, Mailboxes, named_inbox, own_mailboxes, read_claim
+from sotbus.client.session.mail import PERSON_CLAIM, Mailboxes, SessionMailbox, named_inbox, own_mailboxes, read_claim
 from sotbus.client.session.mailboxes import list_mailboxes
 from sotbus.client.state_folder import StateMail, find_state_folder, is_foreign_state
 from sotbus.errors import BadHandle, NotHere, NotJoined, Refused, RegistryUnreadable, SotbusError
@@ -42,7 +42,7 @@ class Scope(NamedTuple):
     """
 
     polled: Mailboxes
-    related: Sequence[Mailbox] = ()
+    related: Sequence[SessionMailbox] = ()
     is_whole: bool = False
 
 
@@ -51,7 +51,7 @@ def is_agent(client: Client) -> bool:
     return bool(client.session.harness) or any(map(client.environ.get, list_agent_variables(harnesses)))
 
 
-def may_read(client: Client, boxes: Iterable[Mailbox]) -> bool:
+def may_read(client: Client, boxes: Iterable[SessionMailbox]) -> bool:
     """Check whether the caller may read these mailboxes: an agent only its own, and any other caller all."""
     if not is_agent(client):
         return True
@@ -113,7 +113,7 @@ def find_named_scope(client: Client, named: str, *, has_services: bool) -> Scope
     return _for_session(client, [inbox], inbox.key, instance)
 
 
-def find_service_mailbox(client: Client, name: str, *, or_released: bool = False) -> Mailbox | None:
+def find_service_mailbox(client: Client, name: str, *, or_released: bool = False) -> SessionMailbox | None:
     """Return the mailbox of the registered service with a name. The person's inbox is none. *Errors*: OSError."""
     from sotbus.wire.address import is_service  # slow to import, and a listing does not need it
 
@@ -124,7 +124,7 @@ def find_service_mailbox(client: Client, name: str, *, or_released: bool = False
     is_released = claim == ""
     if claim in (None, PERSON_CLAIM) or (is_released and not or_released):
         return None
-    return Mailbox(client.with_folder(StateMail(DEFAULTS, state, RecipientKind.SERVICE)), name.lower())
+    return SessionMailbox(client.with_folder(StateMail(DEFAULTS, state, RecipientKind.SERVICE)), name.lower())
 
 
 def _for_label(client: Client, bearer: Bearer) -> Scope:
@@ -142,7 +142,7 @@ def ask_for_bearers(client: Client, name: str) -> Bearers:
     return Bearers(sessions=[])
 
 
-def list_holders_mailboxes(client: Client, name: str) -> list[Mailbox]:
+def list_holders_mailboxes(client: Client, name: str) -> list[SessionMailbox]:
     """Return the polled mailboxes, besides its inbox, of the session that holds a handle on this box now."""
     entry = _find_entry(client, name)
     if entry is None or not entry.is_on(client.box.declared_host):
@@ -150,7 +150,7 @@ def list_holders_mailboxes(client: Client, name: str) -> list[Mailbox]:
     return _for_session(client, [], name, entry.instance).polled
 
 
-def list_followed_mailboxes(client: Client, instances: set[str]) -> list[Mailbox]:
+def list_followed_mailboxes(client: Client, instances: set[str]) -> list[SessionMailbox]:
     """Return the ID mailboxes of the caller's process, and of the conversations that have replaced ``instances``.
 
     Their IDs are added to that set. Each mailbox is read only while its process stays in that conversation.
@@ -163,7 +163,7 @@ def list_followed_mailboxes(client: Client, instances: set[str]) -> list[Mailbox
             instances.add(record.instance)
             is_ours = partial(_has_id, records.RecordReader(shared_files, path), record.instance)
             boxes.append(
-                Mailbox(
+                SessionMailbox(
                     client.with_folder(StateMail(DEFAULTS, state, RecipientKind.INSTANCE)), record.instance, is_ours
                 )
             )
@@ -175,7 +175,7 @@ def _has_id(reader: records.RecordReader, instance: str) -> bool:
     return record is None or instance in (record.instance, record.former)
 
 
-def _for_session(client: Client, inboxes: list[Mailbox], handle: str, instance: str) -> Scope:
+def _for_session(client: Client, inboxes: list[SessionMailbox], handle: str, instance: str) -> Scope:
     """Return the scope of the session with an ID. The inbox of ``handle`` is in it only if ``inboxes`` has it."""
     boxes = Mailboxes(inboxes)
     if not _is_file_name(instance):
@@ -185,15 +185,15 @@ def _for_session(client: Client, inboxes: list[Mailbox], handle: str, instance: 
     services = [name for name, claim in record.services.items() if is_running and state and _holds(state, name, claim)]
     for kind, key in list_mailboxes(record, (), services, lambda name: _find_entry(client, name)):
         if kind != RecipientKind.HANDLE and state:
-            boxes.append(Mailbox(client.with_folder(StateMail(DEFAULTS, state, kind)), key))
+            boxes.append(SessionMailbox(client.with_folder(StateMail(DEFAULTS, state, kind)), key))
         elif (
             kind == RecipientKind.HANDLE and key != handle and record.turn.activity and is_handle(key)
         ):  # a terminal polls only one
-            boxes.append(Mailbox(client, key))
+            boxes.append(SessionMailbox(client, key))
     return Scope(boxes, _list_related(client, record))
 
 
-def _list_related(client: Client, record: records.Record) -> list[Mailbox]:
+def _list_related(client: Client, record: records.Record) -> list[SessionMailbox]:
     """List the mailboxes of a session's recent subagents and earlier conversations, without listing any folder."""
     current = (record.instance, record.former)
     earlier = [name for name in reversed(record.lineage.follows) if _is_file_name(name) and name not in current]
@@ -204,7 +204,7 @@ def _list_related(client: Client, record: records.Record) -> list[Mailbox]:
     keys += [(RecipientKind.INSTANCE, name) for name in dict.fromkeys(earlier)]
     if not (keys and (state := _find_state(client))):
         return []
-    return [Mailbox(client.with_folder(StateMail(DEFAULTS, state, kind)), key) for kind, key in keys]
+    return [SessionMailbox(client.with_folder(StateMail(DEFAULTS, state, kind)), key) for kind, key in keys]
 
 
 def _find_state(client: Client) -> str:

@@ -13,7 +13,7 @@ from sotbus.wire.kinds import SenderKind
 if TYPE_CHECKING:
     from sotbus.bus.feed.entry import FeedEntry
     from sotbus.bus.feed.scope import Scope
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
 
 
 def build_sent_filter(scope: Scope, here: str) -> MailFilter:
@@ -39,7 +39,7 @@ def build_sent_filter(scope: Scope, here: str) -> MailFilter:
     return MailFilter(is_sent, ALL_LINES.adding([Clue(words, ignores_case=True)]))
 
 
-def _find_taken_at(inbox: Mailbox) -> str:
+def _find_taken_at(inbox: SessionMailbox) -> str:
     """Return the time stamp before which a handle was another project's."""
     owner = read_owner(inbox.client.folder, inbox.key)
     return message.stamp(owner.taken_at) if owner and owner.taken_at else ""

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from sotbus.client.session.client import Client
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
 
 SURELY_WATCHED_S = 5.0
 """Seconds within which no agent program moves a command to the background by itself.
@@ -52,7 +52,7 @@ class Foreground:
         self._file = RecordReader(client.folder.files, own_record_path(client)) if self.is_below_agent else None
         self._first = self._load_record()
 
-    def guard(self, boxes: Iterable[Mailbox]) -> None:
+    def guard(self, boxes: Iterable[SessionMailbox]) -> None:
         """Make each later read of these mailboxes fail with NotJoined once the agent has gone.
 
         A service outlives the agent that has started it. It then keeps its own mailbox, and loses the others.

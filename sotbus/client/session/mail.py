@@ -101,7 +101,7 @@ def holds_service(session: Session, state: str, name: str, claim: str) -> bool:
     return pid in map(str, own) and is_alive(int(pid), start, session.box.proc)
 
 
-class Mailbox:
+class SessionMailbox:
     """One mailbox that a session reads.
 
     :param client: a client of the folder that contains the mailbox.
@@ -178,7 +178,7 @@ class Mailbox:
         return reader.look_at(self.client, self.key, warn, waits=waits, after=after, one_block=one_block, lazy=lazy)
 
 
-class Mailboxes(list[Mailbox]):
+class Mailboxes(list[SessionMailbox]):
     """A list of mailboxes that are read together, with the handle's inbox first.
 
     If a mailbox that belongs in the list is unavailable, ``missing`` holds the error that says why. A read that finds
@@ -193,7 +193,7 @@ class Mailboxes(list[Mailbox]):
     ) -> list[Snapshot]:
         """Return a snapshot of each mailbox's unread lines. *Errors*: InboxBusy, FolderError, ``missing``.
 
-        See :meth:`Mailbox.read` for ``lazy``, and for the values of ``after``, whose keys are mailbox names.
+        See :meth:`SessionMailbox.read` for ``lazy``, and for the values of ``after``, whose keys are mailbox names.
         """
         snapshots = [box.read(warn, after=(after or {}).get(box.name), lazy=lazy) for box in self]
         self.check(warn, has_mail=any(seen.has_lines for seen in snapshots))
@@ -252,10 +252,10 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
     return Mailboxes([subagent_mailbox(client, client.session.subagent), *services])
 
 
-def subagent_mailbox(client: Client, agent_id: str) -> Mailbox:
+def subagent_mailbox(client: Client, agent_id: str) -> SessionMailbox:
     """Return the mailbox of one of this session's subagents. *Errors*: NotJoined."""
     folder = StateMail(client.box.plugins, find_state_folder(client)[0], RecipientKind.SUBAGENT)
-    return Mailbox(client.with_folder(folder), f"{find_parent_id(client)}/{agent_id}")
+    return SessionMailbox(client.with_folder(folder), f"{find_parent_id(client)}/{agent_id}")
 
 
 def find_parent_id(client: Client) -> str:
@@ -292,15 +292,17 @@ def _person_mailboxes(client: Client) -> Mailboxes:
 
     name = find_inbox(client).mailbox.lower()
     state, _ = find_state_folder(client)
-    return Mailboxes([Mailbox(client.with_folder(StateMail(client.box.plugins, state, RecipientKind.SERVICE)), name)])
+    return Mailboxes(
+        [SessionMailbox(client.with_folder(StateMail(client.box.plugins, state, RecipientKind.SERVICE)), name)]
+    )
 
 
-def named_inbox(client: Client, named: str) -> Mailbox:
+def named_inbox(client: Client, named: str) -> SessionMailbox:
     """Return the inbox of a handle that was typed, with or without ``@``. It must be in the registry or have an inbox.
 
     *Errors*: NotHere, BadHandle, GateRefused, RegistryUnreadable, FolderError.
     """
-    inbox = Mailbox(client, handles.check(named.removeprefix("@")))
+    inbox = SessionMailbox(client, handles.check(named.removeprefix("@")))
     if ancestry(
         os.getpid(), client.box.proc, harnesses=client.box.harnesses
     ).job:  # other callers need not be identified
@@ -331,11 +333,11 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
         record = record.copy()
         record.instance = _borrowed_id(client, handle)
     # Without hooks, a session has a handle for each project, and reads the one that its self file names here.
-    found = Mailboxes([Mailbox(client, handle)] if handle and not record.turn.activity else [])
+    found = Mailboxes([SessionMailbox(client, handle)] if handle and not record.turn.activity else [])
     find_entry = (lambda name: _entry(client, name)) if record.turn.activity else None
     for kind, key in list_mailboxes(record, [handle], held, find_entry):
         if kind == RecipientKind.HANDLE and record.turn.activity:
-            found.append(Mailbox(client, key))
+            found.append(SessionMailbox(client, key))
         elif kind != RecipientKind.HANDLE and has_state:  # else no node has ever run here
             found.append(_id_mailbox(client, state, key) if kind == RecipientKind.INSTANCE else services[key])
     if handle and not (found and found[0].owner == handle):
@@ -351,7 +353,7 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
     return found
 
 
-def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
+def _id_mailbox(client: Client, state: str, instance: str) -> SessionMailbox:
     """Return the mailbox that is addressed by a session's ID.
 
     If the session's ID changes later, the mailbox warns once and returns no more mail.
@@ -370,10 +372,12 @@ def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
         was_ours = still
         return still
 
-    return Mailbox(client.with_folder(StateMail(client.box.plugins, state, RecipientKind.INSTANCE)), instance, is_ours)
+    return SessionMailbox(
+        client.with_folder(StateMail(client.box.plugins, state, RecipientKind.INSTANCE)), instance, is_ours
+    )
 
 
-def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailbox:
+def _service_mailbox(client: Client, state: str, name: str, claim: str) -> SessionMailbox:
     """Return a service's mailbox, which is readable only while the session holds the service."""
     folder = client.with_folder(StateMail(client.box.plugins, state, RecipientKind.SERVICE))
 
@@ -386,7 +390,7 @@ def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailb
 
         return is_registered_paused(folder.folder, name)
 
-    box = Mailbox(folder, name, is_ours)
+    box = SessionMailbox(folder, name, is_ours)
     box.pauses.append(is_paused)
     return box
 
@@ -467,7 +471,7 @@ def in_order(snapshots: Sequence[Snapshot]) -> Iterator[bytes]:
 
 
 def has_new_batch(
-    boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot], before: Mapping[str, int], pause: str = ""
+    boxes: Sequence[SessionMailbox], snapshots: Sequence[Snapshot], before: Mapping[str, int], pause: str = ""
 ) -> bool:
     """Check whether mail that should wake the session has arrived since it was last notified.
 
@@ -483,7 +487,7 @@ def has_new_batch(
     return False
 
 
-def line_counts(boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot]) -> dict[str, int]:
+def line_counts(boxes: Sequence[SessionMailbox], snapshots: Sequence[Snapshot]) -> dict[str, int]:
     """Return the total number of lines in each mailbox, by mailbox name."""
     return {box.name: seen.total for box, seen in zip(boxes, snapshots, strict=True)}
 

@@ -16,7 +16,7 @@ from sotbus.machine.files import read_whole
 from sotbus.machine.processes import ProcessId, start_ticks
 
 if TYPE_CHECKING:
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.folder.folder import Folder
 
 
@@ -24,7 +24,7 @@ def note_path(folder: Folder, key: str) -> str:
     return f"{folder.root}/{key}.stopped"
 
 
-def record(box: Mailbox) -> None:
+def record(box: SessionMailbox) -> None:
     """Note that this process no longer serves a mailbox, if it still holds the name. Errors are ignored."""
     client = box.client
     pid = os.getpid()

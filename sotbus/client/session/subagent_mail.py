@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.client.session.autostart import make_node_client
-from sotbus.client.session.mail import Mailbox, Mailboxes, find_parent_id, own_mailboxes, subagent_mailbox
+from sotbus.client.session.mail import Mailboxes, SessionMailbox, find_parent_id, own_mailboxes, subagent_mailbox
 from sotbus.client.session.record import load_own_record
 from sotbus.client.state_folder import StateMail, find_state_folder
 from sotbus.errors import FolderError, NeedsNode, Refused
@@ -63,7 +63,7 @@ def subagent_mailboxes(client: Client, own: Mailboxes) -> Mailboxes:
         return Mailboxes()
     except OSError as error:
         raise FolderError(f"cannot read the subagents' mailboxes in {folder.root}: {error_reason(error)}") from error
-    return Mailboxes(Mailbox(client.with_folder(folder), key) for key in keys if key.startswith(parents))
+    return Mailboxes(SessionMailbox(client.with_folder(folder), key) for key in keys if key.startswith(parents))
 
 
 def _recipient(path: str) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.client.session.mail import FOREVER, Mailbox, attention_deadline
+from sotbus.client.session.mail import FOREVER, SessionMailbox, attention_deadline
 from sotbus.folder.mailbox import blocks
 from sotbus.folder.mailbox.cursor import Cursor
 from sotbus.folder.mailbox.reader import UnlockedMailbox
@@ -59,7 +59,7 @@ NO_MAILBOX = UnreadSummary(Cursor.parse(""))
 """The summary of a mailbox that does not exist."""
 
 
-def read_backlog(box: Mailbox, before: UnreadSummary | None, pause: str = "") -> UnreadSummary:
+def read_backlog(box: SessionMailbox, before: UnreadSummary | None, pause: str = "") -> UnreadSummary:
     """Summarize a mailbox's unread mail, without locking the mailbox.
 
     If the previous summary ``before`` is still valid, read only the lines that were appended or passed since.
@@ -111,7 +111,9 @@ def _is_long(backlog: UnreadSummary) -> bool:
     return unread_bytes > blocks.short_block_bytes()
 
 
-def _subtract_read(before: UnreadSummary, mailbox: UnlockedMailbox, box: Mailbox, pause: str) -> UnreadSummary | None:
+def _subtract_read(
+    before: UnreadSummary, mailbox: UnlockedMailbox, box: SessionMailbox, pause: str
+) -> UnreadSummary | None:
     """Take the lines that were read or marked since out of a summary. Return None if it must be made anew."""
     assert before.last is not None
     with suppress(FileNotFoundError), open(shared_files.open(box.path), "rb", buffering=0) as file:

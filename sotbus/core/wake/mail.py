@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from sotbus.client.session.mail import READS, Mailbox
+from sotbus.client.session.mail import READS, SessionMailbox
 from sotbus.client.session.mailboxes import list_mailboxes, owns_entry
 from sotbus.client.session.record import Record
 from sotbus.core.wake.backlog import NO_MAILBOX
@@ -73,12 +73,12 @@ class SessionMail:
         """
         return self._reconciler.cached(session)
 
-    def mailboxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[Mailbox]:
+    def mailboxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[SessionMailbox]:
         """Return a session's mailboxes. No I/O.
 
         :param agents: the registry's entries.
         """
-        return [Mailbox(self.clients[kind], key) for kind, key in self.keys(session, agents)]
+        return [SessionMailbox(self.clients[kind], key) for kind, key in self.keys(session, agents)]
 
     def paths(self, session: RegisteredSession) -> tuple[str, ...]:
         """Return the paths of the mailboxes that a session has or had. No I/O."""

@@ -21,7 +21,7 @@ from sotbus.folder.mailbox.reader import Position, Snapshot
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.core.wake.backlog import UnreadSummary
     from sotbus.folder.mailbox.inbox import Appended
 
@@ -85,7 +85,7 @@ class Summaries:
         self._turn_at = time.monotonic() + KEPT_S
         self._is_coherent: dict[int, bool] = {}  # by device
 
-    def get(self, box: Mailbox, pause: str = "") -> UnreadSummary | None:
+    def get(self, box: SessionMailbox, pause: str = "") -> UnreadSummary | None:
         """Return the summary of a mailbox, or None if that does not exist. This blocks, but takes no lock.
 
         :param pause: the reason for which its reader is paused, or ``""``.
@@ -117,7 +117,7 @@ class Summaries:
             extended = extend_backlog(backlog, lines, known.key, pause)
             known.summaries[pause] = _Summary(extended, files._replace(mailbox=after))
 
-    def _update(self, box: Mailbox, pause: str) -> UnreadSummary | None:
+    def _update(self, box: SessionMailbox, pause: str) -> UnreadSummary | None:
         now_ns = self._clock_ns()
         files = _examine(box)
         if files is None:
@@ -134,7 +134,7 @@ class Summaries:
         known.summaries[pause] = _Summary(backlog, files if is_lasting else None)
         return backlog
 
-    def _find(self, box: Mailbox) -> _Known:
+    def _find(self, box: SessionMailbox) -> _Known:
         """Return what is known of a mailbox, and drop the mailboxes that nobody has asked about for long."""
         if time.monotonic() > self._turn_at:
             self._turn_at = time.monotonic() + KEPT_S
@@ -145,7 +145,7 @@ class Summaries:
         self._recent[path] = known
         return known
 
-    def _sees_changes(self, box: Mailbox, files: Files) -> bool:
+    def _sees_changes(self, box: SessionMailbox, files: Files) -> bool:
         """Check whether a file's status shows each change at once. On NFS it lags, so unread mail is read each time.
 
         New mail is noticed there all the same, since the wake loop polls the mailbox, which renews its status.
@@ -156,7 +156,7 @@ class Summaries:
         return self._is_coherent[device]
 
 
-def _examine(box: Mailbox) -> Files | None:
+def _examine(box: SessionMailbox) -> Files | None:
     """Return the versions of a mailbox's files, or None if it does not exist. *Errors*: OSError."""
     try:
         mailbox = Version.of(os.stat(box.path))

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from sotbus.bus.values import Message
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.errors import SotbusError
     from sotbus.links.listing import NodeListing
     from sotbus.links.routing import Router
@@ -155,7 +155,7 @@ def _name_sender(sender: Sender, *, is_foreign: bool) -> str:
     return sender.label or sender.name
 
 
-def read_history(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> list[PastMessage]:
+def read_history(boxes: Iterable[SessionMailbox], sender: str, receipts: Receipts) -> list[PastMessage]:
     """Return a session's or service's last ``LATEST`` sent and received messages, oldest first.
 
     If they do not all fit into one response, the oldest are left out.
@@ -190,7 +190,7 @@ def _past_message(mail: Message, more: Mapping[str, Any]) -> PastMessage:
     return data
 
 
-def _received(box: Mailbox) -> Iterator[tuple[bytes, dict[str, Any]]]:
+def _received(box: SessionMailbox) -> Iterator[tuple[bytes, dict[str, Any]]]:
     history = reader.open_history(box.client, box.key, lambda _warning: None)
     if history is not None:
         with history:

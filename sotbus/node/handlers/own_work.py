@@ -29,7 +29,7 @@ from sotbus.wire.results import Need, SessionRow
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
 
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.links.routing import Router
     from sotbus.supervision.jobs.job import TrackedJob
     from sotbus.supervision.jobs.table import JobTable
@@ -59,7 +59,7 @@ class OwnWork:
         jobs: JobTable,
         notices: Notices,
         sessions: LocalSessions,
-        inbox: Mailbox | None,
+        inbox: SessionMailbox | None,
     ) -> None:
         self._router = router
         self._stalls = stalls

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links import public
@@ -235,7 +235,7 @@ class Roster:
         for row in parked:
             with suppress(SotbusError):
                 backlog = self._sessions.unread.summaries.get(
-                    Mailbox(self._clients[row.kind], row.address.partition("@")[0])
+                    SessionMailbox(self._clients[row.kind], row.address.partition("@")[0])
                 )
                 if backlog is not None and backlog.unread:
                     row.update(unread=backlog.unread, unread_since=backlog.oldest)

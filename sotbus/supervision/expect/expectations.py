@@ -46,7 +46,7 @@ from sotbus.wire.results import Receipt, RecipientState
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.core.wake.mail import SessionMail
     from sotbus.links.remote import Remote
     from sotbus.links.routing import Router
@@ -120,7 +120,7 @@ class Expectations:
         fates: Fates,
         states: RecipientStates,
         mail: SessionMail,
-        mailboxes_of: Callable[[RegisteredSession, Mapping[str, Any]], list[Mailbox]],
+        mailboxes_of: Callable[[RegisteredSession, Mapping[str, Any]], list[SessionMailbox]],
         successors: Successors,
         on_notice: Callable[[], None],
     ) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.files import file_version
@@ -30,21 +30,22 @@ class SessionMailboxes:
         self._endings = endings
         self._mail = mail
 
-    def for_session(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[Mailbox]:
+    def for_session(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[SessionMailbox]:
         """Return a session's mailboxes, including that of a handle which it released by ending."""
         boxes = self._mail.mailboxes(session, agents)
         if handle := self._released_handle(session, agents):
-            boxes.append(Mailbox(self._mail.clients[RecipientKind.HANDLE], handle))
+            boxes.append(SessionMailbox(self._mail.clients[RecipientKind.HANDLE], handle))
         return boxes
 
-    def for_subagents(self, session: RegisteredSession) -> list[Mailbox]:
+    def for_subagents(self, session: RegisteredSession) -> list[SessionMailbox]:
         """Return the mailboxes of the subagents that are in a turn. The others' mail moves to the session."""
         active = (child for child in self._children.get(session.instance, ()) if child.active)
         return [
-            Mailbox(self._mail.clients[RecipientKind.SUBAGENT], f"{child.parent}/{child.agent_id}") for child in active
+            SessionMailbox(self._mail.clients[RecipientKind.SUBAGENT], f"{child.parent}/{child.agent_id}")
+            for child in active
         ]
 
-    def left_behind(self, session: RegisteredSession, agents: Mapping[str, Any]) -> Iterator[Mailbox]:
+    def left_behind(self, session: RegisteredSession, agents: Mapping[str, Any]) -> Iterator[SessionMailbox]:
         """Yield the mailboxes that stayed here when a conversation moved to another node.
 
         A handle that it holds on the other host is not this node's concern.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 
 from sotbus.bus.values import kind_to_skip, parse_message
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.client.session.node_presence import NodePresence
 from sotbus.client.session.service_mark import read_run, service_subject
 from sotbus.client.session.status import DOWN_S, DYING_RUNS, NEVER, ObstacleKind, ServiceRun, Status, judge_service
@@ -53,7 +53,7 @@ class _Found(NamedTuple):
     """A service with its mailboxes. ``process`` is a value that changes when it restarts."""
 
     name: str
-    boxes: Sequence[Mailbox]
+    boxes: Sequence[SessionMailbox]
     run: ServiceRun
     process: object
 
@@ -175,7 +175,7 @@ class ServiceStalls:
             if registration is None or services.is_inbox(service.name):
                 continue
             if not (service.is_live and registration.process in agents):
-                box = Mailbox(self._clients[RecipientKind.SERVICE], service.name.lower())
+                box = SessionMailbox(self._clients[RecipientKind.SERVICE], service.name.lower())
                 yield _Found(
                     service.name, [box], ServiceRun(is_up=service.up, is_paused=service.is_paused), registration.process
                 )
@@ -189,9 +189,9 @@ class ServiceStalls:
                 continue
             is_here = entry.is_on(client.box.declared_host)
             if is_here or not (snapshot.guest or NodePresence(client, entry.host).runs):
-                boxes = [Mailbox(client, handle)]
+                boxes = [SessionMailbox(client, handle)]
                 if is_here and self._recipients.instances.knows(entry.instance):
-                    boxes.append(Mailbox(self._clients[RecipientKind.INSTANCE], entry.instance))
+                    boxes.append(SessionMailbox(self._clients[RecipientKind.INSTANCE], entry.instance))
                 yield _Found(handle, boxes, run, entry.slot)
 
 
@@ -243,7 +243,7 @@ def _modified_at(path: str) -> float:
         return 0.0
 
 
-def _read_requests(box: Mailbox, now: float) -> tuple[int, list[_Request]]:
+def _read_requests(box: SessionMailbox, now: float) -> tuple[int, list[_Request]]:
     """Return the number of a mailbox's lines that are read or finished, and its unfinished requests."""
     running: Sequence[shown_replies.LineSpan] = ()
     with UnlockedMailbox(box.client.folder, box.key) as mailbox:

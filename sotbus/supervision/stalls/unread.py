@@ -23,7 +23,7 @@ from sotbus.wire.stored_message import StoredMessage
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from sotbus.client.session.mail import Mailbox
+    from sotbus.client.session.mail import SessionMailbox
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.sessions.successors import Successors
     from sotbus.supervision.expect.table import ExpectationTable
@@ -105,7 +105,7 @@ class UnreadReader:
         self._jobs = jobs
         self._clock = clock
 
-    def read(self, session: RegisteredSession, boxes: Iterable[Mailbox], *, with_all_replies: bool) -> Unread:
+    def read(self, session: RegisteredSession, boxes: Iterable[SessionMailbox], *, with_all_replies: bool) -> Unread:
         """Summarize a session's unread mail in these mailboxes; see :func:`read_unread`. This blocks."""
         name = str(session.instance)
         this_node = self._receipts.node
@@ -126,7 +126,7 @@ class UnreadReader:
 
 
 def read_unread(
-    boxes: Iterable[Mailbox],
+    boxes: Iterable[SessionMailbox],
     is_awaited: Callable[[StoredMessage], bool],
     was_passed: Callable[[str], bool] | None,
     now_s: float,
@@ -199,7 +199,7 @@ def filed_at(stamp: str) -> float:
         return 1.0
 
 
-def _waking_letters(box: Mailbox, now: str, was_passed: Callable[[str], bool] | None) -> Iterator[_Letter]:
+def _waking_letters(box: SessionMailbox, now: str, was_passed: Callable[[str], bool] | None) -> Iterator[_Letter]:
     """Yield the unread messages that would still wake a session at ``now``, except those passed to a successor."""
     with UnlockedMailbox(box.client.folder, box.key) as mailbox:
         snapshot = mailbox.unread()

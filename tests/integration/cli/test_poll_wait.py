@@ -18,7 +18,7 @@ from support.world import ENTRY, World, until
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.cli.watch import wait_for_mail
 from sotbus.client.session.join import join
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.client.session.outbox import Outbox
 from sotbus.client.watch import MailWatch
 from sotbus.errors import NotJoined
@@ -66,7 +66,7 @@ async def when_waiting(
     found: list[list[bytes] | None] = []
 
     async def run() -> None:
-        several = await wait_for_mail([Mailbox(world.client("b"), "b")], wait_s)
+        several = await wait_for_mail([SessionMailbox(world.client("b"), "b")], wait_s)
         found.append(several[0].lines if several else None)
 
     async with trio.open_nursery() as nursery:

@@ -20,7 +20,7 @@ from support.world import World
 from sotbus.cli.watch import follow, report_silence
 from sotbus.client import watch as mailwatch
 from sotbus.client.session.join import join
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.client.session.outbox import Outbox
 from sotbus.client.watch import MailWatch
 from sotbus.errors import SotbusError
@@ -39,7 +39,9 @@ def inbox(world: World) -> Path:
 
 
 def watch_of(world: World, handles: str = "b") -> MailWatch:
-    return MailWatch([Mailbox(world.client("b"), handle) for handle in handles], Worker(trio.CapacityLimiter(1), 5))
+    return MailWatch(
+        [SessionMailbox(world.client("b"), handle) for handle in handles], Worker(trio.CapacityLimiter(1), 5)
+    )
 
 
 def append(path: Path, data: bytes = b"x\n") -> None:
@@ -306,7 +308,7 @@ class Followed:
         self.texts: list[str] = []
         self.ready = trio.Event()
         self.client = world.client("b")
-        self._run = partial(follow, [Mailbox(self.client, "b")], self._show, unread=unread)
+        self._run = partial(follow, [SessionMailbox(self.client, "b")], self._show, unread=unread)
         waits: list[None] = []
         real = MailWatch.wait
 
@@ -425,7 +427,7 @@ async def test_following_an_unreadable_inbox_fails_with_the_reason(world: World,
     world.inbox("b").unlink()
     world.inbox("b").mkdir()
     with pytest.raises(SotbusError, match="cannot be read"):
-        await follow([Mailbox(world.client("b"), "b")], print)
+        await follow([SessionMailbox(world.client("b"), "b")], print)
 
 
 async def test_a_hung_file_system_is_reported_after_ten_seconds_and_on_recovery(

@@ -12,7 +12,7 @@ from sotbus.bus.blocking import MailboxReader
 from sotbus.bus.service_reader import ServiceReader
 from sotbus.bus.values import parse_message
 from sotbus.cli import poll_page
-from sotbus.client.session.mail import Mailbox, Mailboxes
+from sotbus.client.session.mail import Mailboxes, SessionMailbox
 from sotbus.client.state_folder import StateMail
 from sotbus.folder.mailbox import blocks, cursor, reader, shown_replies
 from sotbus.folder.mailbox.cursor import cksum
@@ -58,7 +58,7 @@ def test_a_page_of_a_backlog_is_taken_from_the_first_block(client, monkeypatch):
 
 
 def test_a_page_of_the_mcp_inbox_reads_little_more_than_it_shows(client, monkeypatch):
-    monkeypatch.setattr(mcp_mail, "own_mailboxes", lambda *_, **__: Mailboxes([Mailbox(client, "b")]))
+    monkeypatch.setattr(mcp_mail, "own_mailboxes", lambda *_, **__: Mailboxes([SessionMailbox(client, "b")]))
     (page, _), size = bytes_read(monkeypatch, lambda: mcp_mail.read(client))
     assert page["more"]
     room = OutputLimits().tool_page
@@ -70,7 +70,7 @@ def test_the_rest_of_a_message_that_was_just_read_is_found_at_once(client, world
     long = message.encode("a", "b", "a", "y" * 40_000, message.stamp())
     world.inbox("b").write_bytes(long + LINE * COUNT)
     reader.advance(client, "b", reader.look_at(client, "b", print).head([long[:-1]]))
-    monkeypatch.setattr(long_texts, "own_mailboxes", lambda _: Mailboxes([Mailbox(client, "b")]))
+    monkeypatch.setattr(long_texts, "own_mailboxes", lambda _: Mailboxes([SessionMailbox(client, "b")]))
     monkeypatch.setattr(long_texts, "subagent_mailboxes", lambda *_: [])
     wanted = parse_message(long[:-1], "")
     found, size = bytes_read(monkeypatch, lambda: long_texts.find(client, long_texts.fingerprint(wanted)))
@@ -139,7 +139,7 @@ def test_a_nearly_full_mailbox_is_counted_once_while_it_is_read(client, monkeypa
 
 
 def drain_iterator(client):
-    mailbox = MailboxReader(Mailbox(client, "b"))
+    mailbox = MailboxReader(SessionMailbox(client, "b"))
     mailbox.step()
     while mailbox.queue:
         yield [part.message.text for part in mailbox.queue]
@@ -149,7 +149,7 @@ def drain_iterator(client):
 
 
 def drain_service(client):
-    mailbox = ServiceReader(Mailbox(client, "b"))
+    mailbox = ServiceReader(SessionMailbox(client, "b"))
     mailbox.has_more = True
     while mailbox.has_more:
         mailbox.read_ahead()

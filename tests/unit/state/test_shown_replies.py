@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sotbus.client.session.mail import Mailbox, needs_attention
+from sotbus.client.session.mail import SessionMailbox, needs_attention
 from sotbus.client.state_folder import StateMail
 from sotbus.core.wake.backlog import read_backlog
 from sotbus.folder.lock.flock import LockTimeoutError
@@ -26,7 +26,7 @@ LONG_AGO = message.stamp(1e9)
 def box(world, tmp_path):
     folder = StateMail(DEFAULTS, str(tmp_path), "instance")
     folder.ensure()
-    return Mailbox(world.client("reader").with_folder(folder), "a")
+    return SessionMailbox(world.client("reader").with_folder(folder), "a")
 
 
 def file_reply(box, name, text="x"):

@@ -18,7 +18,7 @@ from sotbus.bus.feed.reader import BoxReader, SessionReader
 from sotbus.bus.feed.scope import Scope
 from sotbus.bus.feed.selection import NameMatcher
 from sotbus.bus.feed.sieve import ALL_LINES, FOLDED, find_since
-from sotbus.client.session.mail import Mailbox, Mailboxes
+from sotbus.client.session.mail import Mailboxes, SessionMailbox
 from sotbus.client.state_folder import StateMail
 from sotbus.plugin.catalog import DEFAULTS
 from sotbus.wire import message
@@ -141,7 +141,7 @@ def mail(world, monkeypatch):
     for number, key in enumerate(IDS[:2]):
         with open(folder.inbox(key), "wb") as file:
             file.writelines(write_line(chance, START_S + 2 * step + number) for step in range(40))
-    scope = Scope(Mailboxes([Mailbox(client, IDS[0])]), [Mailbox(client, IDS[1])])
+    scope = Scope(Mailboxes([SessionMailbox(client, IDS[0])]), [SessionMailbox(client, IDS[1])])
     box = BoxReader({"instance": client}, lambda _: None, pytest.fail)
     return SimpleNamespace(folder=folder, box=box, session=SessionReader(scope, print))
 

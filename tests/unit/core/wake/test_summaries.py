@@ -10,7 +10,7 @@ import pytest
 from support.world import MACHINE
 
 from sotbus.api import FlockManager
-from sotbus.client.session.mail import Mailbox
+from sotbus.client.session.mail import SessionMailbox
 from sotbus.client.session.states import PauseReason
 from sotbus.client.state_folder import StateMail
 from sotbus.core.wake import summaries as summaries_module
@@ -94,7 +94,7 @@ def box(request, world, tmp_path):
         folder = StateMail(DEFAULTS, str(tmp_path), "instance")
         folder.ensure()
         client = client.with_folder(folder)
-    return Mailbox(client, "a")
+    return SessionMailbox(client, "a")
 
 
 @pytest.fixture
@@ -201,7 +201,7 @@ def test_a_cursor_that_could_not_be_read_once_is_read_again(disk, box, monkeypat
 
 
 def test_a_mailbox_that_nobody_asks_about_is_forgotten(disk, box, monkeypatch):
-    other = Mailbox(box.client, "other")
+    other = SessionMailbox(box.client, "other")
     Path(other.path).touch()
     disk.check()
     for turns in (1, 2):

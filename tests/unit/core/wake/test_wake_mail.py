@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sotbus.client.session.mail import Mailbox, needs_attention
+from sotbus.client.session.mail import SessionMailbox, needs_attention
 from sotbus.client.state_folder import StateMail
 from sotbus.core.wake import changes as changes_module
 from sotbus.core.wake.backlog import read_backlog
@@ -40,7 +40,7 @@ def append(path, text="x", sender="b", **more):
 @pytest.mark.parametrize("seed", range(8))
 def test_the_running_summary_agrees_with_a_full_read(client, seed, monkeypatch):
     monkeypatch.setattr(blocks, "BLOCK_BYTES", 400)
-    chance, box, summary = random.Random(seed), Mailbox(client, "a"), None
+    chance, box, summary = random.Random(seed), SessionMailbox(client, "a"), None
     append(box.path)
     for step in range(80):
         with open(box.path, "rb") as file:
@@ -67,7 +67,7 @@ def test_the_running_summary_agrees_with_a_full_read(client, seed, monkeypatch):
 
 
 def test_mail_in_a_mailbox_that_has_shrunk_since_the_last_wake_is_new(client):
-    box = Mailbox(client, "a")
+    box = SessionMailbox(client, "a")
     for _ in range(3):
         append(box.path)
     woken = read_backlog(box, None)
@@ -79,7 +79,7 @@ def test_mail_in_a_mailbox_that_has_shrunk_since_the_last_wake_is_new(client):
 
 @pytest.mark.parametrize("more", [{"id": "m"}, {"quiet": True}, {"exp": message.stamp(NOW)}], ids=str)
 def test_one_more_message_costs_the_same_beside_a_long_backlog(client, more, monkeypatch):
-    box = Mailbox(client, "a")
+    box = SessionMailbox(client, "a")
     for _ in range(2000):
         append(box.path, **more)
     summary, read, pread = read_backlog(box, None), [], os.pread
@@ -96,7 +96,7 @@ def test_a_summary_that_follows_a_reader_equals_a_new_one(client, tmp_path, seed
     monkeypatch.setattr(blocks, "BLOCK_BYTES", 400)
     folder = StateMail(DEFAULTS, str(tmp_path), "instance")
     folder.ensure()
-    chance, box, summary = random.Random(seed), Mailbox(client.with_folder(folder), "a"), None
+    chance, box, summary = random.Random(seed), SessionMailbox(client.with_folder(folder), "a"), None
     for step in range(150):
         action = chance.choices(["append", "read", "mark", "forget"], [12, 3, 3, 0.2])[0]
         if action == "append":
@@ -119,7 +119,7 @@ def test_a_summary_that_follows_a_reader_equals_a_new_one(client, tmp_path, seed
 
 def test_a_long_backlog_is_not_read_again_while_its_reader_advances(client, monkeypatch):
     monkeypatch.setattr(blocks, "BLOCK_BYTES", 1000)
-    box = Mailbox(client, "a")
+    box = SessionMailbox(client, "a")
     for _ in range(2000):
         append(box.path, "x" * 100)
     summary, read, pread = read_backlog(box, None), [], os.pread
@@ -251,7 +251,7 @@ def test_a_write_without_an_event_is_found_by_the_sweep(client, monkeypatch):
 def test_the_running_summary_leaves_out_the_replies_that_ask_has_shown(client, tmp_path, seed):
     folder = StateMail(DEFAULTS, str(tmp_path), "instance")
     folder.ensure()
-    chance, box, summary = random.Random(seed), Mailbox(client.with_folder(folder), "a"), None
+    chance, box, summary = random.Random(seed), SessionMailbox(client.with_folder(folder), "a"), None
     unread = []
     for step in range(60):
         action = chance.choices(["reply", "mark", "poll"], [5, 6, 1])[0]
