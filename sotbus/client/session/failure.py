@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from sotbus.client.session.record import Record
-    from sotbus.client.session.record_parts import FailureRun
+    from sotbus.client.session.record_parts import FailedTurnRun
 
 
 class Recovery(StrEnum):
@@ -112,7 +112,7 @@ def is_in_attempt(record: Record) -> bool:
     return record.turn.activity == Activity.WORKING and record.turn.active_at > record.failure.at
 
 
-def catch_up(run: FailureRun, events: Iterable[TurnEvent]) -> bool:
+def catch_up(run: FailedTurnRun, events: Iterable[TurnEvent]) -> bool:
     """Add a transcript's new events to a run, and return whether a turn has failed among them.
 
     :param events: newest first. None is read beyond the first that ends a run.
@@ -129,7 +129,7 @@ def catch_up(run: FailureRun, events: Iterable[TurnEvent]) -> bool:
     return any(event.kind in ERRORS for event in new)
 
 
-def add_event(run: FailureRun, event: TurnEvent) -> None:
+def add_event(run: FailedTurnRun, event: TurnEvent) -> None:
     """Update a run of failed turns with one event."""
     if event.kind in RECOVERIES:
         run.end(event.at, has_work=event.kind == Recovery.OUTPUT)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from sotbus.client.session.conversation import conversation_uuid, format_uuid4, named_in
 from sotbus.client.session.record_parts import (
-    FailureRun,
+    FailedTurnRun,
     HookState,
     Lineage,
     MailProgress,
@@ -156,7 +156,7 @@ class Record:
     mail: MailProgress = field(default_factory=MailProgress)
     questions: ShownQuestions = field(default_factory=ShownQuestions)
     budget: WakeBudget = field(default_factory=WakeBudget)
-    failure: FailureRun = field(default_factory=FailureRun)
+    failure: FailedTurnRun = field(default_factory=FailedTurnRun)
 
     def flatten(self) -> dict[str, Any]:
         """Return the object that the record's file holds, with its keys in their stored order. Dicts are shared."""
@@ -324,7 +324,7 @@ class Record:
                 _member(PauseReason, stored["paused"]),
                 stored["paused_at"],
             ),
-            failure=FailureRun(
+            failure=FailedTurnRun(
                 _member(FailureKind, stored["failure"]),
                 stored["failed_since"],
                 stored["failed_at"],

@@ -401,7 +401,7 @@ class WakeBudget:
 
 
 @dataclass(eq=False, repr=False)
-class FailureRun:
+class FailedTurnRun:
     """The stored run of failed turns, if there is one. Read it with :mod:`.failure`, which checks its values."""
 
     kind: FailureKind = FailureKind.NONE
