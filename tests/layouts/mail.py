@@ -344,10 +344,11 @@ def person(sender, recipient, target, text):
 SPEND_BUDGET = """
 import os, sys, time
 from sotbus.client.session import record, states
+from sotbus.plugin.defaults import shared_files
 for path in record.paths_in(os.path.expanduser(sys.argv[1])):
-    if (found := record.read(path)) and found.instance == sys.argv[2]:
+    if (found := record.read(shared_files, path)) and found.instance == sys.argv[2]:
         found.budget.paused, found.budget.paused_at = states.PauseReason.SPENT, time.time()
-        record.write(path, found)
+        record.write(shared_files, path, found)
 """
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import threading
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import record as records
@@ -75,7 +75,7 @@ class Reconciler:
         self._latest: dict[tuple[str, ProcessId | None], tuple[str, Record]] = {}
         self._joined: dict[tuple[str, ProcessId | None], tuple[str, ...]] = {}
         self._listed_at = 0.0
-        self._find_reader = lru_cache(READERS)(records.RecordReader)
+        self._find_reader = lru_cache(READERS)(partial(records.RecordReader, shared_files))
 
     def joined_handles(self, session: RegisteredSession) -> tuple[str, ...]:
         """Return every handle that a session's record files have named, including handles that it has since lost.
