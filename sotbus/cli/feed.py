@@ -14,7 +14,7 @@ from sotbus.cli import caller, output
 from sotbus.cli.feed_printer import FeedPrinter
 from sotbus.cli.reading import DEFAULT_COUNT, MailView, choose_count, format_since
 from sotbus.cli.watchdog import watchdog
-from sotbus.client.own_boxes import Answer, list_boxes
+from sotbus.client.own_boxes import BoxAnswer, list_boxes
 from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import EX_FAILED
 from sotbus.machine import system
@@ -188,12 +188,12 @@ class Feed:
 
     def _report(self) -> None:
         """Print the other boxes' remarks, and say once that a box is missing or has returned."""
-        gone: list[Answer[FeedQuery]] = []
+        gone: list[BoxAnswer[FeedQuery]] = []
         for name, other in self._others.items():
             error = other.error
             if error is not None and name not in self._missing:
                 self._missing.add(name)
-                gone.append(Answer(other.box, error=error))
+                gone.append(BoxAnswer(other.box, error=error))
                 if other.has_refused:
                     self.view.problems.add(str(error))
             elif error is None and name in self._missing:

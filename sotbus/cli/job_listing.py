@@ -11,7 +11,7 @@ from sotbus.bus.jobs.source import JobKind
 from sotbus.cli import caller, layout, other_boxes, output
 from sotbus.cli.screen.needs import point_commands
 from sotbus.cli.watchdog import watchdog
-from sotbus.client.own_boxes import Answer, ask_box, ask_boxes, list_boxes
+from sotbus.client.own_boxes import BoxAnswer, ask_box, ask_boxes, list_boxes
 from sotbus.client.session.autostart import make_node_client
 from sotbus.client.session.other_hosts import list_other_hosts
 from sotbus.client.session.record import load_own_record
@@ -77,7 +77,7 @@ def _is_only_here(client: Client, ids: JobIds, selector: str) -> bool:
     return is_agent(client) or caller.has_named_box
 
 
-def _complete(node: NodeClient, request: JobsRequest, first: Answer[Jobs]) -> Answer[Jobs]:
+def _complete(node: NodeClient, request: JobsRequest, first: BoxAnswer[Jobs]) -> BoxAnswer[Jobs]:
     """Add a box's further pages to its first."""
     page = first.result
     if page is None:
@@ -92,8 +92,8 @@ def _complete(node: NodeClient, request: JobsRequest, first: Answer[Jobs]) -> An
             jobs += page.jobs
             omitted += page.omitted
     except SotbusError as error:
-        return Answer(first.box, error=error)
-    return Answer(first.box, Jobs(jobs=jobs, more=False, omitted=omitted))
+        return BoxAnswer(first.box, error=error)
+    return BoxAnswer(first.box, Jobs(jobs=jobs, more=False, omitted=omitted))
 
 
 def _as_json(ids: JobIds, listed: BoxJob) -> str:
@@ -107,7 +107,7 @@ def _as_json(ids: JobIds, listed: BoxJob) -> str:
     return json.dumps(fields)
 
 
-def _say_none(client: Client, answers: Sequence[Answer[Jobs]], *, is_narrowed: bool) -> str:
+def _say_none(client: Client, answers: Sequence[BoxAnswer[Jobs]], *, is_narrowed: bool) -> str:
     """Say that there are no jobs, and on which boxes if others may have some."""
     asked = [answer.box.box for answer in answers if not answer.error]
     if is_narrowed or len(asked) < len(answers) or list_other_hosts(client):

@@ -24,7 +24,7 @@ from sotbus.config import all_boxes, documents, editing, key_file, peers, peers_
 from sotbus.config import loader as configuration
 from sotbus.config.config_edit import DEFAULT
 from sotbus.config.loader import key_path
-from sotbus.config.peers import ADD, OVERSEE, Peer
+from sotbus.config.peers import ADD, Peer, Right
 from sotbus.config.pool_cards import require_removable
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
 from sotbus.folder.settings import Topology
@@ -422,7 +422,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.answer("roaming     an outage is not reported")
     elif given.roaming is False and here.complete(peer).roams:
         output.err(f"hint: {peer.name} still roams, since it has no ZeroMQ address; --address or --view ends that")
-    if OVERSEE in (given.allow or ()) and peer.is_dialled_over_ssh:
+    if Right.OVERSEE in (given.allow or ()) and peer.is_dialled_over_ssh:
         output.err(f"warning: whoever administers {peer.host} can now {oversight.EFFECT}")
     if peer.role == Role.LINKED and here.role() != Role.HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
@@ -513,7 +513,7 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
                 hint="your own box roams with --no-view, and is expected to be up with --view",
             )
     if not here.complete(peer).same_user:
-        if OVERSEE in (given.allow or ()):
+        if Right.OVERSEE in (given.allow or ()):
             raise oversight.not_own(peer.name, hint="if it is yours, add --same-user")
         if given.same_user is False:
             peer = oversight.revoke(peer)

@@ -15,7 +15,7 @@ from sotbus.wire.needs import NeedKind
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from sotbus.client.own_boxes import Answer
+    from sotbus.client.own_boxes import BoxAnswer
     from sotbus.client.session.client import Client
 
 ASK_S, WAIT_S = 0.5, 0.7
@@ -24,7 +24,7 @@ ASK_S, WAIT_S = 0.5, 0.7
 LISTED = 6
 
 
-def report_missing(answers: Iterable[Answer[Any]], prefix: str = "warning: not included") -> bool:
+def report_missing(answers: Iterable[BoxAnswer[Any]], prefix: str = "warning: not included") -> bool:
     """Print each box that gave no answer, with the remedy, and return whether there was any.
 
     Boxes that are missing for one reason, as behind a hub that is down, share a line.

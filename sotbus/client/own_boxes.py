@@ -21,7 +21,7 @@ AT_ONCE = 32
 """Maximum number of boxes that are asked at once. A hub serves at most 64 such requests of one peer."""
 
 
-class Answer(NamedTuple, Generic[R]):
+class BoxAnswer(NamedTuple, Generic[R]):
     """A box's result, or else the reason why it gave none."""
 
     box: OwnBox
@@ -47,14 +47,14 @@ def ask_box(node: NodeClient, box: OwnBox, request: Request[R]) -> R:
         raise SotbusError(f"{box.box} sent an invalid response ({error})") from None
 
 
-def ask_boxes(node: NodeClient, boxes: Sequence[OwnBox], request: Request[R]) -> list[Answer[R]]:
+def ask_boxes(node: NodeClient, boxes: Sequence[OwnBox], request: Request[R]) -> list[BoxAnswer[R]]:
     """Ask the boxes at once, and return their answers in the same order."""
 
-    def ask(box: OwnBox) -> Answer[R]:
+    def ask(box: OwnBox) -> BoxAnswer[R]:
         try:
-            return Answer(box, ask_box(node, box, request))
+            return BoxAnswer(box, ask_box(node, box, request))
         except SotbusError as error:
-            return Answer(box, error=error)
+            return BoxAnswer(box, error=error)
 
     if len(boxes) == 1:
         return [ask(boxes[0])]

@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from sotbus.client.node import NodeClient
-    from sotbus.client.own_boxes import Answer
+    from sotbus.client.own_boxes import BoxAnswer
     from sotbus.wire.oversight import OwnBox
     from sotbus.wire.results import Overview, SessionRow
     from sotbus.wire.show import SessionWords, Shown
 
-    OnMissing = Callable[[list[Answer[Shown]]], object]
+    OnMissing = Callable[[list[BoxAnswer[Shown]]], object]
 
 UNRESOLVED = (NotFound.code, Gone.code, Unavailable.code, NoLiveSession.code, NotHere.code)
 """The codes with which a send refuses a name that some box may still be able to describe."""

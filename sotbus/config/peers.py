@@ -20,6 +20,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
+from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
 from sotbus.config.key import Key, is_dotted, text
@@ -55,19 +56,30 @@ COUNTERPARTS: dict[str, tuple[Role, ...]] = {
 }
 """For each role that this node gives a peer, the roles that the peer may give this node in return."""
 
-SEND, REPLY, LIST, FORWARD, RELAYED = MAIL_RIGHTS = ("send", "reply", "list", "forward", "relayed")
-"""The rights to send, to reply and acknowledge, to list recipients, to have this node forward mail to a third node,
-and to relay mail from a third node.
-"""
 
-OVERSEE = "oversee"
-"""The right to see this box's feed, jobs, last words and dialogs, and to pause and resume its agents.
+class Right(StrEnum):
+    """A right that ``allow`` can grant a peer."""
 
-It has no effect without ``same_user``.
-"""
+    SEND = "send"
+    REPLY = "reply"
+    """To reply and acknowledge."""
+    LIST = "list"
+    """To list recipients."""
+    FORWARD = "forward"
+    """To have this node forward mail to a third node."""
+    RELAYED = "relayed"
+    """To relay mail from a third node."""
+    OVERSEE = "oversee"
+    """To see this box's feed, jobs, last words and dialogs, and to pause and resume its agents.
 
-RIGHTS = (*MAIL_RIGHTS, OVERSEE)
-"""The rights that ``allow`` can grant a peer."""
+    It has no effect without ``same_user``.
+    """
+
+
+RIGHTS = tuple(right.value for right in Right)
+"""The rights as the peers file spells them, in the order in which it lists them."""
+
+MAIL_RIGHTS = tuple(right for right in RIGHTS if right != Right.OVERSEE)
 
 ADD = "+"
 """The prefix of a list after ``keys trust --allow`` that adds to an entry's rights instead of replacing them."""
@@ -290,13 +302,13 @@ class Peer:
         """The seconds for which this node holds mail that cannot reach the peer; 0 if such mail fails at once."""
         return 0.0 if self.hold == NO_HOLD else duration_s(self.hold_time)
 
-    def may(self, right: str) -> bool:
-        """Return whether this node grants the peer a right, which is one of ``RIGHTS``."""
+    def may(self, right: Right) -> bool:
+        """Return whether this node grants the peer a right."""
         return right in (self.allow or ())
 
-    def with_rights(self, *rights: str) -> Peer:
+    def with_rights(self, *rights: Right) -> Peer:
         """Return a copy of this entry that also grants these rights."""
-        return replace(self, allow=tuple(right for right in RIGHTS if right in rights or self.may(right)))
+        return replace(self, allow=tuple(right.value for right in Right if right in rights or self.may(right)))
 
     def has_same_way(self, other: Peer) -> bool:
         """Return whether a connection that was made and authenticated for this entry also holds for another."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from sotbus.config import peers, peers_edit
-from sotbus.config.peers import OVERSEE, Peer
+from sotbus.config.peers import Peer, Right
 from sotbus.config.pool import card_path, members
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.folder.folder import SharedFiles
@@ -63,7 +63,7 @@ def trust_members(files: SharedFiles, config_folder: str, host: str) -> None:
 
 def _updated(old: Peer | None, card: Peer) -> Peer:
     if old is None:
-        return card.with_rights(OVERSEE)  # no card has it, so that an existing entry never gains it
+        return card.with_rights(Right.OVERSEE)  # no card has it, so that an existing entry never gains it
     if (old.role, card.role) != (Role.LINKED, Role.GUEST) and old.role != card.role:  # its rights were for another role
         return card
     kept = replace(old, role=card.role, view=False)

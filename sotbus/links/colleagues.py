@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.config.all_boxes import why_not_covered
-from sotbus.config.peers import FORWARD, RELAYED, SEND
+from sotbus.config.peers import Right
 from sotbus.errors import Refused
 from sotbus.links import rights
 from sotbus.machine.text import bounded
@@ -36,15 +36,15 @@ def admit(links: Links, peer: Peer, origin: str, request: PeerSend) -> bool:
     is_relayed = origin != peer.name
     if not (peer.all_boxes or request.all_boxes):
         if is_relayed:
-            rights.require(peer, RELAYED)
+            rights.require(peer, Right.RELAYED)
         return False
     refusal = _check_grant(links, peer, origin, request)
     if refusal is None:
         return True
-    if is_relayed and not peer.may(RELAYED):
+    if is_relayed and not peer.may(Right.RELAYED):
         raise refusal
     is_for_other_node = bool(parse(request.to).node)
-    if is_for_other_node and (is_relayed or not peer.may(FORWARD)):
+    if is_for_other_node and (is_relayed or not peer.may(Right.FORWARD)):
         raise refusal
     return False
 
@@ -96,7 +96,7 @@ def is_open_to(colleague: Peer, spoke: Peer, recipient: str) -> bool:
 
 def find_spoke(links: Links, user: str, colleague: Peer, address: Address) -> str:
     """Return the spoke of this hub to which a colleague's message goes. *Errors*: Refused, NotFound, UnknownNode."""
-    rights.require(colleague, SEND)
+    rights.require(colleague, Right.SEND)
     for spoke in covered_spokes(links, user):
         if spoke.is_called(address.node) and is_open_to(colleague, spoke, str(address.recipient)):
             return spoke.name
@@ -112,6 +112,6 @@ def choose_carrier(links: Links, node: str) -> str:
     """
     hub = links.colleague_for(node)
     granted = links.hellos.get(node, {}).get("allow")
-    if hub is None or (isinstance(granted, list) and RELAYED in granted):
+    if hub is None or (isinstance(granted, list) and Right.RELAYED in granted):
         return node
     return hub.name

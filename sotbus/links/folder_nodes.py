@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.config.peers import FORWARD
+from sotbus.config.peers import Right
 from sotbus.errors import Refused
 from sotbus.links import rights
 from sotbus.machine.text import bounded
@@ -38,7 +38,7 @@ async def relay(router: Router, peer: Peer, node: str, request: Request[R], boun
     if (nodes := router.nodes.select_own(node)) == [router.recipients.node]:
         _require(peer.role in (Role.HUB, Role.GUEST))
         return None
-    rights.require(peer, FORWARD)
+    rights.require(peer, Right.FORWARD)
     if len(nodes) != 1:
         raise UnknownNode(f"unknown node {bounded(node)}")
     other = router.links.peers[nodes[0]]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.config.peers import RELAYED, clash
+from sotbus.config.peers import Right, clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.folder.settings import Settings
 from sotbus.links import public
@@ -177,7 +177,7 @@ class Links:
         """Return whether a peer is connected, and nothing is known to keep its link from being used."""
         return bool(self.up.get(node)) and node not in self.greetings.problems
 
-    def may(self, node: str, right: str) -> bool:
+    def may(self, node: str, right: Right) -> bool:
         """Return whether this node grants a right to a peer."""
         return node in self.federated and self.federated[node].may(right)
 
@@ -226,7 +226,7 @@ class Links:
         is_spoke = self.hub is not None and self.hub == self.default_route
         if not (is_spoke and peer.is_colleague) or via in ("", origin):
             return False
-        return peer.name != via or not peer.may(RELAYED)
+        return peer.name != via or not peer.may(Right.RELAYED)
 
     def clash(self, node: str) -> str:
         """Describe how the roles (such as hub) that this node and a peer have configured for each other conflict.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.config.peers import LIST
+from sotbus.config.peers import Right
 from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.links import LIST_S
@@ -107,5 +107,5 @@ class NameExchange:
 
         async with trio.open_nursery() as nursery:
             for node, peer in self._links.federated.items():
-                if peer.same_user and peer.may(LIST) and peer.targets is None and self._links.is_up(node):
+                if peer.same_user and peer.may(Right.LIST) and peer.targets is None and self._links.is_up(node):
                     nursery.start_soon(tell, node)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.client.session.status import EndingKind
-from sotbus.config.peers import LIST
+from sotbus.config.peers import Right
 from sotbus.errors import NotHere, Refused, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.links.spoke_relay import other_spokes
@@ -96,7 +96,7 @@ class NameHints:
     def may_advise(self, node: str) -> bool:
         """Check whether a peer is this user's, and may list every recipient."""
         peer = self._router.links.peers.get(node)
-        return peer is not None and peer.same_user and peer.may(LIST) and peer.targets is None
+        return peer is not None and peer.same_user and peer.may(Right.LIST) and peer.targets is None
 
     def name_ended(self, error: SotbusError, to: str) -> None:
         """Say in an error whose ID it was, if that session has ended for good."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.config.peers import REPLY
+from sotbus.config.peers import Right
 from sotbus.errors import BadRequest, Busy, FilingFailed, NotHere, Refused, SotbusError
 from sotbus.links.links import WRITE_WAIT_S
 from sotbus.links.listing import is_kind
@@ -422,7 +422,7 @@ class Remote:
                 Fact(state=ReceiptState.UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent"), reason=reason)
             )
         here = await run_in_thread(partial(self._receipts.responses, crossing.indexed(), fresh=True), self._threads)
-        takes_ack = self._links.may(peer, REPLY) and all(fact.state != ReceiptState.ACKED for fact in here)
+        takes_ack = self._links.may(peer, Right.REPLY) and all(fact.state != ReceiptState.ACKED for fact in here)
         facts = [
             fact
             for fact in facts

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.config.peers import RELAYED, REPLY
+from sotbus.config.peers import Right
 from sotbus.folder.registry.entry import Entry
 from sotbus.machine.text import bounded
 from sotbus.wire.kinds import RecipientKind, Role
@@ -25,7 +25,7 @@ def why_no_reply(router: Router, new: Outgoing, sent: Dispatch) -> str:
     peer = new.hop.peer
     if peer in links.peers:
         if not isinstance(origin := new.fields.get("origin"), dict):
-            return f"{here} does not grant {peer} the right '{RELAYED}'"
+            return f"{here} does not grant {peer} the right '{Right.RELAYED}'"
         if links.way_back(peer, origin["node"]) is None:
             return f"{here} exchanges only mail for handles with {peer}"
     holder = Entry.find_or_empty(
@@ -38,9 +38,9 @@ def why_no_reply(router: Router, new: Outgoing, sent: Dispatch) -> str:
         return f"@{sent.mailbox} runs on {bounded(holder.host)}, and no link carries replies from there to {here}"
     if daemon := links.linked_daemons().get(taker := sent.taken_by or sent.node):
         return f"@{sent.mailbox} is on {bounded(daemon.host or taker)}, which runs sot-comm and drops message IDs"
-    if taker != HERE and not links.may(taker, REPLY):
+    if taker != HERE and not links.may(taker, Right.REPLY):
         if taker in links.federated:
-            return f"{here} does not grant {taker} the right '{REPLY}'"
+            return f"{here} does not grant {taker} the right '{Right.REPLY}'"
         return f"{here} exchanges only mail for handles with {bounded(taker)}"
     return sent.no_reply
 
@@ -50,6 +50,8 @@ def _takes_replies(router: Router, holder: Entry) -> bool:
     if router.links.awaits_peers:  # that box may have enrolled a moment ago
         return True
     return any(
-        peer.role in (Role.HUB, Role.GUEST) and peer.may(REPLY) and (holder.is_on(peer.host) or peer.may(RELAYED))
+        peer.role in (Role.HUB, Role.GUEST)
+        and peer.may(Right.REPLY)
+        and (holder.is_on(peer.host) or peer.may(Right.RELAYED))
         for peer in router.links.peers.values()
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sotbus.config.peers import MAX_NAME, OVERSEE, RELAYED
+from sotbus.config.peers import MAX_NAME, Right
 from sotbus.errors import BadRequest, Refused
 from sotbus.folder.registry.handles import is_handle
 from sotbus.links.listing import is_kind
@@ -29,28 +29,28 @@ PROOFS = {SenderKind.ANONYMOUS: (Proof.USER,), SenderKind.SERVICE: (Proof.PERSON
 """The proofs that a peer may give for these kinds of sender. Any other kind may have those of a subagent."""
 
 
-def require(peer: Peer, right: str) -> None:
+def require(peer: Peer, right: Right) -> None:
     """Raise Refused with the code ``op_denied`` unless the peer has this right."""
     if not peer.may(right):
         hint = f'ask its owner to add "{right}" to allow for {peer.name}'
-        if right == RELAYED and peer.is_colleague:
+        if right == Right.RELAYED and peer.is_colleague:
             hint = "to join all their boxes, both people must link their hubs with --all-boxes"
         raise Refused(f"it does not grant {peer.name} the right '{right}'", "op_denied", hint=hint)
 
 
 def may_oversee(peer: Peer) -> bool:
     """Check whether the person on a peer may see all mail, last words and dialogs here, and pause agents."""
-    return peer.same_user and peer.may(OVERSEE) and peer.targets is None
+    return peer.same_user and peer.may(Right.OVERSEE) and peer.targets is None
 
 
 def require_oversight(peer: Peer) -> None:
     """Raise Refused with the code ``op_denied`` unless :func:`may_oversee` is true."""
     if may_oversee(peer):
         return
-    if peer.same_user and peer.may(OVERSEE):
+    if peer.same_user and peer.may(Right.OVERSEE):
         hint = f"run \"sotbus keys trust {peer.name} --targets ''\" there"
         raise Refused(f"it limits {peer.name} to some targets", "op_denied", hint=hint)
-    error = Refused(f"it does not grant {peer.name} the right '{OVERSEE}'", "op_denied")
+    error = Refused(f"it does not grant {peer.name} the right '{Right.OVERSEE}'", "op_denied")
     error.subcode = subcodes.DIALS_ASKER if peer.is_dialled_over_ssh else subcodes.NO_OVERSIGHT
     raise error
 
@@ -86,7 +86,7 @@ def needs_record(guest: Peer, origin: str, peers: Mapping[str, Peer], here: str)
     A line in a shared inbox lets its recipient reply to the hub and its boxes. So a guest must not invent mail from
     them. It may name its own peers, which accept a reply only to what they have sent.
     """
-    if guest.is_called(origin) or guest.may(RELAYED):
+    if guest.is_called(origin) or guest.may(Right.RELAYED):
         return False
     return origin.lower() in {here.lower(), *(name.lower() for name, peer in peers.items() if peer.role != Role.PEER)}
 
@@ -97,7 +97,7 @@ def require_record(guest: Peer, origin: Mapping[str, Any], sent: Crossing | None
         raise Refused(
             f"the hub did not pass this message from {quoted(origin['node'])} to {guest.name}; nothing was filed",
             "op_denied",
-            hint=f"remove the direct link between those two boxes, or grant {guest.name} '{RELAYED}' on the hub",
+            hint=f"remove the direct link between those two boxes, or grant {guest.name} '{Right.RELAYED}' on the hub",
         )
 
 
@@ -185,7 +185,7 @@ def may_respond(
     is_node = may_select(crossing.node, sender.node) if is_selector else crossing.node == sender.node
     if peer.all_boxes and not peer.default_route:  # the selector was a full name
         is_node &= speaks
-    is_node |= crossing.kind in (RecipientKind.HANDLE, RecipientKind.REMOTE) and (speaks or peer.may(RELAYED))
+    is_node |= crossing.kind in (RecipientKind.HANDLE, RecipientKind.REMOTE) and (speaks or peer.may(Right.RELAYED))
     return crossing.peer == peer.name and is_node and crossing.was_for(got, str(sender.recipient))
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.config.peers import FORWARD, SEND
+from sotbus.config.peers import Right
 from sotbus.errors import BadHandle, BadRequest, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.handles import is_handle
@@ -308,7 +308,7 @@ class Router:
             raise Refused(f"{hop.peer} is no longer a peer of this node", "peer_rejected")
         if address.node and self.nodes.select(address.node, nicknames=False) != [self.recipients.node]:
             return ResolveResult(self._forward(address, peer, hop))
-        rights.require(peer, SEND)
+        rights.require(peer, Right.SEND)
         local = Address(address.recipient, self.recipients.node)
         labelled = await self.confirm_label(local, deadline)
         found, snapshot = await self._find_fresh(local, hop, deadline)
@@ -336,13 +336,13 @@ class Router:
 
     def _forward(self, address: Address, peer: Peer, hop: Hop) -> ResolvedTarget:
         """Choose the next node for a peer's message to another node. *Errors*: SotbusError."""
-        may_forward = peer.may(FORWARD) and not hop.forwarded
+        may_forward = peer.may(Right.FORWARD) and not hop.forwarded
         if hop.all_boxes and not may_forward:
             spoke = colleagues.find_spoke(self.links, self.recipients.own.user, peer, address)
             return remote(Address(address.recipient, spoke), spoke)
         if hop.forwarded:
             raise Refused("a message can be forwarded only once; nothing was sent", "no_forward")
-        rights.require(peer, FORWARD)
+        rights.require(peer, Right.FORWARD)
         far = self.nodes.explicit(address, forwarding=True)
         assert far is not None
         if peer.same_user:
@@ -363,7 +363,9 @@ class Router:
             spokes = colleagues.covered_spokes(self.links, self.recipients.own.user)
             may_forward = any(spoke.is_called(inbox.node) for spoke in spokes)
         else:
-            may_forward = peer.same_user and peer.may(FORWARD) and not hop.forwarded and not peer.is_called(inbox.node)
+            may_forward = (
+                peer.same_user and peer.may(Right.FORWARD) and not hop.forwarded and not peer.is_called(inbox.node)
+            )
         return self.nodes.explicit(inbox, forwarding=True) if may_forward else None
 
     def is_target(self, peer: Peer, kind: RecipientKind, key: str, snapshot: RegistrySnapshot) -> bool:

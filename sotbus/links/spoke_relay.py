@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
+from sotbus.config.peers import Right
 from sotbus.errors import Refused, SotbusError
 from sotbus.links import rights
 from sotbus.links.links import LIST_S
@@ -121,7 +121,7 @@ async def _check_takes_mail(links: Links, spoke: Peer, deadline: float) -> None:
     except SotbusError as error:
         raise Unavailable(failed(spoke.name, error).answer.detail) from error
     granted = hello.payload.get("allow")
-    for right in (LIST, SEND, RELAYED):
+    for right in (Right.LIST, Right.SEND, Right.RELAYED):
         if not isinstance(granted, list) or right not in granted:
             raise Unavailable(f"it does not grant its hub the right '{right}'")
 
@@ -131,8 +131,8 @@ def other_spokes(links: Links, caller: Peer) -> dict[str, Peer]:
 
     *Errors*: Refused unless it may see them.
     """
-    rights.require(caller, LIST)
-    rights.require(caller, FORWARD)
+    rights.require(caller, Right.LIST)
+    rights.require(caller, Right.FORWARD)
     spokes = {name: peer for name, peer in sorted(links.peers.items()) if peer.role in (Role.LINKED, Role.GUEST)}
     may_be_own = caller.same_user or links.here.startswith(f"{caller.user}.")
     if spokes.pop(caller.name, None) is None or not may_be_own:  # another user must not learn whether there are any
@@ -149,7 +149,7 @@ def lacking_options(peer: Peer) -> str:
     needed = {
         "--same-user": peer.same_user,
         "--default-route": peer.default_route or peer.role != Role.HUB,
-        f"--allow {SEND},{REPLY},{LIST},{FORWARD}": peer.is_federated or peer.role == Role.HUB,
+        f"--allow {Right.SEND},{Right.REPLY},{Right.LIST},{Right.FORWARD}": peer.is_federated or peer.role == Role.HUB,
     }
     return " ".join(option for option, is_set in needed.items() if not is_set)
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
-from sotbus.config.peers import LIST, RIGHTS
+from sotbus.config.peers import RIGHTS, Right
 from sotbus.errors import SotbusError
 from sotbus.links.advice import advise, needs_person
 from sotbus.machine.text import bounded, did_you_mean
@@ -236,7 +236,7 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
         same_user=peer.same_user,
         default_route=peer.default_route,
         in_view=peer.in_view,
-        blocks_bare_names=peer.in_view and (is_never_listed if trip_s is None else LIST not in (granted or ())),
+        blocks_bare_names=peer.in_view and (is_never_listed if trip_s is None else Right.LIST not in (granted or ())),
         clock_ahead_s=None if trip_s is None else _clock_ahead_s(hello, trip_s),
         all_boxes=peer.all_boxes,
         all_boxes_granted=hello.all_boxes,

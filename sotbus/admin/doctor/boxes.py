@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, RIGHTS, SEND
+from sotbus.config.peers import RIGHTS, Right
 from sotbus.wire.boxes import ContactOutcome
 from sotbus.wire.kinds import Role
 
@@ -52,10 +52,10 @@ SINGLE = "single"
 SAME_USER = " --same-user"
 
 NEEDED_FOR = {
-    SEND: "mail by address",
-    REPLY: "replies",
-    FORWARD: "mail by address to other spokes",
-    RELAYED: "mail by address from other spokes, and replies to their mail",
+    Right.SEND: "mail by address",
+    Right.REPLY: "replies",
+    Right.FORWARD: "mail by address to other spokes",
+    Right.RELAYED: "mail by address from other spokes, and replies to their mail",
 }
 """The kind of mail that each right allows, for the text of a finding."""
 
@@ -161,7 +161,7 @@ def _own_hub(boxes: Boxes, hub: BoxContact, spokes: Sequence[BoxVerdict]) -> Box
     if hub.report is not None:
         _check_filing(verdict, hub.report, None)
         if boxes.unlisted:
-            remedy = _trust(hub.node, boxes.own.node, [*(hub.granted or ()), LIST, FORWARD])
+            remedy = _trust(hub.node, boxes.own.node, [*(hub.granted or ()), Right.LIST, Right.FORWARD])
             verdict.add(BoxStatus.WARNING, f"its other spokes are not checked: {boxes.unlisted}", remedy)
     return verdict
 
@@ -194,7 +194,7 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
     elif (
         contact.outcome == ContactOutcome.WITHHELD and contact.granted is not None
     ):  # otherwise its rights get a finding
-        remedy = _trust(node, asker, [*contact.granted, LIST])
+        remedy = _trust(node, asker, [*contact.granted, Right.LIST])
         verdict.add(BoxStatus.WARNING, f"it does not report: {contact.detail}", remedy)
     if contact.clash:
         verdict.add(
@@ -259,13 +259,13 @@ def _check_rights(
     :param has_several: whether the hub has other spokes, whose mail it forwards.
     """
     verdict.replies = True
-    for end, other, through_hub in ((spoke, hub, RELAYED), (hub, spoke, FORWARD)):
-        needed = (SEND, REPLY, through_hub) if has_several else (SEND, REPLY)
+    for end, other, through_hub in ((spoke, hub, Right.RELAYED), (hub, spoke, Right.FORWARD)):
+        needed = (Right.SEND, Right.REPLY, through_hub) if has_several else (Right.SEND, Right.REPLY)
         if missing := [right for right in needed if right not in (end.grants or ())]:
-            stops_replies = REPLY in missing or RELAYED in missing
+            stops_replies = Right.REPLY in missing or Right.RELAYED in missing
             verdict.replies &= not stops_replies
             effects = "; ".join(f"'{right}' ({NEEDED_FOR[right]})" for right in missing)
-            granted = [*((LIST,) if end.grants is None else end.grants), *missing]
+            granted = [*((Right.LIST,) if end.grants is None else end.grants), *missing]
             more = "" if end.grants is not None else SAME_USER + " --default-route" * (has_several and end is spoke)
             remedy = _trust(end.node, other.node, granted, more)
             verdict.add(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sotbus.admin.link.facts import LinkFacts
 from sotbus.admin.link.planning import grant_command
-from sotbus.config.peers import FORWARD, RELAYED, SEND, Peer
+from sotbus.config.peers import Peer, Right
 from sotbus.errors import BadRequest
 
 
@@ -21,10 +21,10 @@ def check(sender: LinkFacts, home: LinkFacts, hub: LinkFacts | None, name: str, 
                 f"{sender.name} does not route mail for other nodes through {hub.name}; nothing was changed",
                 hint=f"run 'sotbus keys trust {hub.name} --default-route' on {sender.host}",
             )
-        _require(hub, sender, FORWARD)
+        _require(hub, sender, Right.FORWARD)
         last, relays = hub, True
     _require(last, home)
-    entry = _require(home, last, SEND, *([RELAYED] if relays else []))
+    entry = _require(home, last, Right.SEND, *([Right.RELAYED] if relays else []))
     if entry.targets is not None and name.lower() not in map(str.lower, entry.targets):
         raise BadRequest(
             f"{name} is not among the targets that {last.name} may reach on {home.name}; nothing was changed",
@@ -40,7 +40,7 @@ def not_own(node: str) -> BadRequest:
     )
 
 
-def _require(box: LinkFacts, other: LinkFacts, *rights: str) -> Peer:
+def _require(box: LinkFacts, other: LinkFacts, *rights: Right) -> Peer:
     """Return the entry for ``other`` on ``box``, which must be of the same user and grant these rights."""
     entry = box.entry_for(other)
     if entry is None or not entry.is_federated:

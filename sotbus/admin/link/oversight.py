@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from sotbus.config.peers import OVERSEE, Peer
+from sotbus.config.peers import Peer, Right
 from sotbus.errors import BadRequest
 from sotbus.wire.kinds import Role
 
 EFFECT = "read this box's mail, jobs, last words and dialogs, and pause its agents"
 
-BOTH_WAYS = f"new links grant '{OVERSEE}': from each host, you can read the others' mail and pause their agents"
+BOTH_WAYS = f"new links grant '{Right.OVERSEE}': from each host, you can read the others' mail and pause their agents"
 """The line in the plan of ``sotbus setup``, which links the hosts of a shared home."""
 
 
@@ -30,7 +30,7 @@ def decide(entry: Peer, old: Peer | None) -> Peer:
     :param old: the entry that it replaces.
     """
     if old is None:
-        return entry.with_rights(OVERSEE) if is_eligible(entry) else entry
+        return entry.with_rights(Right.OVERSEE) if is_eligible(entry) else entry
     is_newly_dialled = entry.is_dialled_over_ssh and not old.is_dialled_over_ssh
     return revoke(entry) if is_newly_dialled or not entry.same_user else entry
 
@@ -39,13 +39,13 @@ def revoke(entry: Peer) -> Peer:
     """Return an entry without the right."""
     if entry.allow is None:
         return entry
-    return replace(entry, allow=tuple(right for right in entry.allow if right != OVERSEE))
+    return replace(entry, allow=tuple(right for right in entry.allow if right != Right.OVERSEE))
 
 
 def not_own(node: str, hint: str) -> BadRequest:
     """Build the error for a grant to an entry without ``same_user``."""
     return BadRequest(
-        f"'{OVERSEE}' would let {node} {EFFECT}, so it is only for your own boxes; nothing was changed", hint=hint
+        f"'{Right.OVERSEE}' would let {node} {EFFECT}, so it is only for your own boxes; nothing was changed", hint=hint
     )
 
 
@@ -53,9 +53,9 @@ def describe(entry: Peer) -> Iterator[tuple[str, str]]:
     """Yield the plan's row for one of the user's own boxes."""
     if not entry.same_user:
         return
-    if entry.may(OVERSEE) and entry.targets is None:
+    if entry.may(Right.OVERSEE) and entry.targets is None:
         where = f"{entry.host}, or your boxes that oversee it" if entry.role == Role.HUB else entry.host
-        yield OVERSEE, f"from {where}, you can {EFFECT}"
+        yield Right.OVERSEE, f"from {where}, you can {EFFECT}"
         return
     why = "only ssh reaches it" if entry.is_dialled_over_ssh else "its entry keeps its rights"
-    yield OVERSEE, f"not granted, since {why}: {entry.host} cannot read this box's mail or pause its agents"
+    yield Right.OVERSEE, f"not granted, since {why}: {entry.host} cannot read this box's mail or pause its agents"

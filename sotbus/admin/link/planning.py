@@ -16,7 +16,7 @@ from sotbus.admin.link.folder_owner import late_server, other_locks
 from sotbus.config.config_edit import DEFAULT
 from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
-from sotbus.config.peers import FORWARD, LIST, MAX_NICKNAME, OVERSEE, RELAYED, REPLY, SEND, Peer
+from sotbus.config.peers import MAX_NICKNAME, Peer, Right
 from sotbus.errors import BadRequest
 from sotbus.wire.kinds import Role
 
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
     from sotbus.admin.link.transports import LinkTransport
 
 GRANTS: dict[str, tuple[str, ...]] = {
-    Role.HUB: (SEND, REPLY, LIST, RELAYED),
-    Role.LINKED: (SEND, REPLY, LIST, FORWARD),
-    Role.GUEST: (SEND, REPLY, LIST, FORWARD),
-    Role.PEER: (SEND, REPLY, LIST),
+    Role.HUB: (Right.SEND, Right.REPLY, Right.LIST, Right.RELAYED),
+    Role.LINKED: (Right.SEND, Right.REPLY, Right.LIST, Right.FORWARD),
+    Role.GUEST: (Right.SEND, Right.REPLY, Right.LIST, Right.FORWARD),
+    Role.PEER: (Right.SEND, Right.REPLY, Right.LIST),
 }
 """The rights that a node of each role gets in a new entry, besides ``oversee``; see :mod:`.oversight`."""
 
@@ -391,8 +391,8 @@ def _customized(entry: Peer, options: Options) -> Peer:
     if options.allow is not None:
         rights = GRANTS[entry.role]
         if oversight.is_eligible(entry):
-            rights = (*rights, OVERSEE)
-        elif OVERSEE in options.allow and not entry.same_user:
+            rights = (*rights, Right.OVERSEE)
+        elif Right.OVERSEE in options.allow and not entry.same_user:
             raise oversight.not_own(entry.name, hint=f"choose from {','.join(rights)}")
         if extra := [right for right in options.allow if right not in rights]:
             raise BadRequest(

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.client.node import NodeClient
-    from sotbus.client.own_boxes import Answer
+    from sotbus.client.own_boxes import BoxAnswer
     from sotbus.wire.results import Dismissal, Overview, PastMessage, Paused
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ class TopClient(Monitor):
         """Return the latest messages of this box, oldest first."""
         return await self._call(_read_feed)
 
-    async def pause(self, action: PauseAction, address: str = "") -> list[Answer[Paused]]:
+    async def pause(self, action: PauseAction, address: str = "") -> list[BoxAnswer[Paused]]:
         """Do ``pause`` or ``resume`` to one session, or without an address to all agents on the user's boxes."""
         if address:
             return await self._call(lambda node: change_one(node, action, address))

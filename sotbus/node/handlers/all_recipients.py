@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.config.all_boxes import why_not_covered
-from sotbus.config.peers import FORWARD, LIST
+from sotbus.config.peers import Right
 from sotbus.errors import Refused, SotbusError
 from sotbus.links import public, rights
 from sotbus.links.colleague_listing import fetch_page
@@ -45,7 +45,7 @@ class AllRecipients:
 
     async def answer(self, request: PeerAllRecipients, peer: Peer, bound_s: float) -> Recipients:
         """Return one page. *Errors*: Refused with ``op_denied``; those of the colleague's hub."""
-        rights.require(peer, LIST)
+        rights.require(peer, Right.LIST)
         if peer.same_user:
             return await self._ask_colleague(request, peer, bound_s)
         if not peer.all_boxes:
@@ -53,7 +53,7 @@ class AllRecipients:
         return await self._page_of_boxes(request, peer, trio.current_time() + bound_s * BOXES_SHARE)
 
     async def _ask_colleague(self, request: PeerAllRecipients, spoke: Peer, bound_s: float) -> Recipients:
-        rights.require(spoke, FORWARD)
+        rights.require(spoke, Right.FORWARD)
         if spoke.targets is not None:
             raise Refused(f"it limits {spoke.name} to some targets", "op_denied")
         if why := why_not_covered(spoke, self._user):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.config.peers import LIST
+from sotbus.config.peers import Right
 from sotbus.errors import Refused, SotbusError
 from sotbus.folder.lock import gate
 from sotbus.links import rights
@@ -130,7 +130,7 @@ class BoxService:
         peer = self._links.peers[caller.name]
         if not peer.same_user:
             raise Refused(f"it does not count {peer.name} as a node of the same user", "op_denied")
-        rights.require(peer, LIST)
+        rights.require(peer, Right.LIST)
         if work and peer.targets is not None:
             raise Refused(f"it limits {peer.name} to some targets", "op_denied")
         return peer

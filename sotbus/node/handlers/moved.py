@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.config.peers import SEND
+from sotbus.config.peers import Right
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.links import folder_nodes, rights
 from sotbus.machine.text import bounded
@@ -95,7 +95,7 @@ class MovedService:
     ) -> dict[str, Any]:
         """Perform a peer's request, or pass it on. *Errors*: Refused unless the comm folder shows such a move."""
         peer = self._links.peers[caller.name]
-        rights.require(peer, SEND)
+        rights.require(peer, Right.SEND)
         if (result := await folder_nodes.relay(self._router, peer, request.node, request, bound_s)) is not None:
             return result
         await in_thread(self._moves.update, bound_s, self._threads)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.config.peers import OVERSEE
+from sotbus.config.peers import Right
 from sotbus.errors import Refused, SotbusError
 from sotbus.links import rights
 from sotbus.links.listing import failed
@@ -135,11 +135,11 @@ class Oversight:
     def _not_granted(self, owner: str, asker: str, subcode: str) -> Refused:
         """Build the error for the entry that the node ``owner`` has for the node ``asker``."""
         box = self._needs.box_name(owner)
-        hint = _run(command_on(box, f"keys trust {asker} --allow +{OVERSEE}"))
+        hint = _run(command_on(box, f"keys trust {asker} --allow +{Right.OVERSEE}"))
         if subcode == subcodes.DIALS_ASKER:
             hint = f"a box that is reached over ssh does not get it; run the command on {box}"
         error = Refused(
-            f"{box} has not granted {self._needs.box_name(asker)} the right '{OVERSEE}'", "op_denied", hint=hint
+            f"{box} has not granted {self._needs.box_name(asker)} the right '{Right.OVERSEE}'", "op_denied", hint=hint
         )
         error.subcode = subcode
         return error

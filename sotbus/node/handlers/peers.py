@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
+from sotbus.config.peers import Right
 from sotbus.errors import BadRequest, Conflict, Refused, SotbusError
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.handles import is_handle
@@ -107,7 +107,7 @@ class PeerService:
     async def recipients(self, request: PeerRecipients, caller: Caller, bound_s: float) -> results.Recipients:
         """List the recipients that the peer is allowed to see: this node's, or those of one of its spokes."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
-        rights.require(peer, LIST)
+        rights.require(peer, Right.LIST)
         if not request.to:
             selected = Filter(request.status, request.name, down=request.down, topic=request.topic)
             if request.node:
@@ -189,7 +189,7 @@ class PeerService:
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
             new.id, new.assigned_id = (message_id, None) if request.once else (None, message_id)
             new.is_first = request.first and message_id not in self._receipts.recent
-            new.describe = request.describe and peer.may(LIST)
+            new.describe = request.describe and peer.may(Right.LIST)
             new.peer_charge = caller.peer_charge
             if (onward := await self._passing_on.turn_back(new)) is not None:
                 return await self._reply_for_person(onward)
@@ -260,14 +260,14 @@ class PeerService:
         Paths of local files are removed from the receipt.
         """
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
-        rights.require(peer, REPLY if peer.may(REPLY) else SEND)
+        rights.require(peer, Right.REPLY if peer.may(Right.REPLY) else Right.SEND)
         given = _fields(request.sotbus, "id")
         origin = given["origin"]  # its ID is only compared with the message's, so it is not parsed
         sender = Sender(
             origin["kind"], Name(origin["id"]), rights.origin_node(origin, peer, self._node), is_remote=True
         )
         passed_on = await in_thread(partial(self._receipts.crossings.on_link, given["id"]), bound_s, self._threads)
-        with_recipient = request.recipient and peer.may(LIST)
+        with_recipient = request.recipient and peer.may(Right.LIST)
         if passed_on is not None and passed_on.via == peer.name and sender.has_sent(passed_on.indexed()):
             receipt = await self._remote.receipt(
                 passed_on, deadline - GRACE_S, with_recipient=with_recipient, withdraw=request.withdraw
@@ -279,7 +279,7 @@ class PeerService:
         def work() -> results.Receipt | None:
             entry = self._messages.find(given["id"])
             is_from_peer = (
-                sender.node == peer.name or peer.may(RELAYED) or (entry is not None and entry.via == peer.name)
+                sender.node == peer.name or peer.may(Right.RELAYED) or (entry is not None and entry.via == peer.name)
             )
             is_own = entry is None or sender.has_sent(entry)  # do not reveal that another sender's message exists
             if not (is_from_peer and is_own):
@@ -302,7 +302,7 @@ class PeerService:
     async def holder(self, request: PeerHolder, caller: Caller, bound_s: float) -> results.RecipientState:
         """Describe the recipient of a message that another node of this comm folder has filed for a handle."""
         peer = self._links.peers[caller.name]
-        rights.require(peer, LIST)
+        rights.require(peer, Right.LIST)
         if (found := await folder_nodes.relay(self._router, peer, request.node, request, bound_s)) is not None:
             return found
         find = partial(self._messages.find_for_handle, request.handle, request.id)
@@ -323,7 +323,7 @@ class PeerService:
 
         *Errors*: Refused unless the original was addressed to ``sender``.
         """
-        rights.require(peer, REPLY)
+        rights.require(peer, Right.REPLY)
         got, bound_s, peers = response.got, deadline - trio.current_time(), self._links.peers
         sent = await in_thread(partial(self._receipts.crossings.on_link, link_id), bound_s, self._threads)
         speaks = peer.all_boxes and self._links.speaks_for(peer, sender.node)
@@ -333,13 +333,15 @@ class PeerService:
         snapshot = await self._router.snapshot(deadline)
         is_shared = snapshot.guest or not Entry.find_or_empty(snapshot.agents, got).is_on(self._router.host)
         is_from_guest = peer.role == Role.GUEST and not snapshot.guest
-        if (is_from_guest or (peer.role == Role.HUB and is_shared)) and (sender.node == peer.name or peer.may(RELAYED)):
+        if (is_from_guest or (peer.role == Role.HUB and is_shared)) and (
+            sender.node == peer.name or peer.may(Right.RELAYED)
+        ):
             entry = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)
             if entry is not None and (entry.node == self._node or is_from_guest):
                 return entry
         if sent is None and response.asker and is_handle(got) and sender.node == peer.name:
             asker = parse(response.asker)
-            if peer.may(FORWARD) and rights.may_share_folder(peer, peers.get(asker.node)):  # its node looks there
+            if peer.may(Right.FORWARD) and rights.may_share_folder(peer, peers.get(asker.node)):  # its node looks there
                 return Indexed(
                     link_id, RecipientKind.REMOTE, got, 0, 0, link_id, "", str(asker.recipient), asker.node, "", "", ""
                 )

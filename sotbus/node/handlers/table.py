@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-from sotbus.config.peers import RELAYED
+from sotbus.config.peers import Right
 from sotbus.core.send.admission import is_other_users_peer
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
 from sotbus.folder.registry.handles import is_handle
@@ -225,7 +225,7 @@ class NodeService:
         return results.Filed(no_reply=why) if why else results.Filed()
 
     def _relays(self, peer: str, node: str) -> bool:
-        return self.links.may(peer, RELAYED) and node.lower() != self.name.lower()
+        return self.links.may(peer, Right.RELAYED) and node.lower() != self.name.lower()
 
     async def hello(self, request: ops.HelloRequest, caller: Caller, _: float) -> results.Hello:
         """Answer a peer's hello with the role and rights that this node gives it."""

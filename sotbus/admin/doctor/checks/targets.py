@@ -15,7 +15,7 @@ from sotbus.admin.doctor.check import Check, NotChecked, ok, warning
 from sotbus.client.session.mail import read_claim
 from sotbus.client.state_folder import find_state_folder
 from sotbus.config.all_boxes import apply_grants, why_not_covered
-from sotbus.config.peers import FORWARD
+from sotbus.config.peers import Right
 from sotbus.errors import SotbusError
 from sotbus.links.rights import as_known
 from sotbus.wire.address import UUID
@@ -113,7 +113,7 @@ class TargetFinder:
 
     def _check_on_spoke(self, peer: Peer, target: str, name: str, spoke: Peer) -> TargetFault | None:
         """Check a target without a box, whose name only a spoke has."""
-        if peer.may(FORWARD):  # its targets only limit what it lists, on any box
+        if peer.may(Right.FORWARD):  # its targets only limit what it lists, on any box
             return None
         if why := self._why_closed(peer, spoke):
             return TargetFault(target, f"it is on {spoke.host}, and {why}")
@@ -131,7 +131,7 @@ class TargetFinder:
 
     def _why_closed(self, peer: Peer, spoke: Peer) -> str:
         """Return why no target lets a peer reach a spoke, or ``""``."""
-        if peer.may(FORWARD):
+        if peer.may(Right.FORWARD):
             return ""
         if peer.name not in self._colleagues:
             return "only a link with --all-boxes covers a spoke"

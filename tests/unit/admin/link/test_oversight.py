@@ -8,7 +8,7 @@ from sotbus.admin.link import planning, report
 from sotbus.admin.link.facts import LinkFacts
 from sotbus.admin.link.planning import DialRoute, Options
 from sotbus.admin.link.transports import LinkTransport
-from sotbus.config.peers import OVERSEE
+from sotbus.config.peers import Right
 from sotbus.errors import BadRequest
 from sotbus.protocols import LinkMethod
 
@@ -36,7 +36,7 @@ def link_without_the_right(desk=DESK, gpu=GPU):
 
 
 def granted(changes):
-    return [change.entry.may(OVERSEE) for change in changes]
+    return [change.entry.may(Right.OVERSEE) for change in changes]
 
 
 @pytest.mark.parametrize("options", [{}, {"same_folder": True}, {"roaming": True}])
@@ -56,18 +56,18 @@ def test_own_boxes_oversee_each_other(options):
 )
 def test_a_box_that_only_ssh_reaches_does_not_oversee_the_box_that_dials(boxes):
     assert granted(plan(*boxes, over_ssh=True)) == [False, True]
-    with pytest.raises(BadRequest, match=OVERSEE):
-        plan(*boxes, over_ssh=True, allow=("send", OVERSEE))
+    with pytest.raises(BadRequest, match=Right.OVERSEE):
+        plan(*boxes, over_ssh=True, allow=("send", Right.OVERSEE))
 
 
 def test_linking_again_adds_the_right_only_with_allow():
     assert granted(plan(*link_without_the_right())) == [False, False]
-    assert granted(plan(*link_without_the_right(), allow=("send", OVERSEE))) == [True, False]
+    assert granted(plan(*link_without_the_right(), allow=("send", Right.OVERSEE))) == [True, False]
 
 
 def test_linking_again_keeps_a_grant_to_a_box_that_ssh_reaches():
     changes = zip((DESK, GPU), plan(over_ssh=True), strict=True)
-    boxes = [replace(box, peers=(change.entry.with_rights(OVERSEE),)) for box, change in changes]
+    boxes = [replace(box, peers=(change.entry.with_rights(Right.OVERSEE),)) for box, change in changes]
     assert granted(plan(*boxes, over_ssh=True)) == [True, True]
 
 
@@ -112,12 +112,12 @@ def test_an_entry_without_rights_gets_those_of_the_option_allow():
 
 
 def test_a_narrowed_entry_keeps_it():
-    assert granted(plan(*link(allow=("list", OVERSEE)))) == [True, True]
+    assert granted(plan(*link(allow=("list", Right.OVERSEE)))) == [True, True]
 
 
 def test_the_option_allow_decides_for_this_box():
     assert granted(plan(allow=("send",))) == [False, True]
-    assert granted(plan(allow=("send", OVERSEE))) == [True, True]
+    assert granted(plan(allow=("send", Right.OVERSEE))) == [True, True]
 
 
 def test_a_colleague_never_gets_it():
@@ -125,7 +125,7 @@ def test_a_colleague_never_gets_it():
     assert granted(plan(peer=True)) == [False, False]
     assert granted(plan(*own_peers, peer=True)) == [False, False]
     with pytest.raises(BadRequest, match="only for your own boxes"):
-        plan(peer=True, allow=(OVERSEE,))
+        plan(peer=True, allow=(Right.OVERSEE,))
 
 
 def test_an_invitation_never_grants_it():
@@ -136,7 +136,7 @@ def test_an_invitation_never_grants_it():
 
 def test_the_plan_says_whether_an_own_box_gets_it():
     def rows(box, change):
-        return [line for line in report.describe(box, change, "") if line.split()[0] == OVERSEE]
+        return [line for line in report.describe(box, change, "") if line.split()[0] == Right.OVERSEE]
 
     dialling, dialled = plan(over_ssh=True)
     (withheld,) = rows(DESK, dialling)
