@@ -8,7 +8,7 @@ from sotbus.cli.context import open_caller
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.message_text import read_note
 from sotbus.client.session.autostart import make_node_client
-from sotbus.wire.operations import AckRequest
+from sotbus.wire.session_operations import AckRequest
 
 if TYPE_CHECKING:
     from argparse import Namespace

@@ -375,7 +375,7 @@ def _acknowledge(client: Client, message_ids: list[str]) -> None:
     *Errors*: Refused if the request fails. The messages stay marked as read, so no later poll shows them again.
     """
     from sotbus.client.session.autostart import make_node_client
-    from sotbus.wire.operations import AckRequest
+    from sotbus.wire.session_operations import AckRequest
 
     try:
         make_node_client(client).call(AckRequest(message_ids))

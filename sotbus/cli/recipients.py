@@ -14,7 +14,7 @@ from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import PERSON, ListStatus, recipient_kind, recipient_status, with_handles
-from sotbus.wire.results import Listed
+from sotbus.wire.recipients import Listed
 
 if TYPE_CHECKING:
     from argparse import Namespace

@@ -272,8 +272,7 @@ class NodeClient:
     ) -> Recipients:
         """List the recipients, joining all pages of :class:`RecipientsRequest`. *Errors*: as :meth:`call`."""
         from sotbus.wire.listing import Filter
-        from sotbus.wire.operations import RecipientsRequest
-        from sotbus.wire.results import Recipients
+        from sotbus.wire.recipients import Recipients, RecipientsRequest
 
         if topic:
             from sotbus.wire.topics import read_topic

@@ -14,9 +14,17 @@ from sotbus.wire.actions import Boundary, Farewell, MuteAction, PauseAction, Ser
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.message import check_sender
 from sotbus.wire.message_fields import check_fields
+from sotbus.wire.recipients import RecipientsRequest as RecipientsRequest
 from sotbus.wire.sending import DescribeRequest as DescribeRequest
 from sotbus.wire.sending import NameRequest as NameRequest
 from sotbus.wire.sending import SendRequest as SendRequest
+from sotbus.wire.session_operations import AckRequest as AckRequest
+from sotbus.wire.session_operations import JoinRequest as JoinRequest
+from sotbus.wire.session_operations import ProcessRequest as ProcessRequest
+from sotbus.wire.session_operations import RegisterRequest as RegisterRequest
+from sotbus.wire.session_operations import RowRequest as RowRequest
+from sotbus.wire.session_operations import SyncRequest as SyncRequest
+from sotbus.wire.session_operations import WaitRequest as WaitRequest
 
 NOTICE = "agent.send"
 """The name of the operation that sends a notification to people. It takes any payload and is never stored as mail."""
@@ -111,53 +119,6 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
         return replace(self, more={key: value for key, value in self.more.items() if key not in ("origin", "notice")})
 
 
-class JoinRequest(Request[Result], op="agent.join", for_agents=False):
-    """A request to assign a handle to a session, or only to check that the handle is free.
-
-    The session must be one whose process the node watches (see :class:`RowRequest`). sot-comm calls such a session a
-    row.
-
-    :param workspace_id: the node's ID for that session, or ``""`` to only check the handle.
-    :param own_row: the caller's own ``workspace_id``, for the check. A handle that the caller already holds counts as
-        free.
-    """
-
-    workspace_id: str
-    handle: str
-    own_row: str = ""
-
-    @classmethod
-    def read(cls, payload: Mapping[str, Any]) -> "JoinRequest":
-        """Parse a request's payload. *Errors*: BadRequest."""
-        workspace_id, handle = payload.get("workspace_id"), payload.get("handle")
-        if not isinstance(workspace_id, str) or not isinstance(handle, str):
-            raise BadRequest("agent.join: 'workspace_id' and 'handle' must be strings")
-        more = payload.get("sotbus")
-        own_row = more.get("row") if isinstance(more, dict) else None
-        return cls(workspace_id, handle, own_row if isinstance(own_row, str) else "")
-
-    def payload(self) -> dict[str, Any]:
-        """Return the payload to send.
-
-        ``own_row`` is sent under the key ``sotbus``, which other implementations of the sot-comm protocol ignore.
-        """
-        payload: dict[str, Any] = {"workspace_id": self.workspace_id, "handle": self.handle}
-        if self.own_row:
-            payload["sotbus"] = {"row": self.own_row}
-        return payload
-
-
-class RowRequest(Request[results.Row], op="sotbus.row", for_agents=False):
-    """A request that the node watch a local process, and keep its session's handle live until the process exits.
-
-    ``start`` is the start time of process ``pid``, in clock ticks. The result has ``workspace_id``, the node's ID for
-    the session. The sot-comm specification calls such a session a row.
-    """
-
-    pid: int
-    start: int
-
-
 class StatusRequest(Request[results.DaemonStatus], op="sotbus.status", for_agents=False):
     """A request for the node's status, for ``sotbus node``."""
 
@@ -204,40 +165,6 @@ class HistoryRequest(Request[results.HistoryPage], op="history"):
     """A request for the latest messages to and from a session on this machine. It marks nothing as read."""
 
     address: str
-
-
-class RegisterRequest(Request[results.Registered], op="register"):
-    """A request to register the caller's session with the node.
-
-    The session lasts as long as one process, identified by ``pid`` and its start time ``start``. That process must be
-    the caller, or an ancestor or descendant of the caller. By default it is the nearest ancestor that is an agent
-    program. An omitted ``label`` or ``handle`` is left unchanged.
-    """
-
-    harness: str = ""
-    conversation: str = ""
-    label: str | None = None
-    handle: str | None = None
-    cwd: str = ""
-    pid: int = 0
-    start: int = 0
-
-
-class SyncRequest(Request[Result], op="sync"):
-    """A request that the node read a session's record file now, instead of at its next periodic check.
-
-    In that file, a session keeps its own ID, handles and activity. ``key`` identifies the file.
-    """
-
-    key: str
-
-
-class ProcessRequest(Request[results.ProcessState], op="process"):
-    """A request to check whether a process of this host runs, from a caller that cannot see its PID namespace."""
-
-    pid: int
-    start: int
-    pidns: str
 
 
 class ReleaseRequest(Request[Result], op="release"):
@@ -322,24 +249,6 @@ class CancelHeldRequest(Request[results.HeldPage], op="cancel_held"):
         return True
 
 
-class RecipientsRequest(Request[results.Recipients], op="recipients"):
-    """A request to list recipients, omitting the first ``skip`` of them.
-
-    If ``node`` is given, only the recipients on the matching nodes are listed. The other fields filter the list, as
-    described in :class:`sotbus.wire.listing.Filter`.
-    """
-
-    skip: int = 0
-    node: str = ""
-    status: str = ""
-    name: str = ""
-    down: bool = False
-    topic: str = ""
-
-    def may_cross(self) -> bool:
-        return True
-
-
 class ResolveRequest(Request[results.Resolved], op="resolve"):
     """A request to resolve an address to its recipient, without sending anything."""
 
@@ -360,14 +269,6 @@ class MessageRequest(Request[results.Receipt], op="message"):
     id: str
     sender: str | None = None
     withdraw: bool = False
-    child: str = ""
-
-
-class AckRequest(Request[results.Acknowledged], op="ack"):
-    """A request to acknowledge received messages, all or none, as the caller or as its subagent ``child``."""
-
-    ids: list[str]
-    note: str = ""
     child: str = ""
 
 
@@ -429,13 +330,6 @@ class DismissRequest(Request[results.Dismissal], op="dismiss"):
     """A request to take the stall of this name off the list of what needs the person."""
 
     name: str
-
-
-class WaitRequest(Request[results.Woken], op="wait"):
-    """A request that waits until the caller's session should be woken.
-
-    The node also answers if a newer such request replaces this one, or if the session or the node ends.
-    """
 
 
 class PauseRequest(Request[results.Paused], op="pause"):

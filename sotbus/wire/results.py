@@ -1,20 +1,28 @@
 """The results of node operations (docs/protocol.md). The MCP and OpenAPI schemas are derived from these classes."""
 
-from enum import StrEnum
 from typing import Any
 
 from sotbus.machine.text import ago, counted
 from sotbus.wire.fields import Result
 from sotbus.wire.kinds import RecipientKind, Role
-from sotbus.wire.link_states import LinkCause, LinkState, LinkWay, QueryStatus
+from sotbus.wire.link_states import LinkCause, LinkState, LinkWay
 from sotbus.wire.needs import NeedKind
 from sotbus.wire.notices import NoticeState
 from sotbus.wire.receipts import ReceiptState, RequestStage, ReturnReason
+from sotbus.wire.recipients import Listed as Listed
+from sotbus.wire.recipients import NodeAnswer as NodeAnswer
+from sotbus.wire.recipients import Recipients as Recipients
 from sotbus.wire.sending import Addressed as Addressed
 from sotbus.wire.sending import NameCheck as NameCheck
 from sotbus.wire.sending import RecipientNote as RecipientNote
 from sotbus.wire.sending import SendResult as SendResult
 from sotbus.wire.sending import SessionStatus as SessionStatus
+from sotbus.wire.session_operations import Acknowledged as Acknowledged
+from sotbus.wire.session_operations import ProcessState as ProcessState
+from sotbus.wire.session_operations import Registered as Registered
+from sotbus.wire.session_operations import Row as Row
+from sotbus.wire.session_operations import WaitEnd as WaitEnd
+from sotbus.wire.session_operations import Woken as Woken
 
 HELD, RETURNED = "held", "returned"
 """The states of a message that waits on its sender's node for another node, and of one that has stopped waiting.
@@ -125,10 +133,6 @@ class PeerStatus(Result):
 
 class Peers(Result):
     peers: list[PeerStatus]
-
-
-class Row(Result):
-    workspace_id: str
 
 
 class MailboxStatus(Result):
@@ -292,16 +296,7 @@ class Wakes(Result):
     sessions: list[WakeCheck]
 
 
-class WaitEnd(StrEnum):
-    """The reason why a watcher's wait has ended."""
-
-    WOKEN = "woken"  # mail has arrived
-    REPLACED = "replaced"  # by a newer watcher
-    ENDED = "ended"  # the session or the node
-
-
-class Woken(Result):
-    why: WaitEnd
+# the session or the node
 
 
 class Dismissal(Result):
@@ -323,17 +318,6 @@ class Paused(Result):
     sessions: list[str]
     other_hosts: list[str] = []
     stopped_after: str = ""
-
-
-class Registered(Result):
-    id: str
-    address: str
-
-
-class ProcessState(Result):
-    """Whether a process is running. ``runs`` is None if the node cannot see its PID namespace."""
-
-    runs: bool | None = None
 
 
 class Bound(Result):
@@ -358,62 +342,6 @@ class Filed(Result):
     no_reply: str = ""
 
 
-class Listed(Addressed):
-    """An entry in a list of recipients: a session, subagent, service or handle.
-
-    If the entry is a handle, ``instance`` is the ID of the session that holds it. ``parked`` is true for a closed
-    conversation that can be resumed. ``project`` names the folder in which the session runs, or last ran.
-    ``was`` is the last handle of a closed conversation, which only its own user sees. If ``label`` is private too,
-    other users see ``public_label`` in its place.
-
-    ``to`` is the shortest address that resolves to the recipient, and is the same for a session and its handles.
-    ``harness`` is the agent program, ``state`` what the session is doing, and ``summary`` its own description of that.
-
-    ``topics`` are those of a running session or of a service. A handle has ``host`` if its session is on another host
-    of the comm folder. A session has ``handle`` if its node is a guest, which lists no handles.
-    """
-
-    to: str = ""
-    label: str
-    public_label: str | None = None
-    parked: bool
-    since: float = 0.0
-    busy: bool | None = None
-    unread: int = 0
-    unread_since: str = ""
-    instance: str = ""
-    project: str = ""
-    was: str = ""
-    harness: str = ""
-    state: str = ""
-    status: SessionStatus | None = None
-    summary: str = ""
-    topics: list[str] = []
-    host: str = ""
-    handle: str = ""
-
-
-class NodeAnswer(Result):
-    """The outcome of querying one node. ``status`` is ``ok``, or ``unreachable`` or ``timeout`` with a ``detail``.
-
-    A hub that is ``ok`` has a ``detail`` if its other spokes are missing. ``roams`` is true for a box that is often
-    offline, and ``colleague`` for another user's.
-    """
-
-    node: str
-    status: QueryStatus
-    detail: str = ""
-    roams: bool = False
-    colleague: bool = False
-
-    def mark(self, *, roams: bool = False, colleague: bool = False) -> None:
-        """Set those of these flags that are true."""
-        if roams:
-            self["roams"] = True
-        if colleague:
-            self["colleague"] = True
-
-
 class Spoke(Result):
     """A spoke of a hub. ``selector`` is the shortest text after the ``@`` by which the hub forwards mail to it."""
 
@@ -432,33 +360,6 @@ class Spokes(Result):
     colleagues: list[str] = []
     roaming: list[str] = []
     daemons: list[str] = []
-
-
-class Recipients(Result):
-    """One page of a list of recipients. If there are linked nodes, ``nodes`` says which of them answered.
-
-    ``omitted`` is the number of recipients that were left out because they do not have the requested status.
-    ``topic`` repeats a peer's filter, so that the peer can check that it was applied.
-    """
-
-    recipients: list[Listed]
-    more: bool = False
-    omitted: int = 0
-    nodes: list[NodeAnswer] = []
-    topic: str = ""
-
-    @classmethod
-    def joined(cls, pages: "list[Recipients]") -> "Recipients":
-        """Merge pages into one result. A node that failed for any page counts as failed."""
-        answers = sorted(
-            (answer for page in pages for answer in page.nodes), key=lambda answer: answer.status != QueryStatus.OK
-        )
-        whole = cls(recipients=[row for page in pages for row in page.recipients])
-        if pages[-1].omitted:
-            whole["omitted"] = pages[-1].omitted
-        if answers:
-            whole["nodes"] = list({answer.node: answer for answer in answers}.values())
-        return whole
 
 
 class PrunedMailbox(Result):
@@ -560,12 +461,6 @@ class Receipt(Result):
     address: str
     facts: list[Fact]
     recipient: RecipientState | None = None
-
-
-class Acknowledged(Result):
-    """The IDs of the acknowledged messages."""
-
-    ids: list[str]
 
 
 class MessageData(Result):

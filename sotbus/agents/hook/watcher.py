@@ -22,8 +22,7 @@ from sotbus.machine.processes import is_alive
 from sotbus.plugin.defaults import ancestry
 from sotbus.plugin.pinned_code import pin_code
 from sotbus.wire.hook_events import BOUNDS_S
-from sotbus.wire.operations import WaitRequest
-from sotbus.wire.results import WaitEnd
+from sotbus.wire.session_operations import WaitEnd, WaitRequest
 from sotbus.wire.wording import WAKE
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from sotbus.client.session.record import Records, harness_instance, read
 from sotbus.errors import SotbusError
 from sotbus.machine.namespaces import is_alive_inside
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE
-from sotbus.wire.operations import ProcessRequest
+from sotbus.wire.session_operations import ProcessRequest
 
 if TYPE_CHECKING:
     from sotbus.client.session.record import RecordOwner

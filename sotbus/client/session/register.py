@@ -39,7 +39,7 @@ from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
     from sotbus.client.session.client import Client
-    from sotbus.wire.operations import RegisterRequest
+    from sotbus.wire.session_operations import RegisterRequest
 
 
 WAIT_S = 2.0
@@ -76,7 +76,7 @@ def held_by_row(client: Client, handle: str) -> str:
     """
     if not has_socket(client):
         return ""
-    from sotbus.wire.operations import JoinRequest
+    from sotbus.wire.session_operations import JoinRequest
 
     try:
         make_node_client(client).call(JoinRequest("", handle, client.session.row), WAIT_S)
@@ -97,7 +97,7 @@ def watch_process(client: Client, process: tuple[int, str]) -> str:
     """
     if not has_socket(client):
         return ""
-    from sotbus.wire.operations import RowRequest
+    from sotbus.wire.session_operations import RowRequest
 
     try:
         return make_node_client(client).call(RowRequest(process[0], int(process[1])), WAIT_S).workspace_id
@@ -112,7 +112,7 @@ def declare_handle(client: Client, handle: str) -> None:
     """
     if not (client.session.row and has_socket(client)):
         return
-    from sotbus.wire.operations import JoinRequest
+    from sotbus.wire.session_operations import JoinRequest
 
     try:
         make_node_client(client).call(JoinRequest(client.session.row, handle), WAIT_S)
@@ -124,7 +124,7 @@ def declare_handle(client: Client, handle: str) -> None:
 
 def _registration(client: Client, handle: str, conversation: str) -> RegisterRequest:
     """Build the request that registers this session's process. *Errors*: FolderError, GateRefused."""
-    from sotbus.wire.operations import RegisterRequest
+    from sotbus.wire.session_operations import RegisterRequest
 
     session = client.session
     session.check_named()
@@ -210,7 +210,7 @@ def sync(client: Client, key: str = "") -> None:
     """
     if not has_socket(client):
         return
-    from sotbus.wire.operations import SyncRequest
+    from sotbus.wire.session_operations import SyncRequest
 
     try:
         make_node_client(client).call(SyncRequest(key or client.session.key), WAIT_S)
