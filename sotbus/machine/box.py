@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 from sotbus.machine import system
@@ -46,6 +47,7 @@ class DefaultPlugins(Protocol):
         """Return the means by which a process without a config files mail in the comm folder of a ``Context``."""
 
 
+@dataclass(eq=False, repr=False)
 class Box:
     """The identity and the mounts of one machine, as its own processes see them.
 
@@ -62,42 +64,22 @@ class Box:
     config key of that name; see :meth:`declare_shared`.
     """
 
-    __slots__ = (
-        "boot_id",
-        "declared_host",
-        "file_systems",
-        "harnesses",
-        "lock_managers",
-        "machine_id",
-        "mountinfo_path",
-        "plugins",
-        "proc",
-        "raw_host",
-        "shared_locks",
-    )
+    declared_host: str
+    raw_host: str
+    machine_id: str | None
+    boot_id: str | None
+    mountinfo_path: str = "/proc/self/mountinfo"
+    proc: str = "/proc"
+    _: KW_ONLY
+    plugins: DefaultPlugins
+    file_systems: FileSystemTable = field(init=False)
+    harnesses: HarnessTable = field(init=False)
+    lock_managers: Sequence[Callable[[Mount | None, str | None], Any]] | None = None
+    shared_locks: str | None = None
 
-    def __init__(
-        self,
-        declared_host: str,
-        raw_host: str,
-        machine_id: str | None,
-        boot_id: str | None,
-        mountinfo_path: str = "/proc/self/mountinfo",
-        proc: str = "/proc",
-        *,
-        plugins: DefaultPlugins,
-    ) -> None:
-        self.declared_host = declared_host
-        self.raw_host = raw_host
-        self.machine_id = machine_id
-        self.boot_id = boot_id
-        self.mountinfo_path = mountinfo_path
-        self.proc = proc
-        self.plugins = plugins
-        self.file_systems = plugins.file_systems
-        self.harnesses = plugins.harnesses
-        self.lock_managers: Sequence[Callable[[Mount | None, str | None], Any]] | None = None
-        self.shared_locks: str | None = None
+    def __post_init__(self) -> None:
+        self.file_systems = self.plugins.file_systems
+        self.harnesses = self.plugins.harnesses
 
     def __repr__(self) -> str:
         return f"<Box {self.declared_host} machine={self.machine_id or UNKNOWN}>"

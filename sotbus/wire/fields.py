@@ -184,10 +184,6 @@ class Request(Generic[R]):
         """Return whether this request may involve other nodes. If so, it gets a longer deadline."""
         return False
 
-    def replace(self, **changes: object) -> Self:
-        """Return a copy with some fields changed."""
-        return type(self)(**vars(self) | changes)
-
     @classmethod
     def read(cls, payload: Mapping[str, Any]) -> Self:
         """Parse a request's payload. *Errors*: BadRequest, which names the field."""

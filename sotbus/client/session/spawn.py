@@ -9,6 +9,7 @@ import hashlib
 import json
 import os
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session import record as records
@@ -180,7 +181,7 @@ class Spawn:
             if has_handle or self._client.session.harness:
                 register_session(self._client)
             else:
-                request = request.replace(sender=SPAWN)
+                request = replace(request, sender=SPAWN)
             sent = node.call(request)
         self._task = digest(None, sent.id)
         self.record(0, "")
