@@ -28,7 +28,7 @@ from sotbus.bus.arguments import read_count, read_flag
 from sotbus.bus.mail import find_oldest
 from sotbus.bus.service_exit import is_death
 from sotbus.bus.service_progress import MailboxProgress, Stretch, name_result
-from sotbus.bus.service_reader import NO_MESSAGE, Ending, ServicePausedError
+from sotbus.bus.service_reader import NO_MESSAGE, RequestEnding, ServicePausedError
 from sotbus.bus.service_reply import (
     PendingReply,
     check_reply,
@@ -131,7 +131,7 @@ def log_exit(request: Message) -> None:
 class RequestEndedError(Exception):
     """A request's time has ended while it waited for the thread or loop of its handler."""
 
-    def __init__(self, ending: Ending) -> None:
+    def __init__(self, ending: RequestEnding) -> None:
         self.ending = ending
 
 
@@ -154,7 +154,7 @@ class _Begun(NamedTuple):
     stretch: Stretch
     progress: MailboxProgress
     reader: ServiceReader
-    ending: Ending | None = None
+    ending: RequestEnding | None = None
     refusal: str = ""
 
 
@@ -501,12 +501,12 @@ class Service:
         else:
             self._pass_over(begun, ending)
 
-    async def _record_beginning(self, begun: _Begun) -> Ending | None:
+    async def _record_beginning(self, begun: _Begun) -> RequestEnding | None:
         """Sync the record of a running request. Then return how it has ended, or None if it may begin now."""
         await trio.lowlevel.checkpoint_if_cancelled()
         checked_at = 0.0
 
-        def check() -> Ending | None:
+        def check() -> RequestEnding | None:
             nonlocal checked_at
             checked_at = system.elapsed_s()
             return begun.reader.check_beginning(begun.request, is_resumed=begun.stretch.is_resumed)
@@ -537,7 +537,7 @@ class Service:
         if may_be_forgotten(request.stored) and await self._has_reply(request):
             return
         ending = await self._check_time(request, begun.reader, is_resumed=True)
-        if ending is Ending.SETTLED:  # the earlier run had recorded it, but not begun it
+        if ending is RequestEnding.SETTLED:  # the earlier run had recorded it, but not begun it
             self._pass_over(begun, ending)
         else:
             self._give_up(begun, begun.refusal, is_awaited=request.stored.is_question and ending is None)
@@ -551,17 +551,17 @@ class Service:
             return receipt.state == ReceiptState.REPLIED
         return False
 
-    def _pass_over(self, begun: _Begun, ending: Ending) -> None:
+    def _pass_over(self, begun: _Begun, ending: RequestEnding) -> None:
         """Set the reply, if any, to a request whose time has ended."""
         request = begun.request
-        if ending is Ending.INTERRUPTED:
+        if ending is RequestEnding.INTERRUPTED:
             self._give_up(begun, self._format_interrupted(begun), is_awaited=False)
             return
         _log_ended(request)
         if error := _choose_error(request, ending):
             self._answer(begun, make_result(request, error, error=True))
 
-    async def _check_time(self, request: Message, reader: ServiceReader, *, is_resumed: bool) -> Ending | None:
+    async def _check_time(self, request: Message, reader: ServiceReader, *, is_resumed: bool) -> RequestEnding | None:
         if request.stored.deadline is None and not request.expired:
             return None
         check = partial(reader.check_time, request, is_resumed=is_resumed)
@@ -654,11 +654,11 @@ class Service:
 
     @trio.lowlevel.enable_ki_protection  # the last save, after Ctrl-C, needs the lock too
     async def _save_mailbox(
-        self, reader: ServiceReader, progress: MailboxProgress, check: Callable[[], Ending | None] | None = None
-    ) -> Ending | None:
+        self, reader: ServiceReader, progress: MailboxProgress, check: Callable[[], RequestEnding | None] | None = None
+    ) -> RequestEnding | None:
         """Save one mailbox's progress. Then return the result of ``check``, which shares the thread hop."""
 
-        def save() -> Ending | None:
+        def save() -> RequestEnding | None:
             reader.save(steps, finished, replies, syncs=syncs)
             return check() if check else None
 
@@ -771,12 +771,12 @@ def _has_lapsed(request: Message) -> bool:
     return request.expired if deadline is None else deadline.left_s() <= 0
 
 
-def _choose_error(request: Message, ending: Ending) -> str:
+def _choose_error(request: Message, ending: RequestEnding) -> str:
     """Return the reply to a request that has ended before this run began it, or ``""`` if nobody needs one."""
     if not request.stored.is_question:
         return ""
     is_awaited = bool(request.stored.expiry)  # without an expiry, the asker's wait has ended too
-    return NOT_RUN if is_awaited and ending is Ending.NOT_BEGUN else ""
+    return NOT_RUN if is_awaited and ending is RequestEnding.NOT_BEGUN else ""
 
 
 def _log_ended(request: Message) -> None:

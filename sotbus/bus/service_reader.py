@@ -30,7 +30,7 @@ NO_MESSAGE = Message(sender="", to="", repo="", text="", ts="", unread=False, ra
 """The stand-in for lines that hold no message. A service must account for every line, or its record has a gap."""
 
 
-class Ending(Enum):
+class RequestEnding(Enum):
     """The state in which a service finds a request whose time has ended."""
 
     SETTLED = "the node has already declared that it will not run"
@@ -135,14 +135,14 @@ class ServiceReader(MailboxReader):
     def is_paused(self) -> bool:
         return self._mailbox.is_paused()
 
-    def check_beginning(self, request: Message, *, is_resumed: bool) -> Ending | None:
+    def check_beginning(self, request: Message, *, is_resumed: bool) -> RequestEnding | None:
         """Do as :meth:`check_time`. *Errors*: ServicePausedError if the request could begin but for a pause."""
         ending = self.check_time(request, is_resumed=is_resumed)
         if ending is None and self.is_paused():
             raise ServicePausedError
         return ending
 
-    def check_time(self, request: Message, *, is_resumed: bool) -> Ending | None:
+    def check_time(self, request: Message, *, is_resumed: bool) -> RequestEnding | None:
         """Return how a request has ended, or None. It may begin only if it was recorded as running before this call.
 
         :param is_resumed: an earlier run may have begun it.
@@ -150,11 +150,11 @@ class ServiceReader(MailboxReader):
         if not self._withdrawals.has_ended(request.stored):
             return None
         if request.id and self._withdrawals.is_not_run(request.stored):
-            return Ending.SETTLED
+            return RequestEnding.SETTLED
         if is_resumed:
-            return Ending.INTERRUPTED
+            return RequestEnding.INTERRUPTED
         self._withdrawals.skip(request.stored)
-        return Ending.NOT_BEGUN
+        return RequestEnding.NOT_BEGUN
 
     def save(
         self,

@@ -24,15 +24,6 @@ if TYPE_CHECKING:
 COMMON_LEAF = "config.toml"
 """The name of the common config file, which every box that shares this home reads."""
 
-HUB = "hub"
-"""The role of the machine that owns the comm folder, and records how its inboxes must be locked."""
-
-GUEST = "guest"
-"""The role of a machine that mounts another machine's comm folder. It never writes ``inbox-lock-manager``."""
-
-
-PEER = "peer"
-"""The role of a node that is neither hub, guest nor linked box. No mail is exchanged with it."""
 
 ENDPOINT = "SOT_RELAY_ENDPOINT"
 """The environment variable with the address of the main machine (hub).

@@ -21,8 +21,8 @@ from sotbus.wire.peer_operations import PeerSpokeMatches
 from sotbus.wire.resolve.errors import NotFound, Unavailable
 from sotbus.wire.resolve.view import (
     OWN_USER,
-    Answer,
     Decision,
+    NodeClaims,
     decide,
     decide_beyond,
     decide_own,
@@ -81,7 +81,7 @@ class Lookup:
             for name, peer in links.in_view.items()
         }
         self._own = {name for name, user in self._users.items() if user == OWN_USER}
-        self.answers: list[Answer] = []
+        self.answers: list[NodeClaims] = []
 
     async def run(self) -> Decision:
         if isinstance(self._wanted, Name):
@@ -173,7 +173,7 @@ class Lookup:
     def _had(self, node: str) -> bool | None:
         return self._links.known_names.had(node, self._text, handles=node != self._folder_hub)
 
-    def _read(self, found: dict[str, NodeListing]) -> list[Answer]:
+    def _read(self, found: dict[str, NodeListing]) -> list[NodeClaims]:
         """Return this node's answer, and those of the view."""
         hub = found.get(self._folder_hub or "")
         handles = {claim.recipient for claim in self._claims if claim.kind == RecipientKind.HANDLE}
@@ -184,11 +184,11 @@ class Lookup:
         )
         owner = twice[0].node if twice else self._here
         own = [claim._replace(node=owner) if claim.kind == RecipientKind.HANDLE else claim for claim in self._claims]
-        answers = [Answer(self._here, OWN_USER, own)]
+        answers = [NodeClaims(self._here, OWN_USER, own)]
         for node, listing in sorted(found.items()):
             claims = [claim for claim in listing.claims() if claim not in twice]
             had = self._had(node) if listing.answer.detail else None
-            answers.append(Answer(node, self._users[node], claims, listing.answer.detail, had))
+            answers.append(NodeClaims(node, self._users[node], claims, listing.answer.detail, had))
         return answers
 
 
@@ -264,5 +264,5 @@ def _down(node: str, why: str = "not connected") -> NodeListing:
     return NodeListing(NodeAnswer(node=node, status=QueryStatus.UNREACHABLE, detail=why), [])
 
 
-def _answer(listing: NodeListing, *, had: bool) -> Answer:
-    return Answer(listing.answer.node, OWN_USER, listing.claims(), listing.answer.detail, had)
+def _answer(listing: NodeListing, *, had: bool) -> NodeClaims:
+    return NodeClaims(listing.answer.node, OWN_USER, listing.claims(), listing.answer.detail, had)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from sotbus.bus.jobs.folder import JobFolder
 from sotbus.client.session import node_presence
 from sotbus.client.state_folder import FOLDERS, StateMail, announce_state, find_state_folder, open_work_path
-from sotbus.core.wake.attempts import Attempts
+from sotbus.core.wake.attempts import RetryAttempts
 from sotbus.core.wake.history import WakeHistory
 from sotbus.errors import SotbusError
 from sotbus.folder.settings import Settings
@@ -110,7 +110,7 @@ class State:
     mutes: MuteLists
     shared_mutes: SharedMutes
     wakes: WakeHistory
-    attempts: Attempts
+    attempts: RetryAttempts
     targets: Mapping[RecipientKind, WriteTarget]
     hand_over: HandOver
     receipts: Receipts
@@ -160,7 +160,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
     """
     config, folder = setup.config, os.path.dirname(setup.store)
     instances, successors, children = sessions.instances, sessions.successors, sessions.children
-    mutes, wakes, attempts = MuteLists(store, time.time), WakeHistory(store), Attempts(config.wake_retry)
+    mutes, wakes, attempts = MuteLists(store, time.time), WakeHistory(store), RetryAttempts(config.wake_retry)
     for table in (instances, successors, sessions.services, children, mutes, wakes):
         table.load()
     attempts.load(store)

@@ -361,7 +361,9 @@ class Dispatch(NamedTuple):
             more["unreachable"] = list(unreachable)
         if self.address.startswith("@") and self.node != HERE:
             more["forwarded"] = True
-        outcome = SendOutcome.HELD if self.is_held else SendOutcome.QUEUED if self.waits else SendOutcome.DELIVERED
+        outcome = SendOutcome.DELIVERED
+        if self.waits:
+            outcome = SendOutcome.HELD if self.is_held else SendOutcome.QUEUED
         return SendResult(outcome=outcome, id=self.message_id, to=to, **more)
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.client.session.status import judge
-from sotbus.core.wake.attempts import CAUSES, STAGGER_S, Attempts, FailureRun
+from sotbus.core.wake.attempts import CAUSES, STAGGER_S, RetryAttempts, RetryRun
 from sotbus.core.wake.wakers import wake_key
 from sotbus.errors import SotbusError
 from sotbus.machine.threads import run_in_thread
@@ -55,7 +55,7 @@ class FailedTurns:
 
     def __init__(
         self,
-        attempts: Attempts,
+        attempts: RetryAttempts,
         store: Store,
         instances: Instances,
         statuses: Statuses,
@@ -181,12 +181,10 @@ class FailedTurns:
                 self._save(key, run._replace(attempts=run.attempts + 1, attempted_at=now))
         self._failed[key] = session, due_at
 
-    def _save(
-        self, key: str, run: FailureRun, add_notice: Callable[[sqlite3.Connection], int] | None = None
-    ) -> FailureRun:
+    def _save(self, key: str, run: RetryRun, add_notice: Callable[[sqlite3.Connection], int] | None = None) -> RetryRun:
         """Store a run, in one transaction with its notice."""
 
-        def write(database: sqlite3.Connection) -> FailureRun:
+        def write(database: sqlite3.Connection) -> RetryRun:
             saved = run._replace(notice=add_notice(database)) if add_notice else run
             database.execute("INSERT OR REPLACE INTO failed_turns VALUES (?, ?, ?, ?, ?, ?)", (key, *saved))
             return saved

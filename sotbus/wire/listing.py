@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 PERSON = "person"
 """The kind by which such an inbox is described to people and agents."""
 
-UP, DOWN = "up", "down"
 
 SERVICE_STATES = (Activity.UP, Activity.DOWN)
 """The states of a service, whether it is registered or a marked handle."""

@@ -6,7 +6,7 @@ They are declared apart from the other operations, because a hook asks for them 
 from sotbus.wire.fields import Request, Result
 
 TURN_ENDED = "turn_ended"
-"""The end of a wait for an agent that has finished without replying: a receipt's state, an error code and a reason."""
+"""The error code of a wait for an agent that has finished without replying."""
 
 
 class OpenQuestion(Result):

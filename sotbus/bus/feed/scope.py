@@ -186,9 +186,8 @@ def _for_session(client: Client, inboxes: list[SessionMailbox], handle: str, ins
     for kind, key in list_mailboxes(record, (), services, lambda name: _find_entry(client, name)):
         if kind != RecipientKind.HANDLE and state:
             boxes.append(SessionMailbox(client.with_folder(StateMail(DEFAULTS, state, kind)), key))
-        elif (
-            kind == RecipientKind.HANDLE and key != handle and record.turn.activity and is_handle(key)
-        ):  # a terminal polls only one
+        elif kind == RecipientKind.HANDLE and key != handle and record.turn.activity and is_handle(key):
+            # a terminal polls only one
             boxes.append(SessionMailbox(client, key))
     return Scope(boxes, _list_related(client, record))
 

@@ -39,7 +39,7 @@ def cluster_of(kind: str) -> str:
 
 def is_kind(name: str, schedulers: Container[str]) -> bool:
     """Check whether the text before the colon of an ID is a kind of job. That outranks a box of the same name."""
-    return name in ("pid", CLUSTER_PLUGIN) or name in schedulers
+    return name in (JobKind.PID, CLUSTER_PLUGIN) or name in schedulers
 
 
 def id_prefix(box: str, node: str, schedulers: Container[str] = ()) -> str:

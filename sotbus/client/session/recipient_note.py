@@ -23,7 +23,7 @@ from sotbus.client.session.status import (
 )
 from sotbus.machine.processes import is_stopped
 from sotbus.wire.activity import Activity
-from sotbus.wire.listing import DOWN, SERVICE_STATES
+from sotbus.wire.listing import SERVICE_STATES
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -50,9 +50,9 @@ def describe(
         return f"{start}, and runs your request only if it is resumed in time"
     if status.pause and status.doing in SERVICE_STATES:
         return f"{start}. Your message is stored, and is handled when its user resumes it; {ONCE}"
-    if status.doing == DOWN and has_deadline:
+    if status.doing == Activity.DOWN and has_deadline:
         return f"{start}, and runs your request only if it starts again in time"
-    if status.doing == DOWN:
+    if status.doing == Activity.DOWN:
         return f"{start}. Your message is stored, and is handled when the service starts again; {ONCE}"
     if status.doing == Activity.SUSPENDED:
         return start
@@ -111,7 +111,7 @@ def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: b
     :param only_unwakeable: return ``""`` unless nothing can wake it or it is down.
     """
     status = judge_holder(client, handle, entry)
-    if only_unwakeable and not (status.unwakeable or status.obstacle in (*ENDINGS, DOWN)):
+    if only_unwakeable and not (status.unwakeable or status.obstacle in (*ENDINGS, ObstacleKind.DOWN)):
         return ""
     if (
         entry.harness

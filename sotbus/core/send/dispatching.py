@@ -89,9 +89,8 @@ class Dispatcher:
             return
         question = self.askers.add(new, sent.message_id)
         try:
-            if (
-                is_repeat or sent.kind != RecipientKind.REMOTE
-            ):  # other mail is recorded before it leaves, which commits this too
+            # other mail is recorded before it leaves, which commits this too
+            if is_repeat or sent.kind != RecipientKind.REMOTE:
                 await self.askers.store()
             yield self.askers.lapse_if_ended(new, sent.message_id)
         except BaseException as error:

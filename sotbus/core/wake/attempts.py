@@ -31,7 +31,7 @@ CAUSES = {FailureKind.LIMIT: "a usage limit", FailureKind.OUTAGE: "an outage of 
 """The kinds of failure that may pass by themselves."""
 
 
-class FailureRun(NamedTuple):
+class RetryRun(NamedTuple):
     """The node's progress with one session's run of failed turns. Times are in seconds since the epoch.
 
     :param since: when the first turn failed, which identifies the run.
@@ -47,27 +47,27 @@ class FailureRun(NamedTuple):
     notice: int = 0
 
 
-class Attempts:
-    """The stored :class:`FailureRun` of each session, by its wake key, and the schedule of its attempts.
+class RetryAttempts:
+    """The stored :class:`RetryRun` of each session, by its wake key, and the schedule of its attempts.
 
     :param is_on: the config's ``wake.retry``.
     """
 
     def __init__(self, is_on: bool) -> None:
         self.is_on = is_on
-        self.runs: dict[str, FailureRun] = {}
+        self.runs: dict[str, RetryRun] = {}
 
     def load(self, store: Store) -> None:
         """Load the runs. *Errors*: StoreError."""
-        rows = store.read(f"SELECT session, {', '.join(FailureRun._fields)} FROM failed_turns")
-        self.runs = {key: FailureRun(*values) for key, *values in rows}
+        rows = store.read(f"SELECT session, {', '.join(RetryRun._fields)} FROM failed_turns")
+        self.runs = {key: RetryRun(*values) for key, *values in rows}
 
-    def find(self, key: str, failure: TurnFailure) -> FailureRun:
+    def find(self, key: str, failure: TurnFailure) -> RetryRun:
         """Return the stored run to which a session's failure belongs, or else a new run, which is not stored."""
         run = self.runs.get(key)
         if run is not None and run.since == failure.since:
             return run
-        return FailureRun(since=failure.since)
+        return RetryRun(since=failure.since)
 
     def due_at(self, key: str, facts: Facts, now: float) -> float:
         """Return the time from which the next attempt may begin, or 0 if there will be none. No I/O."""

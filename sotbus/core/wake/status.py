@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from sotbus.client.session.record import Record
-    from sotbus.core.wake.attempts import Attempts
+    from sotbus.core.wake.attempts import RetryAttempts
     from sotbus.core.wake.history import WakeHistory
     from sotbus.core.wake.mail import SessionMail
     from sotbus.core.wake.reach import WakerReach
@@ -59,7 +59,7 @@ class Statuses:
         turns: TurnFacts,
         reach: WakerReach,
         mail: MailFacts,
-        attempts: Attempts | None = None,
+        attempts: RetryAttempts | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._sessions = sessions

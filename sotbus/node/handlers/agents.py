@@ -212,9 +212,8 @@ class AgentService:
             replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
             sender = _as_addressed(sender, replied_to)
         new = Outgoing.of_send(request, sender, deadline, replied_to)
-        if (
-            caller.kind == CallerKind.HTTP and request.expires_s
-        ):  # HTTP has no other way to say that its client will wait
+        # HTTP has no other way to say that its client will wait
+        if caller.kind == CallerKind.HTTP and request.expires_s:
             new.fields = {**new.fields, ASK: True}
         if caller.as_person:
             new = await aim_at_author(new, self._receipts, self._searching)
@@ -459,9 +458,8 @@ def _resolution(found: ResolveResult) -> results.Resolution:
     if not isinstance(outcome, ResolvedTarget):
         more = _given(hint=outcome.hint, **{name: list(getattr(outcome, name, ())) for name in ("candidates", "nodes")})
         return results.Resolution(steps=steps, error=outcome.code, detail=str(outcome), **more)
-    is_live = not outcome.waits and (
-        found.is_here or not isinstance(outcome.address, AtHandle)
-    )  # no other box was asked
+    # no other box was asked
+    is_live = not outcome.waits and (found.is_here or not isinstance(outcome.address, AtHandle))
     if outcome.kind == RecipientKind.REMOTE:
         claim = found.claim
         is_live = claim is not None and claim.live

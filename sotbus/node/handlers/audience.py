@@ -209,9 +209,8 @@ class Audience:
         if problem and (hub := self._answers.get(self._links.hub or "")) is not None:
             hub["detail"] = describe_missing_spokes(hub, problem)
         for name, why in self._unlisted_colleagues.items():
-            if (
-                answer := self._answers[name]
-            ).status == QueryStatus.OK:  # it has listed its own sessions over the direct link
+            # it has listed its own sessions over the direct link
+            if (answer := self._answers[name]).status == QueryStatus.OK:
                 answer["detail"] = describe_missing_spokes(answer, why)
 
     def _explain_no_box(self, selector: str, direct: list[str], problem: str) -> SotbusError:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -33,8 +34,6 @@ from sotbus.wire.resolve.local import LIST_HINT, ResolvedTarget, resolve
 from sotbus.wire.show import SessionWords, Shown, Words
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from sotbus.client.session.client import Client
     from sotbus.client.session.record import Record
     from sotbus.client.session.status import Facts, Status
@@ -51,7 +50,7 @@ if TYPE_CHECKING:
     from sotbus.wire.resolve.directory import RegisteredSession
     from sotbus.wire.show import ShowRequest, WordsRequest
 
-    Agents = Mapping[str, Any]
+Agents = Mapping[str, Any]
 
 MAX_JOBS = 20
 """Maximum number of jobs that are described. The others are only counted."""

@@ -452,9 +452,8 @@ class MessageIndex:
         work = 0
         for change in sorted(changes, key=attrgetter("mailbox.written_s"), reverse=True):
             work += change.new_bytes + OPENING_BYTES
-            if (
-                work <= PROMPT_BYTES or kind == RecipientKind.SUBAGENT
-            ):  # no search of the backlog could find their ``moved``
+            # no search of the backlog could find their ``moved``
+            if work <= PROMPT_BYTES or kind == RecipientKind.SUBAGENT:
                 prompt.append(change.mailbox.stem)
             else:
                 postponed.append(change.mailbox)

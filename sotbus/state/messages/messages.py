@@ -131,9 +131,8 @@ class MessageQueries:
         earlier_lines = count_earlier_lines(self._index.clients[RecipientKind.HANDLE].folder, entry.mailbox)
         if not earlier_lines:
             return False
-        indexed = self._index.find(
-            entry.message_id, [(RecipientKind.HANDLE, entry.mailbox)]
-        )  # a recent entry has no line number
+        # a recent entry has no line number
+        indexed = self._index.find(entry.message_id, [(RecipientKind.HANDLE, entry.mailbox)])
         return indexed is None or indexed.number <= earlier_lines
 
     def _may_see(self, sender: Sender, entry: Indexed) -> bool:

@@ -253,9 +253,8 @@ class Receipts:
             place = self._place(moved) if moved is not None else "being moved to the parent session's mailbox"
             facts.append(_fact(ReceiptState.HANDED_OVER, moved.ts if moved is not None else "", place))
         seen = None if is_moving else self._seen(moved or entry, [fact.at for fact in later])
-        if (last := moved or entry).kind == RecipientKind.INSTANCE and (
-            passing := self.passed.last(last.message_id)
-        ) is not None:
+        last = moved or entry
+        if last.kind == RecipientKind.INSTANCE and (passing := self.passed.last(last.message_id)) is not None:
             facts.append(
                 _fact(
                     ReceiptState.HANDED_OVER, message.stamp(passing.at), f"{passing.target}@{passing.node or self.node}"

@@ -382,9 +382,8 @@ class LocalRecipients:
         """Set ``to`` in the row of each session or subagent that this node resolves its label to. This blocks."""
         directory = self.directory(agents, is_live)
         for row in rows:
-            if (
-                row.kind == RecipientKind.INSTANCE and row.label not in directory.labels
-            ):  # it is listed under its handle
+            # it is listed under its handle
+            if row.kind == RecipientKind.INSTANCE and row.label not in directory.labels:
                 continue
             if row.live and row.label and is_typable(address := by_label(row)):
                 found = try_resolve(parse(address).recipient, directory)

@@ -36,7 +36,7 @@ TOGETHER_S = 5.0
 _COLUMNS = "instance, pid, start, pidns, boot, how, at, in_turn, woken, resumable"
 
 
-class Run(NamedTuple):
+class SessionRun(NamedTuple):
     """The process that ran a session last, and how that ended. The other fields are empty while it runs."""
 
     process: ProcessId
@@ -66,16 +66,16 @@ class Endings:
         self._store = store
         self._clock = clock
         self._mutex = threading.Lock()
-        self._runs: dict[str, Run] = {}  # replaced whole, never changed
+        self._runs: dict[str, SessionRun] = {}  # replaced whole, never changed
         self._last_holders: dict[str, str] = {}  # the ID of the last session of each handle
-        self._left_mail: dict[tuple[str, Run], bool] = {}  # so that an ended run's record is read once
+        self._left_mail: dict[tuple[str, SessionRun], bool] = {}  # so that an ended run's record is read once
         self._updated_at: object = None
 
     def load(self) -> None:
         """Load the runs from the store. *Errors*: StoreError."""
         rows = self._store.read(f"SELECT {_COLUMNS} FROM endings")
         self._runs = {
-            name: Run(ProcessId(*process), how, at, bool(in_turn), bool(woken), bool(resumable))
+            name: SessionRun(ProcessId(*process), how, at, bool(in_turn), bool(woken), bool(resumable))
             for name, *process, how, at, in_turn, woken, resumable in rows
         }
         for run in self._runs.values():
@@ -101,7 +101,7 @@ class Endings:
             return SessionEnding(later.how, later.at)
         return SessionEnding(run.how, run.at)
 
-    def _find_later_run(self, name: str, run: Run) -> Run | None:
+    def _find_later_run(self, name: str, run: SessionRun) -> SessionRun | None:
         """Return the last run of a session's conversation under another ID, if that has outlasted its own ``run``."""
         others = (self._runs.get(str(sibling.instance)) for sibling in self._successors.siblings(name))
         later = [other for other in others if other and (not other.how or other.at > run.at + TOGETHER_S)]
@@ -144,7 +144,7 @@ class Endings:
                 return
             self._instances.park_dead()
             running = {
-                str(session.instance): Run(session.process)
+                str(session.instance): SessionRun(session.process)
                 for session in self._instances.running()
                 if session.harness and session.process
             }
@@ -160,10 +160,10 @@ class Endings:
             self._find_last_holders(runs)
             self._updated_at = version if is_complete else None
 
-    def _find_last_holders(self, runs: dict[str, Run]) -> None:
+    def _find_last_holders(self, runs: dict[str, SessionRun]) -> None:
         """Note the last session of each handle. A one-shot run that left its mail for another does not count."""
         holders: dict[str, str] = {}
-        checked: dict[tuple[str, Run], bool] = {}
+        checked: dict[tuple[str, SessionRun], bool] = {}
         by_age = sorted(runs, key=lambda name: runs[name].at or NEVER)
         for name in reversed(by_age):
             for session in self._instances.with_id(name):
@@ -174,7 +174,7 @@ class Endings:
         self._last_holders = holders
         self._left_mail = checked
 
-    def _leaves_mail(self, session: RegisteredSession, run: Run) -> bool:
+    def _leaves_mail(self, session: RegisteredSession, run: SessionRun) -> bool:
         name = str(session.instance)
         if not run.how:
             record = self._reconciler.cached(session)
@@ -184,7 +184,7 @@ class Endings:
             record = records.read(shared_files, self._reconciler.records.path_of_id(name))
         return record is not None and record.leaves_mail
 
-    def _stopped(self, runs: dict[str, Run]) -> Iterator[tuple[str, Run, Record | None]]:
+    def _stopped(self, runs: dict[str, SessionRun]) -> Iterator[tuple[str, SessionRun, Record | None]]:
         """Yield the runs that may need an ending, each with its record if that has been read already.
 
         These are the runs that have none yet, those whose end was reported late, and those that the node never saw.
@@ -198,15 +198,15 @@ class Endings:
                 ):
                     yield record.instance, run, record
             elif (run is None or run.at < record.since) and record.folder and self._instances.with_id(record.instance):
-                yield record.instance, Run(record.process), record  # a stored record may have no folder
+                yield record.instance, SessionRun(record.process), record  # a stored record may have no folder
         recent = self._clock() - RECENT_S
         for session in self._instances:  # another session's start may have removed the record before it was read
             if session.harness and session.seen > recent and (name := str(session.instance)) not in runs:
                 kept = records.read(shared_files, self._reconciler.records.path_of_id(name))
                 if kept is not None and kept.folder and kept.instance == name:
-                    yield name, Run(kept.process), kept
+                    yield name, SessionRun(kept.process), kept
 
-    def _end(self, name: str, run: Run, record: Record | None) -> Run:
+    def _end(self, name: str, run: SessionRun, record: Record | None) -> SessionRun:
         now, is_local = run.at or self._clock(), not self._processes.is_contained(run.process)
         record = record or self._reconciler.records.last(name, run.process, self._reconciler.path_of(name, run.process))
         if self._processes.runs(run.process) and not (record and record.ended):
@@ -219,9 +219,11 @@ class Endings:
         if is_replaced and not ending.was_in_turn:  # a shared process keeps a conversation open after /clear
             ending.how = EndingKind.CLOSED
         can_resume = record is not None and bool(resume_command(harnesses, record, is_local=is_local)[0])
-        return Run(run.process, ending.how, run.at or ending.at, ending.was_in_turn, ending.was_woken, can_resume)
+        return SessionRun(
+            run.process, ending.how, run.at or ending.at, ending.was_in_turn, ending.was_woken, can_resume
+        )
 
-    def _save(self, runs: dict[str, Run]) -> None:
+    def _save(self, runs: dict[str, SessionRun]) -> None:
         changed = [(name, *run.process, *run[1:]) for name, run in runs.items() if run != self._runs.get(name)]
         gone = [(name,) for name in self._runs.keys() - runs.keys()]
 

@@ -308,7 +308,7 @@ class Expectations:
         if not is_warned:
             reason = notice_reason(expected, recipient, now)
             if findings.has_turn_ended and reason in ("", UnansweredReason.TIMEOUT):
-                reason = ReceiptState.TURN_ENDED
+                reason = UnansweredReason.TURN_ENDED
             if findings.receipt is not None and findings.receipt.state == ReceiptState.WILL_NOT_RUN:
                 reason = UnansweredReason.NOT_RUN  # a service sends no error reply once a receipt has said so
         elif recipient.reported or not self._person.address:  # the person already knows, or cannot be told
@@ -396,10 +396,8 @@ class Expectations:
         receipt = findings.receipt
         if reason and findings.filed is not None:
             receipt = self._build_receipt(findings.filed, findings.recipient)
-        has_ended = receipt is not None and receipt.state in (
-            ReceiptState.REPLIED,
-            ReceiptState.RETURNED,
-        )  # a return has its own notice
+        # a return has its own notice
+        has_ended = receipt is not None and receipt.state in (ReceiptState.REPLIED, ReceiptState.RETURNED)
         facts = self._reading_facts(expected, receipt, findings.filed)
         is_unread = note_reading(expected, facts, now, is_offered=findings.recipient.offered)
         if has_ended or self._find_answer(expected, paths, findings, is_unread=is_unread):
@@ -474,10 +472,8 @@ class Expectations:
             to = f"{to}@{self._node}"
         sessions = self._instances.with_id(expected.asker.partition("/")[0])
         is_agent = any(session.harness for session in sessions)
-        has_obstacle = reason not in (
-            ReceiptState.TURN_ENDED,
-            UnansweredReason.NOT_RUN,
-        )  # the person is not told of an early timeout
+        # the person is not told of an early timeout
+        has_obstacle = reason not in (UnansweredReason.TURN_ENDED, UnansweredReason.NOT_RUN)
         is_early = is_agent and has_obstacle and now < expected.due and bool(self._person.address)
         text, fields = wording.describe(expected, receipt, reason, now, self._node, needs_person=needs_person)
         self._table.end_unanswered(expected.message_id, to, text, fields, is_early=is_early)
@@ -497,9 +493,8 @@ class Expectations:
         indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
         if indexed is None:
             return None
-        self._receipts.index.refresh(
-            RecipientKind.INSTANCE, RecipientKind.SERVICE, RecipientKind.SUBAGENT
-        )  # for the replies, and a subagent's moved mail
+        # for the replies, and a subagent's moved mail
+        self._receipts.index.refresh(RecipientKind.INSTANCE, RecipientKind.SERVICE, RecipientKind.SUBAGENT)
         facts = self._receipts.of(indexed)
         return Receipt(id=filed.message_id, state=message_state(facts), address="", facts=facts, recipient=recipient)
 

@@ -152,9 +152,8 @@ class OpenQuestions:
             self._index.update_mailbox(RecipientKind.HANDLE, handle)
 
         for entry in self._index.sent_by(instance, self._receipts.node, MAX_SENT):
-            may_be_asker = (
-                entry.kind == RecipientKind.HANDLE or node == self._receipts.node
-            )  # several hosts may share the inboxes
+            # several hosts may share the inboxes
+            may_be_asker = entry.kind == RecipientKind.HANDLE or node == self._receipts.node
             if may_be_asker and entry.mailbox in names and entry.ts >= since:
                 yield self._index.line_of(entry) or b""
         for sent in self._receipts.crossings.sent_by(instance, MAX_SENT):

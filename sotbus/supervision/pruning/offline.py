@@ -50,9 +50,8 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
         successors = Successors(instances, store)
         for table in (instances, successors, children, mutes, wakes):
             table.load()
-        clients = {kind: client.with_folder(StateMail(DEFAULTS, state, kind)) for kind in FOLDERS} | {
-            RecipientKind.HANDLE: client
-        }
+        clients = {kind: client.with_folder(StateMail(DEFAULTS, state, kind)) for kind in FOLDERS}
+        clients[RecipientKind.HANDLE] = client
         index = opened.enter_context(closing(MessageIndex(state, clients)))
         receipts = Receipts(index, store, mutes, time.time, "")
         notices = Notices(store, receipts, successors, client.settings.max_text_bytes)

@@ -120,9 +120,8 @@ class Pruner:
 
     def expire(self, older_s: float) -> None:
         """Forget the sessions not seen for ``older_s`` seconds, but keep their mail. *Errors*: SotbusError, OSError."""
-        self.index.update(
-            RecipientKind.INSTANCE
-        )  # index now: the mailboxes of forgotten sessions are not scanned again
+        # index now: the mailboxes of forgotten sessions are not scanned again
+        self.index.update(RecipientKind.INSTANCE)
         self.instances.forget()
         self.drop_orphans()
         client, before_s = self.client, time.time() - older_s
@@ -233,9 +232,8 @@ class _Page:
             going = [found[key] for key in self._ended(kind, keys) if self._may_go(kind, found[key])]
             if kind == RecipientKind.INSTANCE:
                 going = self._forget([mailbox for mailbox in going if not self._has_unread_handle(mailbox.key)])
-            if (
-                kind != RecipientKind.SUBAGENT
-            ):  # a subagent's index rows point to the parent's copies, and are removed with those
+            # a subagent's index rows point to the parent's copies, and are removed with those
+            if kind != RecipientKind.SUBAGENT:
                 self._drop_messages(kind, [mailbox.key for mailbox in going])
             if request.apply:
                 removal.remove(folder, going)

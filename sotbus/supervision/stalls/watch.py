@@ -375,9 +375,8 @@ class StallWatch:
     def _notify(self, stall: Stall) -> None:
         """Notify the person of a stall."""
         why = stall.why
-        if (
-            stall.family == StallFamily.GONE and stall.waits
-        ):  # the jobs of an agent that is gone get no notification of their own
+        # the jobs of an agent that is gone get no notification of their own
+        if stall.family == StallFamily.GONE and stall.waits:
             why += f"; waiting: {stall.waits}"
         self._notifications.stalled(stall.cause, stall.name, why)
 
@@ -426,10 +425,8 @@ class StallWatch:
 
     def _covers_copies(self, episode: _StallEpisode) -> bool:
         """Check whether an episode's report is the alarm for the notices that wait for its subject."""
-        if episode.stall.family in (
-            StallFamily.GONE,
-            StallFamily.REPLY,
-        ):  # its time may have begun with much later mail
+        # its time may have begun with much later mail
+        if episode.stall.family in (StallFamily.GONE, StallFamily.REPLY):
             is_due_soon = episode.due_at <= self._clock.now + MERGE_S
             return episode.is_backlog or self._was_reported(episode) or is_due_soon
         return episode.stall.notice is None  # the notification of a spent budget says nothing of them

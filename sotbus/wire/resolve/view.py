@@ -21,7 +21,7 @@ OWN_USER = ""
 HANDLE_RULES = (RankRule.LIVE_HANDLE, RankRule.PARKED_HANDLE, RankRule.ENDED_HANDLE)
 
 
-class Answer(NamedTuple):
+class NodeClaims(NamedTuple):
     """One node's candidates for a name or an ID, or the ``failure`` that kept it from answering.
 
     :param user: ``OWN_USER``, or a key that identifies the other user who owns the node.
@@ -67,7 +67,7 @@ def claim_address(claim: Claim, wanted: Recipient) -> Address:
     return Address(claim.recipient, claim.node)
 
 
-def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision | None:
+def decide_own(wanted: Recipient, here: str, answers: Sequence[NodeClaims]) -> Decision | None:
     """Resolve an ID using only the answers of the user's own nodes.
 
     Return None if none of them lists the ID, or if ``wanted`` is a name. The caller must then consider the answers of
@@ -83,7 +83,7 @@ def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decis
     return Decision(choose(wanted, here, rule, best), f"your own nodes list the ID: {rule}", best, failed)
 
 
-def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
+def decide(wanted: Recipient, here: str, answers: Sequence[NodeClaims]) -> Decision:
     """Choose the recipient from the nodes' answers.
 
     Every node must have answered, unless the recipient is a handle and the node was last seen without that name.
@@ -112,13 +112,13 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
     return Decision(choose(wanted, here, rule, best), rule or "", best)
 
 
-def is_lacking(name: Name, answers: Sequence[Answer]) -> bool:
+def is_lacking(name: Name, answers: Sequence[NodeClaims]) -> bool:
     """Check whether the view has no recipient for a name, as far as is known. A handle without a session is none."""
     rule, _ = _rank(name, answers)
     return rule in (None, RankRule.ENDED_HANDLE) and not _possible_holders(answers)
 
 
-def decide_beyond(name: Name, here: str, view: Sequence[Answer], beyond: Sequence[Answer]) -> Decision:
+def decide_beyond(name: Name, here: str, view: Sequence[NodeClaims], beyond: Sequence[NodeClaims]) -> Decision:
     """Choose the recipient of a name that the view lacks, among the handles of the user's other boxes.
 
     A registered service or a label there is not chosen, but the error names it. Such a service still outranks handles.
@@ -137,7 +137,7 @@ def decide_beyond(name: Name, here: str, view: Sequence[Answer], beyond: Sequenc
     return decision
 
 
-def _possible_holders(answers: Sequence[Answer]) -> list[Answer]:
+def _possible_holders(answers: Sequence[NodeClaims]) -> list[NodeClaims]:
     """Return the failed answers of the nodes that may have the name as a handle or a service."""
     return [answer for answer in answers if answer.failure and answer.had is not False]
 
@@ -153,7 +153,7 @@ def choose(wanted: Recipient, here: str, rule: RankRule | None, best: Sequence[C
     return best[0]
 
 
-def _rank(wanted: Recipient, answers: Sequence[Answer]) -> tuple[RankRule | None, list[Claim]]:
+def _rank(wanted: Recipient, answers: Sequence[NodeClaims]) -> tuple[RankRule | None, list[Claim]]:
     return rank(looked_up(wanted), (claim for answer in answers if not answer.failure for claim in answer.claims))
 
 
@@ -161,7 +161,7 @@ def _ambiguous(text: str, wanted: Recipient, claims: Sequence[Claim]) -> Ambiguo
     return Ambiguous(text, dict.fromkeys(claim_address(claim, wanted) for claim in claims))
 
 
-def _unavailable(wanted: Recipient, failed: Sequence[Answer], best: Sequence[Claim]) -> Unavailable:
+def _unavailable(wanted: Recipient, failed: Sequence[NodeClaims], best: Sequence[Claim]) -> Unavailable:
     why = "; ".join(f"cannot query {answer.node} ({answer.failure})" for answer in failed)
     last_seen = [str(Address(wanted, answer.node)) for answer in failed if answer.had]
     if known := [str(claim_address(claim, wanted)) for claim in best if claim.live or claim.parked]:

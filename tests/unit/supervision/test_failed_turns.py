@@ -13,7 +13,7 @@ from sotbus.client.session.states import FailureKind, PauseReason
 from sotbus.client.session.status import TurnFailure
 from sotbus.comm import Box
 from sotbus.core.wake import loop, recording
-from sotbus.core.wake.attempts import STAGGER_S, Attempts
+from sotbus.core.wake.attempts import STAGGER_S, RetryAttempts
 from sotbus.core.wake.history import WakeHistory
 from sotbus.core.wake.mail import Waiting
 from sotbus.core.wake.reach import WakerReach
@@ -174,7 +174,7 @@ class Node:
         async def registry():
             return {}
 
-        store, attempts, self._totals = Store(str(self.folder / "node.db")), Attempts(retries), {}
+        store, attempts, self._totals = Store(str(self.folder / "node.db")), RetryAttempts(retries), {}
         history, wakers = WakeHistory(store), Wakers([("own", self)], self.processes, uses_hook=False)
         history.load()
         attempts.load(store)

@@ -10,7 +10,7 @@ from sotbus.wire.address import Instance, Name, Subagent, parse
 from sotbus.wire.resolve.directory import Claim, Directory, RegisteredSession, ServiceStatus
 from sotbus.wire.resolve.local import ResolvedTarget, claims_on, resolve
 from sotbus.wire.resolve.nodes import KnownNode, may_select, select
-from sotbus.wire.resolve.view import OWN_USER, Answer, claim_address, decide, decide_beyond, decide_own
+from sotbus.wire.resolve.view import OWN_USER, NodeClaims, claim_address, decide, decide_beyond, decide_own
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
@@ -36,9 +36,9 @@ LISTED = {
 def answers(view):
     """`view` has for some nodes what they list, or ``failed``."""
     return [
-        Answer(node, user, failure="down")
+        NodeClaims(node, user, failure="down")
         if view.get(node) == "failed"
-        else Answer(node, user, [LISTED[one]._replace(node=node) for one in view.get(node, "").split(", ") if one])
+        else NodeClaims(node, user, [LISTED[one]._replace(node=node) for one in view.get(node, "").split(", ") if one])
         for node, user in USERS.items()
     ]
 
@@ -120,7 +120,10 @@ def test_unavailable_offers_an_explicit_address():
 
 
 def test_no_address_is_offered_on_a_node_that_was_last_seen_without_the_name():
-    without, never_listed = Answer("ann.a", OWN_USER, failure="down", had=False), Answer("ann.b", OWN_USER, (), "down")
+    without, never_listed = (
+        NodeClaims("ann.a", OWN_USER, failure="down", had=False),
+        NodeClaims("ann.b", OWN_USER, (), "down"),
+    )
     assert decide(Name("guard"), HERE, [without]).outcome.hint == ""
     assert decide(Name("guard"), HERE, [without, never_listed]).outcome.hint.startswith("use guard@ann.b ")
 
@@ -171,7 +174,7 @@ def test_a_view_of_one_node_agrees_with_the_local_resolver(wanted, running, serv
     labels = {"guard": [one for one in running if one.label]}
     directory = Directory(HERE, running.get, by_uuid, labels, services, handles, parkable=harnesses.parkable())
     local = resolve(wanted, directory).outcome
-    viewed = decide(wanted, HERE, [Answer(HERE, OWN_USER, claims_on(wanted, directory))]).outcome
+    viewed = decide(wanted, HERE, [NodeClaims(HERE, OWN_USER, claims_on(wanted, directory))]).outcome
     if isinstance(local, ResolvedTarget):
         assert (claim_address(viewed, wanted), viewed.live) == (local.address, not local.waits)
     else:
