@@ -129,3 +129,10 @@ def test_the_cache_is_made_in_a_home_without_a_cache_folder(tmp_path, monkeypatc
     monkeypatch.setattr(index, "_last", None)
     index.read_index([], str(tmp_path / ".cache/sotbus"), "vm")
     assert len(list(tmp_path.glob(".cache/sotbus/plugins-*.json"))) == 1
+
+
+def test_only_local_file_systems_are_opened_without_their_plugin(read):
+    read()
+    plain = set(index.read_index((), "", "vm").plain_types)
+    assert {"tmpfs", "overlay"} <= plain
+    assert plain.isdisjoint({"nfs", "nfs4", "fuse.sshfs", "lustre"})
