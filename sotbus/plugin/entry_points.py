@@ -8,7 +8,7 @@ then import only that entry point's module instead of the whole plugin.
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import PluginError
@@ -29,15 +29,17 @@ class PluginSkipped(PluginError):
     """A note that a configured plugin is not installed here. Only the node's environment must have them all."""
 
 
-class EntryPoint:
+class EntryPoint(NamedTuple):
     """A plugin's entry point.
 
     It replaces the class in ``importlib.metadata``, whose import takes longer than a whole send.
     """
 
-    def __init__(self, group: str, name: str, value: str, distribution: str, version: str) -> None:
-        self.group, self.name, self.value = group, name, value
-        self.distribution, self.version = distribution, version
+    group: str
+    name: str
+    value: str
+    distribution: str
+    version: str
 
     @property
     def module(self) -> str:

@@ -12,7 +12,8 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.errors import PluginError, SotbusError
 from sotbus.plugin.error_text import error_hint, one_line
@@ -49,7 +50,7 @@ def kind_of(value: object) -> str:
     return f"the class {value.__name__}" if isinstance(value, type) else f"an object of type {type(value).__name__}"
 
 
-class Fault:
+class Fault(NamedTuple):
     """One failure of a plugin.
 
     :param plugin: the plugin's description, with its distribution.
@@ -59,21 +60,12 @@ class Fault:
     :param original: the SotbusError with which a hook refused the user's settings.
     """
 
-    def __init__(
-        self,
-        plugin: str,
-        method: str,
-        problem: str,
-        where: str = "",
-        hint: str = "",
-        original: SotbusError | None = None,
-    ) -> None:
-        self.plugin = plugin
-        self.method = method
-        self.problem = problem
-        self.where = where
-        self.hint = hint
-        self.original = original
+    plugin: str
+    method: str
+    problem: str
+    where: str = ""
+    hint: str = ""
+    original: SotbusError | None = None
 
     @classmethod
     def raised(cls, plugin: str, method: str, error: BaseException, owner: object, *, quote: bool = True) -> Fault:
@@ -115,16 +107,16 @@ def _message(error: BaseException) -> str:
     return text if len(text) <= MAX_MESSAGE else f"{text[:MAX_MESSAGE]}..."
 
 
-class _Episode:
+@dataclass(eq=False, repr=False)
+class _FaultEpisode:
     """The failures of one method. ``logged`` has the time at which each location was last passed to the log."""
 
-    def __init__(self, fault: Fault) -> None:
-        self.fault = fault
-        self.subject = ""
-        self.count = 0
-        self.last_at = 0.0
-        self.ends_at = NEVER
-        self.logged: dict[str, float] = {}
+    fault: Fault
+    subject: str = ""
+    count: int = 0
+    last_at: float = 0.0
+    ends_at: float = NEVER
+    logged: dict[str, float] = field(default_factory=dict)
 
 
 class PluginFaults:
@@ -141,7 +133,7 @@ class PluginFaults:
         self._report = report
         self._owners: dict[str, str] = {}  # by top-level package
         self._names: dict[str, str] = {}
-        self._episodes: dict[tuple[str, str], _Episode] = {}
+        self._episodes: dict[tuple[str, str], _FaultEpisode] = {}
         self._log: Callable[[PluginFault], object] | None = None
         self._lock = threading.Lock()
 
@@ -167,7 +159,7 @@ class PluginFaults:
         with self._lock:
             episode = self._episodes.get(key)
             if episode is None or now >= episode.ends_at + KEPT_S:
-                episode = self._episodes[key] = _Episode(fault)
+                episode = self._episodes[key] = _FaultEpisode(fault)
             episode.fault, episode.subject, episode.last_at, episode.ends_at = fault, subject, now, NEVER
             episode.count += 1
             if (log := self._log) is None or now < episode.logged.get(fault.where, -NEVER) + KEPT_S:
@@ -223,7 +215,7 @@ class PluginFaults:
         problem = Fault.raised(plugin, "", error, None).problem
         return Fault(plugin, frame.f_code.co_name, problem, locations.file_and_line(frames, at))
 
-    def _describe(self, episode: _Episode, now: float) -> PluginFault:
+    def _describe(self, episode: _FaultEpisode, now: float) -> PluginFault:
         from sotbus.wire.results import PluginFault
 
         fault = episode.fault

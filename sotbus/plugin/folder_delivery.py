@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 import os
 import time
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Self
 
@@ -25,17 +26,16 @@ from sotbus.machine.text import seconds
 from sotbus.plugin.defaults import DefaultBox, DefaultFolder
 from sotbus.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt
 from sotbus.wire import message
+from sotbus.wire.kinds import SendOutcome
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     import trio
 
     from sotbus.machine.mounts import FileSystem
 
-    Write = Callable[[Filing, float, "FolderDelivery"], Awaitable[Receipt]]
+Write = Callable[[Filing, float, "FolderDelivery"], Awaitable[Receipt]]
 
-DELIVERED = "delivered"
+DELIVERED = SendOutcome.DELIVERED.value
 
 THREADS = 8
 """The default limit of the threads that wait on a folder's mount."""

@@ -126,7 +126,7 @@ class _AsyncGuard(Guard[Inner]):
                 raise
             fault = Fault.raised(self.plugin, method, error, self.inner)
             if isinstance(locations.unwrap(error)[0], SotbusError) and not fault.hint:  # no bug: a port in use, say
-                fault.hint = "remove the cause; the node keeps restarting the plugin"
+                fault = fault._replace(hint="remove the cause; the node keeps restarting the plugin")
             failure = self._failed(fault)
             if isinstance(error, SotbusError):
                 flatten(error)

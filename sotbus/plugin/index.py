@@ -118,7 +118,7 @@ def _scan(names: Iterable[str]) -> dict[str, Any]:
     for module in sorted(modules):
         if path := getattr(sys.modules.get(module), "__file__", None):
             sources[path] = _file_version(path)
-    fields = [[*vars(point).values()] for point in points]
+    fields = [list(point) for point in points]
     return {
         "points": fields,
         "hooks": hooks,

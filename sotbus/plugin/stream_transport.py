@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Any
 
 import trio
@@ -21,7 +22,12 @@ from sotbus.protocols import THEN, BoxFacts, DialError, Inbound, NotSentError
 GOOD_AFTER_S = 60.0
 """A connection that lasted this many seconds resets the delay before redialling."""
 
-DIALLED, ACCEPTED = "dialled", "accepted"
+
+class StreamWay(StrEnum):
+    """Whether this node has dialled a stream, or accepted it."""
+
+    DIALLED = "dialled"
+    ACCEPTED = "accepted"
 
 
 @dataclass(eq=False)
@@ -106,7 +112,7 @@ class StreamTransport:
                     elif self._tasks is not None:
                         await connection.greet(self._greeting(link.peer.name))
                         timeout.deadline = math.inf
-                        await self._carry(link, ACCEPTED, connection, greeting)
+                        await self._carry(link, StreamWay.ACCEPTED, connection, greeting)
             except (*STREAM_ERRORS, trio.TooSlowError):
                 pass  # the end that dials reports the failure, and tries again
 
@@ -209,14 +215,14 @@ class StreamTransport:
                 if not link.peer.is_called(greeting.node):
                     connection.why = f"{link.peer.address} answers as {bounded(greeting.node)}, not {link.peer.name}"
                     return SotbusError(connection.why)
-                await self._carry(link, DIALLED, connection, greeting)
+                await self._carry(link, StreamWay.DIALLED, connection, greeting)
         except trio.TooSlowError:
             return SotbusError(f"no greeting from {link.peer.address} within {seconds(self._timing.connect_s)}")
         except STREAM_ERRORS as error:
             return error
         return SotbusError("the node stopped")
 
-    async def _carry(self, link: _Link, way: str, connection: StreamConnection, greeting: Greeting) -> None:
+    async def _carry(self, link: _Link, way: StreamWay, connection: StreamConnection, greeting: Greeting) -> None:
         """Serve a greeted connection until it ends, and report the link's state. *Errors*: ``STREAM_ERRORS``."""
         if self._tasks is None or self._links.get(link.peer.name) is not link:
             return
@@ -240,10 +246,10 @@ class StreamTransport:
                 self._drop(link, way, connection.why)
 
     def _disconnect(self, link: _Link, why: str) -> None:
-        for way in (DIALLED, ACCEPTED):
+        for way in (StreamWay.DIALLED, StreamWay.ACCEPTED):
             self._drop(link, way, why)
 
-    def _drop(self, link: _Link, way: str, why: str) -> None:
+    def _drop(self, link: _Link, way: StreamWay, why: str) -> None:
         """End one connection of a link, if it exists. Report the link as down if that was its last."""
         if (connection := link.connections.pop(way, None)) is not None:
             connection.end(SotbusError(why))

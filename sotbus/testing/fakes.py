@@ -29,8 +29,10 @@ from sotbus.protocols import (
     Screen,
     WakeOutcome,
 )
+from sotbus.wire.kinds import SendOutcome
 
-DELIVERED, QUEUED = "delivered", "queued"
+DELIVERED = SendOutcome.DELIVERED.value
+QUEUED = SendOutcome.QUEUED.value
 
 Answer = Callable[[str, bytes], Awaitable[bytes]]
 

@@ -5,13 +5,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import trio
-from sotbus_ssh.settings import Settings
+from sotbus_ssh.settings import SshSettings
 from sotbus_ssh.transport import SshTransport
 
 from sotbus.api import BoxFacts, Peer
 from sotbus.testing import Ends
 
-QUICK = Settings(reconnect_min_s=0.1, reconnect_max_s=0.5)
+QUICK = SshSettings(reconnect_min_s=0.1, reconnect_max_s=0.5)
 
 ACCEPTED = {"v": 1, "id": 0, "kind": "res", "op": "hello", "payload": {}}
 

@@ -10,17 +10,17 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 
 import trio
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 from sotbus_zmq.transport import ZmqTransport
 
 from sotbus.config.key_file import KeyPair
 from sotbus.config.peers import Peer
 from sotbus.testing import FakeInbound, TcpRelay
 
-QUICK = Settings(heartbeat_s=0.25, dead_after_s=2.0, reconnect_min_s=0.02, reconnect_max_s=0.2, good_after_s=60.0)
+QUICK = ZmqSettings(heartbeat_s=0.25, dead_after_s=2.0, reconnect_min_s=0.02, reconnect_max_s=0.2, good_after_s=60.0)
 """Bounds that a test can wait for, and a busy machine keeps."""
 
-PATIENT = Settings(reconnect_min_s=0.02, reconnect_max_s=0.2)
+PATIENT = ZmqSettings(reconnect_min_s=0.02, reconnect_max_s=0.2)
 """The usual heartbeats; only the waits between dials are short."""
 
 PATIENT_S = 30.0
@@ -47,7 +47,7 @@ class Node:
         """This node as another one's peers file has it; dialled where it listens, unless another address is given."""
         return Peer(self.user, self.host, self.key.public, role, address or self.listens)
 
-    def to(self, *peers: Peer, settings: Settings = PATIENT, **more: int) -> ZmqTransport:
+    def to(self, *peers: Peer, settings: ZmqSettings = PATIENT, **more: int) -> ZmqTransport:
         """This node's transport to these peers."""
         return ZmqTransport(self.name, self.key, peers, replace(settings, listen=self.listens), **more)
 
@@ -99,13 +99,13 @@ async def eventually(condition: object, seconds: float = PATIENT_S) -> None:
 OTHER = """
 import sys, trio
 from sotbus.config.key_file import KeyPair
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 from sotbus_zmq.transport import ZmqTransport
 from sotbus.config.peers import Peer
 
 own, public, secret, listen, user, host, key, address, heartbeat_s, dead_after_s = sys.argv[1:]
 peer = Peer(user, host, key, "peer", address or None)
-settings = Settings(listen=listen or None, heartbeat_s=float(heartbeat_s), dead_after_s=float(dead_after_s),
+settings = ZmqSettings(listen=listen or None, heartbeat_s=float(heartbeat_s), dead_after_s=float(dead_after_s),
                     reconnect_min_s=0.05, reconnect_max_s=0.2)
 
 class Inbound:
@@ -119,7 +119,7 @@ trio.run(ZmqTransport(own, KeyPair(public, secret), [peer], settings).serve, Inb
 
 
 @contextmanager
-def process(node: Node, peer: Peer, settings: Settings = PATIENT) -> Iterator[subprocess.Popen[str]]:
+def process(node: Node, peer: Peer, settings: ZmqSettings = PATIENT) -> Iterator[subprocess.Popen[str]]:
     """A node in a process of its own, with one peer; it is killed in the end."""
     words = [node.name, node.key.public, node.key.secret, node.listens or "", peer.user, peer.host, peer.public_key]
     words += [peer.address or "", str(settings.heartbeat_s), str(settings.dead_after_s)]

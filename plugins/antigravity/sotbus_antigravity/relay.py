@@ -20,6 +20,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from enum import StrEnum
 from functools import cache
 from types import ModuleType
 
@@ -32,8 +33,14 @@ PATIENCE_S = 1.5
 PAUSE_S = 300
 """How long sotbus is left out after a timeout. Hooks cannot run in the background, so a retry has to wait again."""
 
-OPEN, LOCKED, ENDED = "open", "locked", "ended"
-"""The states of a root conversation. ``LOCKED``: it was seen with a presence lock, whose release is then its end."""
+
+class RootState(StrEnum):
+    """The state of a root conversation."""
+
+    OPEN = "open"
+    LOCKED = "locked"  # seen with a presence lock, whose release is then its end
+    ENDED = "ended"
+
 
 CHILD_OF = "child of "
 
@@ -118,7 +125,7 @@ def root_of(own: str, given: Mapping[str, object], notes: Notes, locks: set[str]
     if noted.startswith(CHILD_OF):
         root = noted.removeprefix(CHILD_OF)
         return root if root in locks or own not in locks else own
-    if not noted and own not in locks and len(locks) == 1 and notes.get(only := min(locks)) == LOCKED:
+    if not noted and own not in locks and len(locks) == 1 and notes.get(only := min(locks)) == RootState.LOCKED:
         return only
     return own
 
@@ -135,18 +142,18 @@ def events_of(hook: str, given: Mapping[str, object], notes: Notes, locks: set[s
         return
     noted = notes.get(own)
     if hook == "Stop":
-        if noted != ENDED:
+        if noted != RootState.ENDED:
             yield "turn-end" if given.get("terminationReason") in FINISHED else "turn-abort", given
         return
-    for closed in notes.keys_with(LOCKED) if own in locks and noted != LOCKED else ():
+    for closed in notes.keys_with(RootState.LOCKED) if own in locks and noted != RootState.LOCKED else ():
         if closed not in locks:  # by /new or /resume
             yield "end", {**given, "conversationId": closed, "rootConversationId": closed}
-            notes.set(closed, ENDED)
-    if noted not in (OPEN, LOCKED):
+            notes.set(closed, RootState.ENDED)
+    if noted not in (RootState.OPEN, RootState.LOCKED):
         yield "start", given
     elif notes.is_due(own):
         yield "tool", given
-    notes.set(own, LOCKED if own in locks or noted == LOCKED else OPEN)
+    notes.set(own, RootState.LOCKED if own in locks or noted == RootState.LOCKED else RootState.OPEN)
     if is_first_call:
         yield "prompt", given
 

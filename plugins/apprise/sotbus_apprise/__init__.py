@@ -1,1 +1,1 @@
-"""Notifications for the person through Apprise, which reaches ntfy, Slack, email and other services by URL."""
+"""The ``apprise`` plugin: it notifies the person through ntfy, Slack, email or another service that has a URL."""

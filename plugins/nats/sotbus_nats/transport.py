@@ -8,6 +8,7 @@ import os
 import time
 from collections import deque
 from dataclasses import dataclass, field
+from enum import StrEnum
 from itertools import count
 from typing import TYPE_CHECKING
 
@@ -31,9 +32,18 @@ if TYPE_CHECKING:
 log = logging.getLogger("sotbus.nats")
 
 HEADER = "Sotbus"
-"""Marks a message that is for the transport itself, and has one of the values below."""
+"""Marks a message that is for the transport itself, and has a :class:`ControlKind`."""
 
-PING, BYE, UNKNOWN, TOO_LARGE, FAILED = "ping", "bye", "unknown", "too-large", "failed"
+
+class ControlKind(StrEnum):
+    """The value of ``HEADER``. A peer may send one that is not listed here."""
+
+    PING = "ping"
+    BYE = "bye"
+    UNKNOWN = "unknown"
+    TOO_LARGE = "too-large"
+    FAILED = "failed"
+
 
 PINGS_PER_BEAT = 4
 """Peers are pinged in turn, so that an idle node costs the same in a cluster of any size."""
@@ -43,9 +53,9 @@ COPY_S = 60.0
 
 ABSENT = "no node with the identity {} is connected to the NATS cluster"
 NOT_LISTED = "this node is not in its peers file; 'sotbus keys show' prints the command to run there"
-NO_RESPONSE = {
-    TOO_LARGE: "its response is larger than the NATS server's max_payload",
-    FAILED: "its node failed; see its log",
+NO_RESPONSE: dict[str, str] = {
+    ControlKind.TOO_LARGE: "its response is larger than the NATS server's max_payload",
+    ControlKind.FAILED: "its node failed; see its log",
 }
 
 
@@ -199,7 +209,7 @@ class NatsTransport:
     def disconnected(self, connection: ServerConnection) -> None:
         for peer in self._by_name.values():
             if peer.up:
-                connection.publish(self._subjects.request_to(peer.token), headers={HEADER: BYE})
+                connection.publish(self._subjects.request_to(peer.token), headers={HEADER: ControlKind.BYE})
             self._down(peer, "it has not answered yet")
         for pending in self._pending.values():
             pending.finish(_unknown(pending.peer, self._cluster.why))
@@ -207,14 +217,16 @@ class NatsTransport:
     def receive(self, connection: ServerConnection, sender: str, request_id: str | None, message: Msg) -> None:
         peer, kind = self._by_token.get(sender), (message.headers or {}).get(HEADER)
         if request_id is not None:
-            if peer is not None and (request_id != PING or peer.pinged_at is not None):  # else it is outdated
+            if peer is not None and (
+                request_id != ControlKind.PING or peer.pinged_at is not None
+            ):  # else it is outdated
                 self._take_response(peer, self._pending.get(request_id), kind, message)
-        elif peer is not None and kind == BYE:
+        elif peer is not None and kind == ControlKind.BYE:
             self._leave(peer, "it has stopped")
         elif not self._subjects.may_respond(sender, message.reply) or self._serving is None:
             return
         elif peer is None:
-            connection.publish(message.reply, headers={HEADER: UNKNOWN})
+            connection.publish(message.reply, headers={HEADER: ControlKind.UNKNOWN})
         elif kind is not None:
             connection.publish(message.reply)
             self._up(peer)
@@ -230,7 +242,7 @@ class NatsTransport:
     def _take_response(self, peer: NatsPeer, pending: AwaitedResponse | None, kind: str | None, message: Msg) -> None:
         outcome: bytes | Exception = message.data
         is_absent = is_no_responder(message)
-        if is_absent or kind == UNKNOWN:
+        if is_absent or kind == ControlKind.UNKNOWN:
             why = ABSENT.format(spiffe.uri_of(peer.address)) if is_absent else NOT_LISTED
             self._down(peer, why)
             outcome = _not_sent(peer.name, why)
@@ -255,12 +267,12 @@ class NatsTransport:
             response = await inbound.answer(peer.name, request.data)
         except Exception:  # one request must not end the links to all peers
             log.exception("failed to handle a request", extra={"peer": peer.name})
-            connection.publish(request.reply, headers={HEADER: FAILED})
+            connection.publish(request.reply, headers={HEADER: ControlKind.FAILED})
             return
         if not connection.is_open:
             connection = await self._cluster.connected() or connection
         if len(response) > connection.max_payload:
-            connection.publish(request.reply, headers={HEADER: TOO_LARGE})
+            connection.publish(request.reply, headers={HEADER: ControlKind.TOO_LARGE})
         else:
             connection.publish(request.reply, response)
 
@@ -271,7 +283,7 @@ class NatsTransport:
         connection = self._cluster.connection
         for peer in [one for one in self._by_name.values() if wanted.get(one.name) != one.token]:
             if connection is not None and peer.up:
-                connection.publish(self._subjects.request_to(peer.token), headers={HEADER: BYE})
+                connection.publish(self._subjects.request_to(peer.token), headers={HEADER: ControlKind.BYE})
             self._leave(peer, "it was removed from the peers file")
             del self._by_name[peer.name]
         new = [NatsPeer(name, addresses[name], token) for name, token in wanted.items() if name not in self._by_name]
@@ -288,8 +300,8 @@ class NatsTransport:
             peer.pinged_at = now
         elif now - peer.pinged_at >= self._cluster.settings.dead_after_s:
             self._down(peer, "it is not responding")
-        reply = self._subjects.response_from(peer.token, PING)
-        connection.publish(self._subjects.request_to(peer.token), reply=reply, headers={HEADER: PING})
+        reply = self._subjects.response_from(peer.token, ControlKind.PING)
+        connection.publish(self._subjects.request_to(peer.token), reply=reply, headers={HEADER: ControlKind.PING})
 
     def _up(self, peer: NatsPeer) -> None:
         peer.heard_at, peer.pinged_at = trio.current_time(), None

@@ -1,1 +1,1 @@
-"""A transport over the user's own OpenSSH client, with no open port and no forwarding (docs/links.md)."""
+"""The ``ssh`` plugin: links through the user's own OpenSSH client, with no open port. Start at :mod:`.hooks`."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from sotbus.api import DialError
 from sotbus_ssh import progress
 from sotbus_ssh.client import environment
-from sotbus_ssh.failures import Failure
+from sotbus_ssh.failures import SshFailure
 
 MAX_DOUBLINGS = 3
 
@@ -29,7 +29,7 @@ class MasterError(DialError):
 
 
 @dataclass
-class Attempts:
+class LoginAttempts:
     """The state that one attempt to reach a destination leaves for the next.
 
     :param login_retry_s: the delay after the first refused login.
@@ -55,7 +55,7 @@ class Attempts:
         avoided, self.silent_master = self.silent_master, ""
         return avoided
 
-    def fail(self, destination: str, avoided: str, failure: Failure, log: str, now: float) -> DialError:
+    def fail(self, destination: str, avoided: str, failure: SshFailure, log: str, now: float) -> DialError:
         """Record a failed attempt, and return its error. No login may follow within the error's ``retry_s``.
 
         :param avoided: the result of :meth:`begin`.

@@ -46,7 +46,7 @@ _CONSEQUENCE = re.compile(
 """The messages that only say that a proxy or a connection has ended. An earlier one may say why."""
 
 
-class Failure(NamedTuple):
+class SshFailure(NamedTuple):
     """A reason for the user, and the remedy if the link will not return by itself.
 
     :param is_login: whether the server may have counted a failed login.
@@ -57,7 +57,7 @@ class Failure(NamedTuple):
     is_login: bool = False
 
 
-def explain(destination: str, host: str, status: int | None, errors: str) -> Failure:
+def explain(destination: str, host: str, status: int | None, errors: str) -> SshFailure:
     """Explain why ssh ended before the other node had answered.
 
     A failure before the key exchange is an outage. An unexplained one after it counts as a failed login.
@@ -72,33 +72,35 @@ def explain(destination: str, host: str, status: int | None, errors: str) -> Fai
     phase, lines = progress.phase(errors), _lines(errors)
     has_session = status != SSH_FAILED or phase is Phase.LOGGED_IN
     if status and has_session and (known := explain_remote_exit(destination, host, status, "\n".join(lines))):
-        return Failure(*known)
+        return SshFailure(*known)
     if said := next((line for line in reversed(lines) if line.startswith(BRIDGE)), ""):
-        return Failure(f"on {host}: {said.removeprefix(BRIDGE)}")
+        return SshFailure(f"on {host}: {said.removeprefix(BRIDGE)}")
     if status is None or status <= 0:  # the node closed the stream, or ssh was killed
-        return Failure(f"{where} ended before the node there answered")
+        return SshFailure(f"{where} ended before the node there answered")
     if status != SSH_FAILED:  # some sites ask for a second factor after the login, and count each refusal
         said = f"sotbus did not start on {host} (exit status {status})" + (f": {_last(lines)}" if lines else "")
-        return Failure(said, "run 'sotbus doctor' there", is_login=not any(map(_PYTHON_RAN.search, lines)))
+        return SshFailure(said, "run 'sotbus doctor' there", is_login=not any(map(_PYTHON_RAN.search, lines)))
     return _explain_login(destination, where, login, phase, lines)
 
 
-def explain_shell(destination: str, status: int | None, errors: str) -> Failure:
+def explain_shell(destination: str, status: int | None, errors: str) -> SshFailure:
     """Explain why a remote ``sh`` has not answered. See :func:`explain`."""
     where, phase, lines = f"ssh to {destination}", progress.phase(errors), _lines(errors)
     if status is None or status < 0:
         if phase is Phase.LOGGED_IN:
-            return Failure(f"{where} logged in, but the shell there did not answer in time")
+            return SshFailure(f"{where} logged in, but the shell there did not answer in time")
         if not any(map(_REFUSED.search, lines)):
-            return Failure(f"{where} timed out")
+            return SshFailure(f"{where} timed out")
         status = SSH_FAILED
     has_session = status != SSH_FAILED or phase is Phase.LOGGED_IN
     # With that status, only causes that do not concern sotbus are recognised.
     if has_session and (known := explain_remote_exit(destination, destination, SSH_FAILED, "\n".join(lines))):
-        return Failure(*known)
+        return SshFailure(*known)
     if status != SSH_FAILED:
         said = f"sh did not start on {destination} (exit status {status})" + (f": {_last(lines)}" if lines else "")
-        return Failure(said, f"make 'ssh {shlex.quote(destination)} sh -c date' work without a prompt", is_login=True)
+        return SshFailure(
+            said, f"make 'ssh {shlex.quote(destination)} sh -c date' work without a prompt", is_login=True
+        )
     return _explain_login(destination, where, "", phase, lines)
 
 
@@ -110,7 +112,7 @@ def _last(lines: list[str]) -> str:
     return next((line for line in reversed(lines) if not _CONSEQUENCE.search(line)), "the connection was closed")
 
 
-def _explain_login(destination: str, where: str, hop: str, phase: Phase, lines: list[str]) -> Failure:
+def _explain_login(destination: str, where: str, hop: str, phase: Phase, lines: list[str]) -> SshFailure:
     """Explain a failure of ssh itself.
 
     :param hop: the advice to repeat a login within a pool by hand, if it is that login which failed.
@@ -122,12 +124,14 @@ def _explain_login(destination: str, where: str, hop: str, phase: Phase, lines: 
         return next((line for line in lines if pattern.search(line)), "")
 
     if line := first(_HOST_KEY):
-        return Failure(f"{where} failed: {line}", f"{login} and check the host key", is_login=True)
+        return SshFailure(f"{where} failed: {line}", f"{login} and check the host key", is_login=True)
     if not (refusal := first(_REFUSED)):
         if phase is Phase.CONNECTING:
-            return Failure(f"{where} failed: {last}", f"{login} and correct what it reports" if first(_LASTING) else "")
+            return SshFailure(
+                f"{where} failed: {last}", f"{login} and correct what it reports" if first(_LASTING) else ""
+            )
         if line := first(_INTERRUPTED):
-            return Failure(f"{where} failed: {line}")
+            return SshFailure(f"{where} failed: {line}")
     if hop:
         hint = f"{login} and make it work without a prompt"
     else:
@@ -135,4 +139,4 @@ def _explain_login(destination: str, where: str, hop: str, phase: Phase, lines: 
             f"make '{ssh}' work without a prompt: run 'ssh-add' or 'kinit', or keep a control master "
             f"open with 'ssh -fNM {shlex.quote(destination)}', which needs ControlPath in your ssh config"
         )
-    return Failure(f"{where} failed: {refusal or last}", hint, is_login=True)
+    return SshFailure(f"{where} failed: {refusal or last}", hint, is_login=True)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from sotbus.api import Addresses, BoxFacts, Delivery, LinkMethod, hookimpl
 from sotbus_ssh.address import FORM, SCHEME, SshAddress
-from sotbus_ssh.settings import Settings
+from sotbus_ssh.settings import SshSettings
 
 
 @hookimpl
 def sotbus_settings() -> type:
-    return Settings
+    return SshSettings
 
 
 @hookimpl

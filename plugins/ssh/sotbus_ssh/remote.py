@@ -17,8 +17,8 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 
 from sotbus.api import DialError, shell_over_ssh, system
 from sotbus_ssh import client, failures
-from sotbus_ssh.attempts import Attempts
-from sotbus_ssh.settings import Settings
+from sotbus_ssh.attempts import LoginAttempts
+from sotbus_ssh.settings import SshSettings
 from sotbus_ssh.shell import NoAnswerError, Shell
 
 _NAME = "[A-Za-z_][A-Za-z0-9_]*"
@@ -75,12 +75,12 @@ class RemoteShell:
 
     The back-off lasts as long as this object, and includes the time that this machine sleeps.
 
-    :param login_retry_s: see :class:`Settings`.
+    :param login_retry_s: see :class:`SshSettings`.
     """
 
-    def __init__(self, destination: str, login_retry_s: float = Settings.login_retry_s) -> None:
+    def __init__(self, destination: str, login_retry_s: float = SshSettings.login_retry_s) -> None:
         self.destination = destination
-        self._attempts = Attempts(login_retry_s)
+        self._attempts = LoginAttempts(login_retry_s)
         self._lock = threading.Lock()
         self._refusal = DialError("")
         self._retry_at = -math.inf
@@ -155,7 +155,7 @@ class RemoteShell:
 
     def _greet(self, shell: Shell, deadline: float) -> RemoteSession:
         left_s = deadline - time.monotonic()
-        uid, variables = self._ask(shell, _GREETING, left_s, min(Settings.dead_after_s, left_s / 2))
+        uid, variables = self._ask(shell, _GREETING, left_s, min(SshSettings.dead_after_s, left_s / 2))
         readings = []
         for _ in range(CLOCK_READINGS):
             asked = time.time()

@@ -8,7 +8,7 @@ from sotbus.api import StreamSettings
 
 
 @dataclass(frozen=True)
-class Settings(StreamSettings):
+class SshSettings(StreamSettings):
     """The timing of connections and logins, in seconds.
 
     :param login_retry_s: the delay after a refused login. It doubles with each further one, up to eight times this. The

@@ -12,9 +12,9 @@ import trio
 from sotbus.api import BoxFacts, DialError, Peer, StreamTransport
 from sotbus_ssh import client, failures
 from sotbus_ssh.address import SshAddress
-from sotbus_ssh.attempts import Attempts, MasterError
+from sotbus_ssh.attempts import LoginAttempts, MasterError
 from sotbus_ssh.process import SshStream
-from sotbus_ssh.settings import Settings
+from sotbus_ssh.settings import SshSettings
 
 MASTER_POLL_S = 5.0
 """Seconds between checks for a new control master after a failed login. A check uses only a local socket."""
@@ -25,8 +25,10 @@ class SshTransport(StreamTransport):
 
     def __init__(self, box: BoxFacts) -> None:
         super().__init__(box)
-        self._settings = box.settings if isinstance(box.settings, Settings) else Settings()
-        self._attempts: defaultdict[str, Attempts] = defaultdict(lambda: Attempts(self._settings.login_retry_s))
+        self._settings = box.settings if isinstance(box.settings, SshSettings) else SshSettings()
+        self._attempts: defaultdict[str, LoginAttempts] = defaultdict(
+            lambda: LoginAttempts(self._settings.login_retry_s)
+        )
 
     async def connect(self, peer: Peer) -> trio.abc.Stream:
         address, avoided = SshAddress.parse(peer.address or ""), self._attempts[peer.name].begin()

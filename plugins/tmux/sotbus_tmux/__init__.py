@@ -1,1 +1,1 @@
-"""Wakes a session in a tmux pane by one fixed line, typed into a free prompt and nowhere else."""
+"""The ``tmux`` plugin: it wakes a session by typing one fixed line into its pane, if the prompt there is empty."""

@@ -15,9 +15,9 @@ from sotbus.api import SotbusError, run_in_thread
 from sotbus_zmq import frames, monitor
 from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import FrameKind, MalformedError, OtherVersionError, Reason
-from sotbus_zmq.link import ZmqLink
-from sotbus_zmq.monitor import Failure
-from sotbus_zmq.peer_state import CONNECTING, DIALLED, ZmqPeer
+from sotbus_zmq.link import ZmqLink, ZmqWay
+from sotbus_zmq.monitor import ZmqFailure
+from sotbus_zmq.peer_state import DialState, ZmqPeer
 from sotbus_zmq.pump import Parts, Pump, open_monitor
 from sotbus_zmq.serving import GREETING_S, Serving
 
@@ -36,7 +36,7 @@ async def keep_dialled(serving: Serving, state: ZmqPeer) -> None:
     settings = serving.settings
     wait_s = settings.reconnect_min_s
     while True:
-        state.set_dialling(CONNECTING)
+        state.set_dialling(DialState.CONNECTING)
         link = await _dial(serving, state)
         if link is not None and (link.peer_stopped or trio.current_time() - link.since >= settings.good_after_s):
             # Redial soon: a restarted peer may be unable to dial back, and its lookups fail meanwhile.
@@ -52,12 +52,12 @@ async def _dial(serving: Serving, state: ZmqPeer) -> ZmqLink | None:
     """
     assert state.peer.address is not None
     endpoint = Endpoint.to_dial(state.peer.address)
-    failure: Failure | None = None
+    failure: ZmqFailure | None = None
     try:
         addresses = await _addresses(endpoint, state.names)
     except (OSError, UnicodeError, SotbusError) as error:
         why = getattr(error, "strerror", None) or error
-        state.note_dial(Failure("no address", f"cannot resolve {endpoint.host}: {why}", "unresolved"))
+        state.note_dial(ZmqFailure("no address", f"cannot resolve {endpoint.host}: {why}", "unresolved"))
         return None
     was_reached = False
     for address in addresses:
@@ -97,7 +97,7 @@ def _look_up(endpoint: Endpoint, flags: int = 0) -> list[Any]:
     return sockets.getaddrinfo(endpoint.host, endpoint.port, type=sockets.SOCK_STREAM, flags=flags)
 
 
-async def _diagnose(where: Endpoint) -> Failure:
+async def _diagnose(where: Endpoint) -> ZmqFailure:
     """Connect once more, without libzmq, to learn whether a host refuses the connection or cannot be reached."""
     try:
         with trio.socket.socket(sockets.AF_INET6 if where.is_v6 else sockets.AF_INET) as probe:
@@ -119,7 +119,7 @@ class DialAttempt:
 
     def __init__(self, serving: Serving, state: ZmqPeer, where: Endpoint) -> None:
         self.reached = False
-        self.failure: Failure | None = None
+        self.failure: ZmqFailure | None = None
         self._serving = serving
         self._state = state
         self._where = where
@@ -151,7 +151,7 @@ class DialAttempt:
             socket.connect(str(self._where))
             await self._run()
         except zmq.ZMQError as error:  # from connect(): this machine does not support the address family
-            self._fail(Failure("no address", f"cannot connect to {self._where}: {error.strerror}"))
+            self._fail(ZmqFailure("no address", f"cannot connect to {self._where}: {error.strerror}"))
         finally:
             if self._link is not None:
                 self._link.close("stopped", "this node closed the connection", Reason.STOPPING)
@@ -193,7 +193,7 @@ class DialAttempt:
             self._state.suspect(monitor.SILENCE)
         await self._settled.wait()
 
-    def _fail(self, failure: Failure) -> None:
+    def _fail(self, failure: ZmqFailure) -> None:
         """Record why the attempt failed. Only the first reason is kept."""
         if self.failure is None and self._link is None:
             self.failure = failure
@@ -241,25 +241,25 @@ class DialAttempt:
                 raise MalformedError(f"a message of {len(parts)} parts")
             frame = frames.decode(parts[0].bytes)
             if frame.kind is FrameKind.BYE:
-                self._fail(Failure("bye", f"it disconnected: {frames.reason_words(frame.number)}"))
+                self._fail(ZmqFailure("bye", f"it disconnected: {frames.reason_words(frame.number)}"))
                 return
             if frame.kind is not FrameKind.WELCOME:
                 raise MalformedError(f"a {frame.kind.name} frame before WELCOME")
         except OtherVersionError:
-            self._fail(Failure("other version", Reason.VERSION.words))
+            self._fail(ZmqFailure("other version", Reason.VERSION.words))
         except MalformedError as error:
             self._state.counts.malformed += 1
-            self._fail(Failure("malformed", f"it sent {error}"))
+            self._fail(ZmqFailure("malformed", f"it sent {error}"))
         else:
             state, inbound = self._state, self._serving.inbound
-            self._link = self._serving.link(state, DIALLED, self._send, lambda link: state.detach(link, inbound))
+            self._link = self._serving.link(state, ZmqWay.DIALLED, self._send, lambda link: state.detach(link, inbound))
             state.attach(self._link, inbound)
             self._settled.set()
 
 
-def _no_socket(error: zmq.ZMQError) -> Failure:
-    """Return the :class:`Failure` for a connection attempt that found no free file descriptor for its socket.
+def _no_socket(error: zmq.ZMQError) -> ZmqFailure:
+    """Return the :class:`ZmqFailure` for a connection attempt that found no free file descriptor for its socket.
 
     Raising ``error`` instead would stop the whole transport, and with it the links to the other peers.
     """
-    return Failure("no socket", f"cannot open another socket: {error.strerror}")
+    return ZmqFailure("no socket", f"cannot open another socket: {error.strerror}")

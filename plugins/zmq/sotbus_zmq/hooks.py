@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from sotbus.api import Addresses, BoxFacts, Delivery, hookimpl
 from sotbus_zmq.endpoint import Endpoint
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 
 
 @hookimpl
 def sotbus_settings() -> type:
-    return Settings
+    return ZmqSettings
 
 
 @hookimpl
@@ -19,7 +19,7 @@ def sotbus_addresses(host: str, settings: object) -> Addresses:
     This node's own address is the one that it listens on, with a wildcard replaced by the host name.
     """
     own = None
-    if isinstance(settings, Settings) and settings.listen is not None:
+    if isinstance(settings, ZmqSettings) and settings.listen is not None:
         listen = Endpoint.to_listen(settings.listen)
         own = str(Endpoint(host, listen.port) if listen.is_wildcard else listen)
     return Addresses("tcp", "tcp://HOST:PORT", Endpoint.to_dial, own)

@@ -8,6 +8,8 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import StrEnum
 
 import trio
 import zmq
@@ -42,29 +44,32 @@ class BusyError(NotSentError):
     code = "busy"
 
 
+class ZmqWay(StrEnum):
+    """Whether this node has dialled a link, or accepted it."""
+
+    DIALLED = "dialled"
+    ACCEPTED = "accepted"
+
+
+@dataclass(eq=False, slots=True)
 class PendingRequest:
     """A request that awaits its answer. The event ``done`` is set when ``answer`` or ``error`` has a value."""
 
-    __slots__ = ("answer", "done", "error", "number")
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-        self.done = trio.Event()
-        self.answer: bytes | None = None
-        self.error: NotSentError | OutcomeUnknownError | None = None
+    number: int
+    done: trio.Event = field(default_factory=trio.Event)
+    answer: bytes | None = None
+    error: NotSentError | OutcomeUnknownError | None = None
 
 
+@dataclass(eq=False, slots=True)
 class Answering:
     """A counter of the requests from one peer that this node is handling, with its limit.
 
     All connections to the peer share the counter, because a request's handler can outlive its connection.
     """
 
-    __slots__ = ("most", "now")
-
-    def __init__(self, most: int) -> None:
-        self.now = 0
-        self.most = most
+    most: int
+    now: int = 0
 
 
 class ZmqLink:
@@ -86,7 +91,7 @@ class ZmqLink:
     def __init__(
         self,
         peer: str,
-        way: str,
+        way: ZmqWay,
         send: Callable[[bytes], None],
         inbound: Inbound,
         nursery: trio.Nursery,

@@ -16,8 +16,8 @@ from sotbus_zmq import frames, monitor, zap
 from sotbus_zmq.beats import beat_together
 from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import FrameKind, MalformedError, OtherVersionError, Reason
-from sotbus_zmq.link import ZmqLink
-from sotbus_zmq.peer_state import ACCEPTED, ZmqPeer
+from sotbus_zmq.link import ZmqLink, ZmqWay
+from sotbus_zmq.peer_state import ZmqPeer
 from sotbus_zmq.pump import Parts, Pump, open_monitor
 from sotbus_zmq.serving import GREETING_S, Serving
 from sotbus_zmq.tcp import Newcomers, Tcp
@@ -211,11 +211,11 @@ class Listener:
             if frame.kind is not FrameKind.HELLO:
                 raise MalformedError(f"a {frame.kind.name} frame before HELLO")
         except OtherVersionError:
-            state.note(monitor.Failure("other version", Reason.VERSION.words))
+            state.note(monitor.ZmqFailure("other version", Reason.VERSION.words))
             self._refuse(route, tcp, Reason.VERSION)
         except MalformedError as error:
             state.counts.malformed += 1
-            state.note(monitor.Failure("malformed", f"it sent {error}"))
+            state.note(monitor.ZmqFailure("malformed", f"it sent {error}"))
             self._refuse(route, tcp, Reason.MALFORMED)
         else:
             self._accept(route, tcp, state, _property(parts[0], "Peer-Address", "an unknown address"))
@@ -223,7 +223,7 @@ class Listener:
     def _accept(self, route: bytes, tcp: Tcp | None, state: ZmqPeer, address: str) -> None:
         """Turn a connection into a link, replacing the peer's previous accepted link."""
         for older in state.links:
-            if older.way == ACCEPTED:
+            if older.way == ZmqWay.ACCEPTED:
                 older.close("replaced", "replaced by a newer connection", Reason.REPLACED)
                 state.note_replaced(address)
         try:
@@ -231,7 +231,7 @@ class Listener:
         except zmq.ZMQError:
             return  # the connection has already closed
         serving = self._serving
-        link = serving.link(state, ACCEPTED, partial(self._send, route), partial(self._ended, route))
+        link = serving.link(state, ZmqWay.ACCEPTED, partial(self._send, route), partial(self._ended, route))
         self._accepted[route] = Accepted(link, state, tcp)
         if not self._beating:
             self._beating = True

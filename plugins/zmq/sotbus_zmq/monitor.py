@@ -26,7 +26,7 @@ class MonitorEvent(NamedTuple):
     value: int
 
 
-class Failure(NamedTuple):
+class ZmqFailure(NamedTuple):
     """A connection failure: its category in the statistics, and its description for the user.
 
     ``cause`` is its name among those that the node gives advice for (docs/plugins.md), or ``""``.
@@ -37,19 +37,21 @@ class Failure(NamedTuple):
     cause: str = ""
 
 
-NOBODY = Failure("nobody listens", "connection refused", "refused")
-SILENCE = Failure("unreachable", "no answer from its host", "unreachable")
-NO_ANSWER = Failure("no answer", "the handshake timed out")
-WRONG_KEY = Failure(
+NOBODY = ZmqFailure("nobody listens", "connection refused", "refused")
+SILENCE = ZmqFailure("unreachable", "no answer from its host", "unreachable")
+NO_ANSWER = ZmqFailure("no answer", "the handshake timed out")
+WRONG_KEY = ZmqFailure(
     "wrong server key",
     "the handshake failed: its key probably differs from the one in the peers file, or another node has that port",
     "wrong-key",
 )
-NOT_ON_LIST = Failure(
+NOT_ON_LIST = ZmqFailure(
     "not on its list", "the handshake failed: this node's key is not in its peers file", "key-refused"
 )
-NOT_CURVE = Failure("not a CURVE link", "the handshake failed: the listener is not a sotbus node, or is not encrypted")
-CLOSED = Failure("closed", "it closed the connection")
+NOT_CURVE = ZmqFailure(
+    "not a CURVE link", "the handshake failed: the listener is not a sotbus node, or is not encrypted"
+)
+CLOSED = ZmqFailure("closed", "it closed the connection")
 
 
 def read(parts: list[zmq.Frame]) -> MonitorEvent:
@@ -57,7 +59,7 @@ def read(parts: list[zmq.Frame]) -> MonitorEvent:
     return MonitorEvent(*_EVENT.unpack(parts[0].bytes))
 
 
-def dial_failure(event: MonitorEvent, *, connected: bool) -> Failure | None:
+def dial_failure(event: MonitorEvent, *, connected: bool) -> ZmqFailure | None:
     """Return the dial failure that an event indicates, or None if it indicates none.
 
     :param connected: whether a TCP connection had been made. If not, any failure is ``NOBODY``: libzmq gives no errno.

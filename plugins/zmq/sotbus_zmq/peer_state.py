@@ -6,6 +6,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Iterable, Iterator
+from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -13,7 +14,7 @@ import trio
 from sotbus.api import BadRequest, Inbound, KeyPair, NotSentError, is_public_key
 from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.link import ANSWERING_PER_REQUEST, Answering, BusyError, ZmqLink
-from sotbus_zmq.monitor import Failure
+from sotbus_zmq.monitor import ZmqFailure
 from sotbus_zmq.statistics import Counts, PeerStatistics
 
 if TYPE_CHECKING:
@@ -21,9 +22,15 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("sotbus.zmq")
 
-DIALLED, ACCEPTED = "dialled", "accepted"
 
-UP, CONNECTING, WAITING, DOWN = "up", "connecting", "waiting", "down"
+class DialState(StrEnum):
+    """The state of the link to a peer."""
+
+    UP = "up"
+    CONNECTING = "connecting"
+    WAITING = "waiting"
+    DOWN = "down"
+
 
 OWN_ENDS = frozenset(["stopped", "removed", "new key"])
 """The causes for which this node closes a link on purpose. They are not counted as failures."""
@@ -63,7 +70,7 @@ class ZmqPeer:
         self.next_dial: float | None = None
         self._max_in_flight = max_in_flight
         self._links: dict[str, ZmqLink] = {}
-        self._state = DOWN
+        self._state = DialState.DOWN
         self._since: float | None = None
         self._changed = trio.Event()
         self._dialled_at = -math.inf
@@ -79,20 +86,20 @@ class ZmqPeer:
         """The links that are up, the older first."""
         return tuple(self._links.values())
 
-    def set_dialling(self, state: str, next_dial: float | None = None) -> None:
+    def set_dialling(self, state: DialState, next_dial: float | None = None) -> None:
         """Set the peer's state to ``state``, such as ``connecting`` or ``waiting``, unless a link is up.
 
         :param next_dial: the time of the next connection attempt, on trio's clock; None if none is planned.
         """
         self.next_dial = next_dial
-        if state == CONNECTING:
+        if state == DialState.CONNECTING:
             self._dialled_at = trio.current_time()
-        self._set(UP if self._links else state)
+        self._set(DialState.UP if self._links else state)
 
     async def wait_to_dial(self, wait_s: float) -> None:
         """Sleep for ``wait_s`` seconds before the next connection attempt, or until a request needs the peer."""
         self._wanted = trio.Event()
-        self.set_dialling(WAITING, trio.current_time() + wait_s)
+        self.set_dialling(DialState.WAITING, trio.current_time() + wait_s)
         with trio.move_on_after(wait_s):
             await self._wanted.wait()
 
@@ -126,11 +133,11 @@ class ZmqPeer:
 
         Do nothing if the last attempt began less than ``DIAL_EVERY_S`` seconds ago.
         """
-        if self._state == WAITING and trio.current_time() >= self._dialled_at + DIAL_EVERY_S:
-            self.set_dialling(CONNECTING)
+        if self._state == DialState.WAITING and trio.current_time() >= self._dialled_at + DIAL_EVERY_S:
+            self.set_dialling(DialState.CONNECTING)
             self._wanted.set()
 
-    def _set(self, state: str) -> None:
+    def _set(self, state: DialState) -> None:
         if state != self._state or self._since is None:
             self._state, self._since = state, trio.current_time()
         self._changed.set()
@@ -140,7 +147,7 @@ class ZmqPeer:
         """Add a new link. The caller must first close any older link in the same direction."""
         self.counts.connects += 1
         self._links[link.way] = link
-        self._set(UP)
+        self._set(DialState.UP)
         if len(self._links) == 1:
             inbound.up(self.name)
 
@@ -153,25 +160,25 @@ class ZmqPeer:
             self.why = link.why
             self.cause = ""
         else:
-            self.note(Failure(link.kind, link.why))
+            self.note(ZmqFailure(link.kind, link.why))
         if not self._links:
-            self._set(DOWN)
+            self._set(DialState.DOWN)
             inbound.down(self.name)
 
-    def note_dial(self, failure: Failure) -> None:
+    def note_dial(self, failure: ZmqFailure) -> None:
         """Record a failed dial, and log it unless the previous failure had the same reason."""
         if failure.words != self.why or not self.counts.failures:
             fields = {"event": "dial failed", "peer": self.name, "address": self.peer.address}
             log.warning("%s", failure.words, extra=fields)
         self.note(failure)
 
-    def note(self, failure: Failure) -> None:
+    def note(self, failure: ZmqFailure) -> None:
         """Count a failed connection attempt or a lost link, and keep its description as the peer's latest failure."""
         self.counts.failures[failure.kind] += 1
         self.why = failure.words
         self.cause = failure.cause
 
-    def suspect(self, failure: Failure) -> None:
+    def suspect(self, failure: ZmqFailure) -> None:
         """Show how the first connection attempt is likely to fail, while it goes on."""
         if not self.why:
             self.why = failure.words
@@ -188,11 +195,11 @@ class ZmqPeer:
         """
         if not self._links:
             self._dial_early()
-        if not self._links and self._state == CONNECTING:
+        if not self._links and self._state == DialState.CONNECTING:
             now = trio.current_time()
             began = self._dialled_at if self.why else now  # an attempt that follows a failure and hangs is not awaited
             with trio.move_on_at(min(began + GRACE_S, now + (deadline - now) / 2)):
-                while not self._links and self._state == CONNECTING:
+                while not self._links and self._state == DialState.CONNECTING:
                     await self._changed.wait()
         if not self._links:
             raise NotSentError(f"{self.name} is not connected: {self.reason()}; nothing was sent")
@@ -208,11 +215,11 @@ class ZmqPeer:
     def reason(self) -> str:
         """Explain why the peer is not connected: the last failure, then what happens next."""
         address = self.peer.address
-        if self._state == CONNECTING:
+        if self._state == DialState.CONNECTING:
             text = f"connecting to {address}"
         elif address is None:
             text = "waiting for it to connect"
-        elif self._state == WAITING and self.next_dial is not None:
+        elif self._state == DialState.WAITING and self.next_dial is not None:
             text = f"retrying {address} in {max(0.0, self.next_dial - trio.current_time()):.0f}s"
         else:
             text = f"its address is {address}"
@@ -224,7 +231,7 @@ class ZmqPeer:
         return PeerStatistics(
             name=self.name,
             role=self.peer.role,
-            state=self._state,
+            state=self._state.value,
             since_s=now - self._since if self._since is not None else 0.0,
             why=self.why,
             cause=self.cause,

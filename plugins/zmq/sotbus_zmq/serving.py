@@ -12,10 +12,10 @@ import zmq
 from sotbus.api import Inbound, KeyPair
 from sotbus_zmq import frames
 from sotbus_zmq.endpoint import Endpoint
-from sotbus_zmq.link import ANSWERING_PER_REQUEST, ZmqLink
+from sotbus_zmq.link import ANSWERING_PER_REQUEST, ZmqLink, ZmqWay
 from sotbus_zmq.peer_state import ZmqPeer
 from sotbus_zmq.pump import LINGER_MS
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 
 CURVE_OVERHEAD_BYTES = 64
 """An upper bound on what encryption adds to a message, which is 33 bytes (ZeroMQ RFC 26, MESSAGE)."""
@@ -51,7 +51,7 @@ class Serving:
     context: zmq.Context[zmq.Socket[bytes]]
     nursery: trio.Nursery
     inbound: Inbound
-    settings: Settings
+    settings: ZmqSettings
     key: KeyPair | None
     max_in_flight: int
     refused: Counter[str]
@@ -77,7 +77,7 @@ class Serving:
         return socket
 
     def link(
-        self, state: ZmqPeer, way: str, send: Callable[[bytes], None], closed: Callable[[ZmqLink], None]
+        self, state: ZmqPeer, way: ZmqWay, send: Callable[[bytes], None], closed: Callable[[ZmqLink], None]
     ) -> ZmqLink:
         """Create a link to a peer. See :class:`ZmqLink` for the arguments.
 

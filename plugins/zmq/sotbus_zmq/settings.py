@@ -8,7 +8,7 @@ from sotbus_zmq.endpoint import Endpoint
 
 
 @dataclass(frozen=True)
-class Settings:
+class ZmqSettings:
     """The settings for listening, heartbeats and reconnecting. Times are in seconds.
 
     :param listen: ``tcp://ADDRESS:PORT`` to listen on, with an address of this box or ``*`` for all; None for no

@@ -26,10 +26,10 @@ from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import Reason
 from sotbus_zmq.link import PendingRequest, ZmqLink
 from sotbus_zmq.listener import Listener, keep_listening
-from sotbus_zmq.peer_state import DOWN, PeerBook, ZmqPeer
+from sotbus_zmq.peer_state import DialState, PeerBook, ZmqPeer
 from sotbus_zmq.pump import end_context, new_context
 from sotbus_zmq.serving import Serving
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 from sotbus_zmq.statistics import TransportStatistics
 from sotbus_zmq.zap import Zap
 
@@ -71,12 +71,12 @@ class ZmqTransport:
         own_name: str,
         own_key: KeyPair | None,
         peers: Iterable[Peer] = (),
-        settings: Settings | None = None,
+        settings: ZmqSettings | None = None,
         *,
         max_in_flight: int = MAX_IN_FLIGHT,
     ) -> None:
         self.name = own_name
-        self.settings = settings or Settings()
+        self.settings = settings or ZmqSettings()
         self._key = own_key
         self._max_in_flight = max_in_flight
         self._serving: Serving | None = None
@@ -100,7 +100,7 @@ class ZmqTransport:
 
         *Errors*: :class:`BadRequest` for invalid peers or an unusable key file.
         """
-        settings = box.settings if isinstance(box.settings, Settings) else Settings()
+        settings = box.settings if isinstance(box.settings, ZmqSettings) else ZmqSettings()
         return cls(box.name, _load_key(box, settings), box.peers, settings)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
@@ -236,7 +236,7 @@ class ZmqTransport:
                 raise failure
         finally:
             for state in self._book:
-                state.set_dialling(DOWN)
+                state.set_dialling(DialState.DOWN)
             zap.close()
 
     def _begin(self, serving: Serving, zap: Zap, listener: Listener | None) -> None:
@@ -252,7 +252,7 @@ class ZmqTransport:
         serving = self._serving
         if serving is None:
             return
-        state.set_dialling(DOWN)
+        state.set_dialling(DialState.DOWN)
         if state.peer.address is not None:
             scope = serving.dial_scopes[state.peer.public_key] = trio.CancelScope()
             serving.nursery.start_soon(self._dial, serving, state, scope)
@@ -269,7 +269,7 @@ class ZmqTransport:
             scope = self._serving.dial_scopes.pop(state.peer.public_key, None)
             if scope is not None:
                 scope.cancel()
-            state.set_dialling(DOWN)
+            state.set_dialling(DialState.DOWN)
 
     def _adopt(self, valid: tuple[Peer, ...], key: KeyPair | None) -> None:
         """Replace the list of peers with ``valid``, and this node's key pair with ``key`` unless that is None.
@@ -331,7 +331,7 @@ class ZmqTransport:
         return valid
 
 
-def _load_key(box: BoxFacts, settings: Settings) -> KeyPair | None:
+def _load_key(box: BoxFacts, settings: ZmqSettings) -> KeyPair | None:
     """Load this node's key pair from its key file.
 
     Return None if the file is missing and the node needs no key, because it has no peers and does not listen.

@@ -21,8 +21,8 @@ from sotbus_claude.settings import ClaudeSettings
 from sotbus_nats.settings import NatsSettings
 from sotbus_opencode.settings import OpencodeSettings
 from sotbus_slurm.settings import SlurmSettings
-from sotbus_ssh.settings import Settings as SshSettings
-from sotbus_zmq.settings import Settings as ZmqSettings
+from sotbus_ssh.settings import SshSettings
+from sotbus_zmq.settings import ZmqSettings
 from support.plugin_settings import settings_of
 from support.world import World, held
 

@@ -20,7 +20,7 @@ import trio.testing
 from sotbus_ssh import process, remote
 from sotbus_ssh.address import SshAddress
 from sotbus_ssh.remote import RemoteShell
-from sotbus_ssh.settings import Settings
+from sotbus_ssh.settings import SshSettings
 from sotbus_ssh.transport import SshTransport
 from support.sshd import Sshd
 from support.tools import require_tool, skip_or_fail
@@ -62,7 +62,7 @@ Host *
   StrictHostKeyChecking yes
 """
 
-LONG_S = Settings().login_retry_s
+LONG_S = SshSettings().login_retry_s
 
 SLOW = pytest.mark.slow
 
@@ -99,7 +99,7 @@ class User:
 
     def restart(self, command="echo", **settings):
         self.peer = Peer("ann", "gpu", address=str(SshAddress("gpu", command)))
-        self.transport = SshTransport(BoxFacts("laptop", "ann", None, "", Settings(**settings), (self.peer,)))
+        self.transport = SshTransport(BoxFacts("laptop", "ann", None, "", SshSettings(**settings), (self.peer,)))
 
     def configure(self, route="direct", lines="", **changed):
         values = {"gpu_port": self.gpu.port, "gpu_key": self.gpu.folder / "key", "known_hosts": self.known_hosts}
@@ -430,7 +430,7 @@ def test_a_new_master_ends_the_back_off_of_a_shell(user, masters):
 
 @pytest.mark.parametrize(("route", "host"), [("direct", "gpu"), pytest.param("ProxyJump", "jump", marks=SLOW)])
 def test_a_shell_avoids_a_master_without_network(user, masters, route, host, monkeypatch):
-    monkeypatch.setattr(Settings, "dead_after_s", 0.2)
+    monkeypatch.setattr(SshSettings, "dead_after_s", 0.2)
     user.configure(route, masters)
     with master_without_network(user, host):
         assert log_in(RemoteShell("gpu")) == os.getuid()
@@ -438,7 +438,7 @@ def test_a_shell_avoids_a_master_without_network(user, masters, route, host, mon
 
 @SLOW
 def test_a_shell_names_a_silent_master_that_holds_the_second_factor(user, masters, monkeypatch):
-    monkeypatch.setattr(Settings, "dead_after_s", 0.2)
+    monkeypatch.setattr(SshSettings, "dead_after_s", 0.2)
     user.configure(lines=masters, gpu_key=user.jump.folder / "key")
     shell, before = RemoteShell("gpu"), refusals(user.gpu)
     with master_without_network(user, "gpu", "-i", user.gpu.folder / "key") as resume:

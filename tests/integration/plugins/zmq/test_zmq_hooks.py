@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from sotbus_zmq import hooks
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 from sotbus_zmq.transport import ZmqTransport, _load_key
 from support.zmq_ends import Node, reserved
 
@@ -35,8 +35,8 @@ def facts(folder: Path, hub: Node) -> BoxFacts:
     return BoxFacts("one", "bob", None, "/comm", peers=(hub.peer(),), key_file=f"{folder}/one.key")
 
 
-def loaded(errors: list[SotbusError], settings: Settings | None = None) -> Plugins:
-    plugins = Plugins(errors.append, {"zmq": settings or Settings()})
+def loaded(errors: list[SotbusError], settings: ZmqSettings | None = None) -> Plugins:
+    plugins = Plugins(errors.append, {"zmq": settings or ZmqSettings()})
     plugins.add("zmq", hooks)
     return plugins
 
@@ -45,7 +45,7 @@ def loaded(errors: list[SotbusError], settings: Settings | None = None) -> Plugi
 def test_the_plugin_has_settings_and_a_delivery_and_no_lock_manager() -> None:
     plugins = loaded([])
     assert plugins.loaded[0].hooks == ("sotbus_addresses", "sotbus_delivery", "sotbus_settings")
-    assert plugins.settings_types() == {"zmq": Settings}
+    assert plugins.settings_types() == {"zmq": ZmqSettings}
 
 
 def test_its_delivery_reaches_the_boxs_peers_over_a_link(hub: Node, tmp_path: Path) -> None:
@@ -94,7 +94,7 @@ def test_it_holds_links_to_the_peers_with_a_tcp_address_and_to_those_that_dial(h
     ],
 )
 def test_its_own_address_is_derived_from_the_listen_address(listen: str | None, own: str | None) -> None:
-    assert loaded([], Settings(listen)).addresses("one")["zmq"].own == own
+    assert loaded([], ZmqSettings(listen)).addresses("one")["zmq"].own == own
 
 
 def test_the_hooks_load_neither_zeromq_nor_trio() -> None:
@@ -105,7 +105,7 @@ def test_the_hooks_load_neither_zeromq_nor_trio() -> None:
 
 def test_an_inaccessible_key_file_is_an_error_rather_than_missing(tmp_path: Path) -> None:
     box = BoxFacts("one", "bob", None, "/comm", key_file=str(tmp_path / "loop" / "one.key"))
-    assert _load_key(box, Settings()) is None
+    assert _load_key(box, ZmqSettings()) is None
     os.symlink("loop", tmp_path / "loop")
     with pytest.raises(SotbusError, match="key file"):
-        _load_key(box, Settings())
+        _load_key(box, ZmqSettings())

@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 import pytest
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 from sotbus_zmq.transport import ZmqTransport
 from support.zmq_ends import PATIENT_S, QUICK, Node, process, reserved, serving, until_down, until_up
 
@@ -93,7 +93,7 @@ async def test_a_suspended_peer_times_out_and_reconnects_when_resumed(dials: str
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("dials", ["near", "far"])
 async def test_a_killed_process_is_noticed_at_once(dials: str) -> None:
-    settings = Settings(heartbeat_s=2 * PATIENT_S, dead_after_s=4 * PATIENT_S)
+    settings = ZmqSettings(heartbeat_s=2 * PATIENT_S, dead_after_s=4 * PATIENT_S)
     with reserved() as address:
         one = Node("ann", "near", listens=None if dials == "near" else address)
         other = Node("bob", "far", listens=address if dials == "near" else None)

@@ -24,7 +24,7 @@ from sotbus_zmq.link import ZmqLink
 from sotbus_zmq.peer_state import ZmqPeer
 from sotbus_zmq.pump import Pump
 from sotbus_zmq.serving import Serving
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 from sotbus_zmq.tcp import Newcomers, Tcp
 from sotbus_zmq.transport import ZmqTransport
 from support.hostile import dealer
@@ -297,12 +297,12 @@ async def test_a_plain_client_is_refused_and_others_are_served(near: Node, far: 
 
 
 def test_a_listener_without_a_key_does_not_start(far: Node, near: Node) -> None:
-    listens = Settings(listen=far.listens)
+    listens = ZmqSettings(listen=far.listens)
     with pytest.raises(BadRequest, match="this node has no key") as caught:
         ZmqTransport(far.name, None, (), listens)
     assert "sotbus keys new" in caught.value.hint
     with pytest.raises(BadRequest, match="this node has peers but no key"):
-        ZmqTransport(far.name, None, (near.peer(),), Settings())
+        ZmqTransport(far.name, None, (near.peer(),), ZmqSettings())
 
 
 async def test_without_a_zap_handler_nobody_gets_in(near: Node, far: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -494,7 +494,9 @@ async def test_a_clean_stop_of_the_peer_resets_the_delay_between_dials(near, far
 
 
 async def test_a_request_does_not_wait_for_the_next_dial(near: Node, far: Node) -> None:
-    transport = near.to(far.peer(), settings=Settings(reconnect_min_s=10 * PATIENT_S, reconnect_max_s=10 * PATIENT_S))
+    transport = near.to(
+        far.peer(), settings=ZmqSettings(reconnect_min_s=10 * PATIENT_S, reconnect_max_s=10 * PATIENT_S)
+    )
     async with serving(transport):
         await dialled(transport)
         async with serving(far.to(near.peer())):

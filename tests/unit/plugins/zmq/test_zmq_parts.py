@@ -26,7 +26,7 @@ from sotbus_zmq.monitor import MonitorEvent
 from sotbus_zmq.peer_state import PeerBook, ZmqPeer
 from sotbus_zmq.pump import BATCH, Pump
 from sotbus_zmq.serving import Serving
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 from sotbus_zmq.statistics import Counts
 from sotbus_zmq.tcp import Newcomers, Tcp
 from support.plugin_settings import settings_of
@@ -121,7 +121,7 @@ async def test_a_peer_is_dialled_again_after_1_s_doubling_to_30_s_and_from_the_s
 ) -> None:
     dials = Dials([None, None, None, None, None, None, None, 59.0, 60.0, None])
     monkeypatch.setattr(dialler, "_dial", dials)
-    serving = Serving(None, nursery, FakeInbound(), Settings(), KeyPair("", ""), 1, {})  # type: ignore[arg-type]
+    serving = Serving(None, nursery, FakeInbound(), ZmqSettings(), KeyPair("", ""), 1, {})  # type: ignore[arg-type]
     state = ZmqPeer(Peer("bob", "far", "0" * 40, "peer", "tcp://far:1"), 1)
     began = trio.current_time()
     with trio.move_on_after(1000):
@@ -135,7 +135,7 @@ async def test_a_request_ends_the_wait_between_two_dials_once_a_second(
 ) -> None:
     dials = Dials([None] * 20)
     monkeypatch.setattr(dialler, "_dial", dials)
-    serving = Serving(None, nursery, FakeInbound(), Settings(), KeyPair("", ""), 1, {})  # type: ignore[arg-type]
+    serving = Serving(None, nursery, FakeInbound(), ZmqSettings(), KeyPair("", ""), 1, {})  # type: ignore[arg-type]
     state = ZmqPeer(Peer("bob", "far", "0" * 40, "peer", "tcp://far:1"), 1)
     nursery.start_soon(dialler.keep_dialled, serving, state)
     await trio.sleep(40)  # the next dials are at 61, 91 and 121
@@ -153,7 +153,7 @@ async def test_a_request_ends_the_wait_between_two_dials_once_a_second(
 async def test_what_a_peer_reports_after_a_failed_dial_can_be_sent_as_json() -> None:
     """``dataclasses.asdict`` breaks a Counter before Python 3.12."""
     state = ZmqPeer(Peer("bob", "far", "0" * 40, "peer", "tcp://far:1"), 1)
-    state.note(monitor.Failure("no address", "far has no address"))
+    state.note(monitor.ZmqFailure("no address", "far has no address"))
     found = json.loads(json.dumps(asdict(state.statistics(trio.current_time()))))
     assert found["failures"] == {"no address": 1}
 
@@ -196,8 +196,8 @@ def test_invalid_listen_addresses_are_rejected(text: str) -> None:
 # Settings
 
 
-def settings(**table: object) -> Settings:
-    return settings_of("f", "zmq", table, {}, Settings)
+def settings(**table: object) -> ZmqSettings:
+    return settings_of("f", "zmq", table, {}, ZmqSettings)
 
 
 @pytest.mark.parametrize(

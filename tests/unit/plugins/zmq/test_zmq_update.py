@@ -10,7 +10,7 @@ import pytest
 import trio
 from sotbus_zmq.listener import Listener
 from sotbus_zmq.serving import Serving
-from sotbus_zmq.settings import Settings
+from sotbus_zmq.settings import ZmqSettings
 from sotbus_zmq.transport import ZmqTransport
 from sotbus_zmq.zap import Zap
 from support.zmq_ends import PATIENT, PATIENT_S, Node, eventually, reserved, serving, until_down, until_up
@@ -278,6 +278,6 @@ async def test_a_reload_rereads_the_key_file_and_validates_before_applying(
 def test_a_box_without_peers_needs_no_key_and_has_no_listener(tmp_path: Path) -> None:
     client = ZmqTransport.of(facts(tmp_path))
     assert client.peers == ()
-    assert client.settings == Settings()
+    assert client.settings == ZmqSettings()
     with pytest.raises(BadRequest, match=r"the key file .* does not exist"):
-        ZmqTransport.of(facts(tmp_path, (), Settings(listen="tcp://127.0.0.1:0")))
+        ZmqTransport.of(facts(tmp_path, (), ZmqSettings(listen="tcp://127.0.0.1:0")))
